@@ -9,6 +9,8 @@ ALLOWED = {
     "0BSD", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "MIT",
     "Unicode-3.0", "Zlib",
 }  # fmt: skip
+# MPL-2.0 asks that changes to a package's own files be published. These are used unchanged.
+UNCHANGED = {("foca", "MPL-2.0")}
 
 
 def is_allowed(licence: str) -> bool:
@@ -23,7 +25,8 @@ packages = [package for package in json.load(sys.stdin)["packages"] if package["
 refused = [
     f"{package['name']} {package['version']}: {package['license']}, from {package['source']}"
     for package in packages
-    if not is_allowed(package["license"] or "none") or not package["source"].startswith("registry+")
+    if not (is_allowed(package["license"] or "none") or (package["name"], package["license"]) in UNCHANGED)
+    or not package["source"].startswith("registry+")
 ]
 print("\n".join(refused) or f"{len(packages)} packages, all under licences that are in the list")
 sys.exit(bool(refused))

@@ -14,6 +14,7 @@
 //! |---|---|---|
 //! | [`api`] | the words of requests, answers, failures and status | anything that acts |
 //! | [`columnar`] | encodings of columns and of rows on their way: dictionary, run-end, frame of reference, Arrow IPC, JSON | who wants them |
+//! | [`cluster`] | who is alive: the failure detector, and what a member is by it and by its links | sockets, and what follows from a death |
 //! | [`routing`] | who is in the overlay, who holds what, which way leads there | connections |
 //! | [`datasets`] | data sets that are added while the overlay runs: how changes on all sides come together | their files |
 //! | [`scheduling`] | cores and memory: the CPU scheduler, admission, fairness, reservations, cancel | what is computed |
@@ -68,8 +69,9 @@
 //! Replies carry how busy their nodes are ([`routing::live_load`]), so that the next assignment may go by it, and how
 //! many queries run at the same time.
 //!
-//! Meanwhile nodes gossip: once a second each announces what it knows, holds and hears ([`routing::announcements`],
-//! `node::membership`), which is also its heartbeat. The Leader places partitions on the members of their team
+//! Meanwhile members probe each other with datagrams ([`cluster::failure_detector`], `node::probing`). Over the links
+//! each announces what it knows, holds and hears, whenever that changes ([`routing::announcements`],
+//! `node::membership`). The Leader places partitions on the members of their team
 //! ([`routing::placement`]), again once one is gone for good; each node loads its own (`node::loading`), and keeps a
 //! copy of them that it starts from and hands to others (`node::copies`). A node that is cut off from the Leader makes
 //! a link of its own for the time being ([`routing::adoption`], `node::adopted`). Who leads each node finds out for
@@ -103,11 +105,12 @@
 //! | exactly once | each zone enters an answer once, whoever sends it | `engine/exchange/acceptance.rs` |
 //! | exchange | rows from holders to the reader, over the links of the overlay | `engine/exchange/scan_relay.rs` |
 //! | failover | what did not come is asked for elsewhere | `engine/exchange/leaf_reader/mod.rs` |
+//! | failure detector, SWIM | probes, suspicion and its refutation | `cluster/failure_detector.rs` |
 //! | flow | a team, or all who name none: what gets a share | `scheduling/share.rs` |
 //! | frame of reference | numbers as small differences from a base | `columnar/encoding/row_block/numbers.rs` |
-//! | gossip, heartbeat | announcements, once a second, passed on by everybody | `routing/announcements.rs` |
 //! | incarnation | the number of a node's start, so that old words do not count | `routing/announcements.rs` |
 //! | leaf | the plan node that reads observations | `engine/planning/leaf.rs` |
+//! | link state | announcements, passed on by everybody; by their digest neighbours find what got lost (anti-entropy) | `routing/announcements.rs` |
 //! | manifest | the partitions that there are of a data set, of one version | `leader/manifest.rs` |
 //! | partition | the rows of one UTC day | `overlay_ingest::partition` |
 //! | partial aggregate | what a zone gives instead of rows, where only groups are wanted | `engine/aggregation/mod.rs` |
@@ -176,6 +179,7 @@ pub mod api;
 pub mod cli;
 #[allow(clippy::disallowed_methods)]
 pub mod client;
+pub mod cluster;
 pub mod columnar;
 pub mod config;
 pub mod datasets;

@@ -52,7 +52,7 @@ pub struct MemberStatus {
     pub address: String,
     /// Where it says that it listens; empty if it is not heard.
     pub announced_address: String,
-    /// As announced; `unreachable` while no path of live links leads to it, `dead` if it is not heard.
+    /// As announced; `unreachable` while no path of live links leads to it, `dead` once it is down or has left.
     pub state: String,
     pub rows: u64,
     pub partitions: u64,
@@ -60,7 +60,16 @@ pub struct MemberStatus {
     pub links: Vec<NodeId>,
     /// The peers of its configuration.
     pub neighbors: Vec<NodeId>,
-    pub heard_ms_ago: u64,
+    /// joining, alive, suspect, down or left.
+    pub liveness: String,
+    /// Why, in words.
+    pub liveness_reason: String,
+    /// For how long it has been that.
+    pub liveness_ms: u64,
+    /// Which of its starts was heard last; 0: none.
+    pub incarnation: u64,
+    /// How often it has announced a change since then.
+    pub announcements: u64,
 }
 
 impl MemberStatus {

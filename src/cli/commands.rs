@@ -97,7 +97,7 @@ pub enum Command {
     ///   overlay sql "SELECT count(*) FROM fire_2021"
     #[command(subcommand, verbatim_doc_comment)]
     Dataset(DatasetCommand),
-    /// Show every link of the overlay: configured or adopted, up or down
+    /// Show who is alive and why, and every link of the overlay: configured or adopted, up or down
     Peers(ListArgs),
     /// Show the end of a node's log, wherever it runs
     ///

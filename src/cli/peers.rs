@@ -1,4 +1,5 @@
-//! `overlay peers`: every link of the overlay, in the configuration or adopted, and which of its ends hear the other.
+//! `overlay peers`: how every member stands and why; every link of the overlay, in the configuration or adopted,
+//! and which of its ends hear the other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
             }
         }
         ListFormat::Table => {
+            println!("{}", members(&status));
             let mut table = TextTable::new(&["link", "kind", "state", "heard by"]);
             for row in &rows {
                 let link = format!("{} - {}", row.a, row.b);
@@ -62,6 +64,15 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
         }
     }
     Ok(Exit::OK)
+}
+
+fn members(status: &NodeStatus) -> String {
+    let mut table = TextTable::new(&["member", "state", ">for", "why"]);
+    for member in &status.members {
+        let (id, since) = (member.process_id.to_string(), format!("{} s", member.liveness_ms / 1000));
+        table.row(vec![id, member.liveness.clone(), since, member.liveness_reason.clone()]);
+    }
+    table.render()
 }
 
 /// Every link that is configured or that somebody alive hears.

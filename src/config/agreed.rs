@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use super::{Config, ConfigError, DatasetConfig, ProcessConfig, join_host_port};
+use super::{Config, ConfigError, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
 use crate::routing::{NodeId, Replicas, Role};
 
 /// Below the state folder, for the data sets that a host does not have.
@@ -45,6 +45,13 @@ impl Config {
         };
         let datasets = self.datasets.iter().map(|of| json!({ "name": of.name, "root": NO_DATA, "table": of.table }));
         let strategies = &self.strategies;
+        let MembershipConfig {
+            probe_interval_ms,
+            down_after_ms,
+            gossip_interval_ms,
+            gossip_fanout,
+            anti_entropy_interval_ms,
+        } = &self.membership;
         let succession: Vec<&str> = self.succession.iter().map(NodeId::as_str).collect();
         let mut text = json!({
             "datasets": datasets.collect::<Vec<_>>(),
@@ -63,6 +70,13 @@ impl Config {
             "versions_kept": self.versions_kept,
             "repair_after_s": self.repair_after_s,
             "repair_interval_s": self.repair_interval_s,
+            "membership": {
+                "probe_interval_ms": probe_interval_ms,
+                "down_after_ms": down_after_ms,
+                "gossip_interval_ms": gossip_interval_ms,
+                "gossip_fanout": gossip_fanout,
+                "anti_entropy_interval_ms": anti_entropy_interval_ms,
+            },
             "adopt_links": self.adopt_links,
             "succession": succession,
             "clients_insecure": self.clients_insecure,
@@ -132,6 +146,7 @@ mod tests {
                 port: 7,
                 listens_at: None,
                 http_port: HttpPort::Shared,
+                gossip_port: None,
                 neighbors: vec!["B".into()],
                 holds_data: true,
             };

@@ -8,7 +8,8 @@ use overlay_ingest::DateRange;
 
 use super::error::{ConfigFault, Problems};
 use super::read::{Draft, DraftProcess};
-use super::{DatasetConfig, HttpPort, TeamConfig, is_loopback, join_host_port};
+use super::{DatasetConfig, HttpPort, MembershipConfig, TeamConfig, is_loopback, join_host_port};
+use crate::cluster::failure_detector::SUSPECTED_AFTER_PROBES;
 use crate::routing::{self, Graph, Link, NodeId, Replicas, Role, Team};
 use crate::suggestion::suggestion;
 
@@ -23,6 +24,9 @@ pub(super) fn check(draft: &Draft, problems: &Problems) {
     }
     if let (Some(replicas), Some(replicas_min)) = (draft.replicas, draft.replicas_min) {
         check_replicas_min(replicas, replicas_min, "replicas_min", problems);
+    }
+    if let Some(membership) = &draft.membership {
+        check_membership(membership, "membership.down_after_ms", problems);
     }
     if let Some(processes) = &draft.processes {
         check_ids(processes, problems);
@@ -46,6 +50,16 @@ pub(super) fn check_replicas_min(replicas: Replicas, replicas_min: Option<u32>, 
     {
         let wrong = ConfigFault::new(format!("must be at most replicas (is {least} > {replicas})"));
         problems.add(path, wrong.hint("more copies than replicas are never made"));
+    }
+}
+
+/// A member is probed, then suspected, then down.
+pub(super) fn check_membership(membership: &MembershipConfig, path: &str, problems: &Problems) {
+    let (down, suspect) = (membership.down_after_ms, membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES));
+    if down <= suspect {
+        let what =
+            format!("must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms (is {down} ms, that is {suspect})");
+        problems.add(path, ConfigFault::new(what).hint("who is suspected needs time to answer"));
     }
 }
 

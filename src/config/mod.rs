@@ -20,7 +20,9 @@ mod variables;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::IpAddr;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use overlay_ingest::{Date, DateRange};
 
@@ -30,6 +32,7 @@ pub use fingerprint::Fingerprint;
 pub use overrides::Overrides;
 pub use value::{is_name, is_table_name};
 
+use crate::cluster::ProbeSettings;
 use crate::delivery::chunking;
 use crate::routing::forwarding;
 use crate::routing::{Graph, Link, MemberRole, NodeId, Replicas, Role, Team, Topology};
@@ -78,12 +81,13 @@ pub struct Config {
     /// has days which the next one has not costs their memory and disk.
     pub versions_kept: usize,
     /// Seconds for which a member that holds data may be away before others make copies of its partitions; default 15.
-    /// They begin when it is taken for dead, 5 s after its last word. Lower heals sooner, and copies in vain when a
+    /// They begin when it is taken for dead, see [`MembershipConfig`]. Lower heals sooner, and copies in vain when a
     /// node is only started again.
     pub repair_after_s: u64,
     /// After how many seconds a copy that could not be made is tried again; default 10. Otherwise copies are made when
     /// something changes.
     pub repair_interval_s: u64,
+    pub membership: MembershipConfig,
     /// Whether a node cut off from the Leader may open a link that is not configured; default true. Without it the
     /// loss of a cut node hides what is behind it.
     pub adopt_links: bool,
@@ -102,6 +106,35 @@ pub struct Config {
     /// The process that this is the configuration of, if it joined a running overlay: the others do not have it in
     /// theirs. No key of the file.
     pub joined: Option<NodeId>,
+}
+
+/// How members watch each other, and spread what they know. Counts at each node for itself, so hosts may differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MembershipConfig {
+    /// Between two probes of a member; default 500. Lower notices a death sooner, and costs a datagram more a second.
+    pub probe_interval_ms: u64,
+    /// About how long from a member's last word until it counts as down; default 5,000. It is suspected after some three
+    /// probes, and has the rest to refute that. Lower takes slow ones for dead.
+    pub down_after_ms: u64,
+    /// Between two rounds in which a member tells others what is new; default 5,000.
+    pub gossip_interval_ms: u64,
+    /// How many members it tells in a round; default 2.
+    pub gossip_fanout: usize,
+    /// Between two requests for another member's list of members, and two tries of those that are down; default 30,000.
+    pub anti_entropy_interval_ms: u64,
+}
+
+impl MembershipConfig {
+    /// The same for the failure detector.
+    pub fn probes(&self) -> ProbeSettings {
+        ProbeSettings {
+            probe_interval: Duration::from_millis(self.probe_interval_ms),
+            down_after: Duration::from_millis(self.down_after_ms),
+            gossip_interval: Duration::from_millis(self.gossip_interval_ms),
+            gossip_fanout: NonZeroUsize::new(self.gossip_fanout).unwrap_or(NonZeroUsize::MIN),
+            anti_entropy_interval: Duration::from_millis(self.anti_entropy_interval_ms),
+        }
+    }
 }
 
 /// A data set that is served, and where its files are.
@@ -192,6 +225,8 @@ pub struct ProcessConfig {
     /// `host` and `port` of a process that is dialled elsewhere, such as 0.0.0.0 in a container.
     pub listens_at: Option<(String, u16)>,
     pub http_port: HttpPort,
+    /// The UDP port at which it is probed, which it tells the others; 0: any. By default the number of its port for gRPC.
+    pub gossip_port: Option<u16>,
     /// The links of the overlay; each is listed at both ends.
     pub neighbors: Vec<NodeId>,
     /// Whether it is given partitions; by default all but the Leader are.

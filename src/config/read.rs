@@ -23,6 +23,7 @@ pub(super) struct Draft {
     pub versions_kept: Option<usize>,
     pub repair_after_s: Option<u64>,
     pub repair_interval_s: Option<u64>,
+    pub membership: Option<MembershipConfig>,
     pub adopt_links: Option<bool>,
     pub succession: Option<Vec<NodeId>>,
     pub clients_insecure: Option<bool>,
@@ -40,6 +41,7 @@ pub(super) struct DraftProcess {
     pub port: Option<u16>,
     pub listens_at: Option<(String, u16)>,
     pub http_port: Option<HttpPort>,
+    pub gossip_port: Option<Option<u16>>,
     pub neighbors: Option<Vec<NodeId>>,
     /// The flag as given, or what the role implies.
     pub holds_data: Option<bool>,
@@ -58,6 +60,7 @@ impl Draft {
                 port: draft.port?,
                 listens_at: draft.listens_at,
                 http_port: draft.http_port?,
+                gossip_port: draft.gossip_port?,
                 neighbors: draft.neighbors?,
                 holds_data: draft.holds_data?,
             };
@@ -73,6 +76,7 @@ impl Draft {
             versions_kept: self.versions_kept?,
             repair_after_s: self.repair_after_s?,
             repair_interval_s: self.repair_interval_s?,
+            membership: self.membership?,
             adopt_links: self.adopt_links?,
             succession: self.succession?,
             clients_insecure: self.clients_insecure?,
@@ -98,6 +102,7 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
         versions_kept: root.or("versions_kept", 2, count(1, 100)),
         repair_after_s: root.or("repair_after_s", 15, whole(0, 86_400)),
         repair_interval_s: root.or("repair_interval_s", 10, repair_interval_s),
+        membership: root.section_or_empty("membership").and_then(read_membership),
         adopt_links: root.or("adopt_links", true, flag),
         succession: if root.has("succession") { read_ids(&root, "succession", problems) } else { Some(Vec::new()) },
         clients_insecure: root.or("clients_insecure", false, flag),
@@ -107,6 +112,22 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
     };
     root.close();
     Some(draft)
+}
+
+fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
+    let probe_interval_ms = section.or("probe_interval_ms", 500, interval_ms);
+    let down_after_ms = section.or("down_after_ms", 5_000, interval_ms);
+    let gossip_interval_ms = section.or("gossip_interval_ms", 5_000, interval_ms);
+    let gossip_fanout = section.or("gossip_fanout", 2, gossip_fanout);
+    let anti_entropy_interval_ms = section.or("anti_entropy_interval_ms", 30_000, interval_ms);
+    section.close();
+    Some(MembershipConfig {
+        probe_interval_ms: probe_interval_ms?,
+        down_after_ms: down_after_ms?,
+        gossip_interval_ms: gossip_interval_ms?,
+        gossip_fanout: gossip_fanout?,
+        anti_entropy_interval_ms: anti_entropy_interval_ms?,
+    })
 }
 
 /// One data set, `dataset`, or several, `datasets`.
@@ -260,8 +281,9 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
         }
     };
     let http_port = section.or("http_port", HttpPort::Shared, http_port);
+    let gossip_port = section.or("gossip_port", None, |tree| whole_u16(0)(tree).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
     let holds_data = section.or("holds_data", role != Some(Role::Leader), flag);
     section.close();
-    DraftProcess { role, team, host, port, listens_at, http_port, neighbors, holds_data }
+    DraftProcess { role, team, host, port, listens_at, http_port, gossip_port, neighbors, holds_data }
 }

@@ -234,6 +234,15 @@ pub(super) fn replicas_min(tree: &Tree) -> Result<u32, ConfigFault> {
     whole_u32(1, 1000)(tree)
 }
 
+/// Milliseconds between two things that members do, up to an hour.
+pub(super) fn interval_ms(tree: &Tree) -> Result<u64, ConfigFault> {
+    whole(10, 3_600_000)(tree)
+}
+
+pub(super) fn gossip_fanout(tree: &Tree) -> Result<usize, ConfigFault> {
+    count(1, 1000)(tree)
+}
+
 pub(super) fn repair_interval_s(tree: &Tree) -> Result<u64, ConfigFault> {
     whole(1, 86_400)(tree)
 }

@@ -4,10 +4,10 @@
 
 use std::ffi::OsString;
 
-use super::check::check_replicas_min;
+use super::check::{check_membership, check_replicas_min};
 use super::error::{ConfigFault, Problems};
 use super::json::Tree;
-use super::value::{repair_interval_s, replicas_min};
+use super::value::{gossip_fanout, interval_ms, repair_interval_s, replicas_min};
 use super::{Config, ConfigError};
 
 impl Config {
@@ -25,6 +25,21 @@ impl Config {
                 told.push(format!("{name} is set: {key} is {became}"));
             }
         };
+        let membership = &mut changed.membership;
+        for (name, key, setting) in [
+            ("GOSSIP_INTERVAL", "membership.gossip_interval_ms", &mut membership.gossip_interval_ms),
+            ("ANTI_ENTROPY_INTERVAL", "membership.anti_entropy_interval_ms", &mut membership.anti_entropy_interval_ms),
+            ("HEARTBEAT_TIMEOUT", "membership.down_after_ms", &mut membership.down_after_ms),
+        ] {
+            apply(name, key, &mut |text| {
+                *setting = interval_ms(&milliseconds(text)?)?;
+                Ok(setting.to_string())
+            });
+        }
+        apply("GOSSIP_FANOUT", "membership.gossip_fanout", &mut |text| {
+            membership.gossip_fanout = gossip_fanout(&number(text))?;
+            Ok(membership.gossip_fanout.to_string())
+        });
         apply("REPAIR_INTERVAL", "repair_interval_s", &mut |text| {
             let seconds = match milliseconds(text)? {
                 Tree::Whole(milliseconds) if milliseconds % 1000 == 0 => Tree::Whole(milliseconds / 1000),
@@ -43,6 +58,7 @@ impl Config {
                 // What each is alone may not fit to the others.
                 let problems = Problems::default();
                 check_replicas_min(changed.replicas, changed.replicas_min, "MIN_CHUNK_REPLICAS", &problems);
+                check_membership(&changed.membership, "HEARTBEAT_TIMEOUT", &problems);
                 problems.into_vec()
             }
             some => some,
@@ -92,24 +108,42 @@ mod tests {
     fn variables_of_an_earlier_system_take_the_place_of_keys() {
         let mut config = load("one_host.json");
         let before = config.clone();
-        assert_eq!(apply(&mut config, &[("REPAIR_INTERVAL", ""), ("PATH", "/bin")]).unwrap(), Vec::<String>::new());
+        assert_eq!(apply(&mut config, &[("GOSSIP_INTERVAL", ""), ("PATH", "/bin")]).unwrap(), Vec::<String>::new());
         assert_eq!(config, before);
-        let error = apply(&mut config, &[("REPAIR_INTERVAL", "1m"), ("MIN_CHUNK_REPLICAS", "0")]).unwrap_err();
+        let set = [
+            ("GOSSIP_INTERVAL", "2.5"),
+            ("GOSSIP_FANOUT", "3"),
+            ("ANTI_ENTROPY_INTERVAL", "1m"),
+            ("HEARTBEAT_TIMEOUT", "1"),
+            ("MIN_CHUNK_REPLICAS", "0"),
+        ];
+        let error = apply(&mut config, &set).unwrap_err();
         let wrong: Vec<&str> = error.problems().iter().map(|problem| problem.path.as_str()).collect();
-        assert_eq!(wrong, ["REPAIR_INTERVAL", "MIN_CHUNK_REPLICAS"]);
-        assert!(apply(&mut config, &[("REPAIR_INTERVAL", "60"), ("MIN_CHUNK_REPLICAS", "0")]).is_err());
+        assert_eq!(wrong, ["ANTI_ENTROPY_INTERVAL", "MIN_CHUNK_REPLICAS"]);
         assert_eq!(config, before, "all or nothing");
-        for (name, value, words) in
-            [("MIN_CHUNK_REPLICAS", "3", "at most replicas"), ("REPAIR_INTERVAL", "500ms", "from 1 to 86400")]
-        {
+        for (name, value, words) in [
+            ("HEARTBEAT_TIMEOUT", "1", "more than 3 × probe_interval_ms"),
+            ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
+            ("REPAIR_INTERVAL", "500ms", "from 1 to 86400"),
+            ("GOSSIP_FANOUT", "-2", "from 1 to 1000"),
+        ] {
             let error = apply(&mut config, &[(name, value)]).unwrap_err().to_string();
             assert!(error.contains(name) && error.contains(words), "{error}");
         }
-        let told = apply(&mut config, &[("REPAIR_INTERVAL", "60s"), ("MIN_CHUNK_REPLICAS", "1")]).unwrap();
-        assert_eq!(
-            told,
-            ["REPAIR_INTERVAL is set: repair_interval_s is 60", "MIN_CHUNK_REPLICAS is set: replicas_min is 1"]
-        );
+        let set = [
+            ("GOSSIP_INTERVAL", "2.5"),
+            ("GOSSIP_FANOUT", "3"),
+            ("ANTI_ENTROPY_INTERVAL", "60s"),
+            ("HEARTBEAT_TIMEOUT", "30"),
+            ("REPAIR_INTERVAL", "60"),
+            ("MIN_CHUNK_REPLICAS", "1"),
+        ];
+        let told = apply(&mut config, &set).unwrap();
+        assert_eq!(told.len(), set.len());
+        assert_eq!(told[0], "GOSSIP_INTERVAL is set: membership.gossip_interval_ms is 2500");
+        let membership = &config.membership;
+        assert_eq!((membership.gossip_interval_ms, membership.gossip_fanout), (2_500, 3));
+        assert_eq!((membership.anti_entropy_interval_ms, membership.down_after_ms), (60_000, 30_000));
         assert_eq!((config.repair_interval_s, config.replicas_min), (60, Some(1)));
     }
 }

@@ -50,6 +50,7 @@ fn says(node: &str, known: &str) -> Announcement {
         on_disk: Arc::default(),
         copies: Arc::default(),
         shared_digest: 0,
+        gossip_port: None,
         load: Load::default(),
         placement: None,
     }

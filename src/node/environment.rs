@@ -12,11 +12,12 @@ use tokio::runtime::Handle;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::threads::{self, PlanRuntime};
+use super::threads::{self, SideRuntime};
 use crate::moment::Moment;
 use crate::scheduling::cpu_pool::{CpuPool, Workers, charged_by};
 use crate::scheduling::executor::Clock;
 use crate::transport::connector::{SharedConnector, Tcp};
+use crate::transport::datagrams::{DatagramNetwork, Udp};
 use crate::transport::listener::Listener;
 
 /// Fills a buffer with bytes that nobody can guess.
@@ -27,6 +28,7 @@ pub type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
 pub struct Environment {
     pub connector: SharedConnector,
     pub listener: Arc<dyn Listener>,
+    pub datagrams: Arc<dyn DatagramNetwork>,
     pub entropy: Entropy,
     pub threads: Threads,
     pub disk: Disk,
@@ -35,7 +37,7 @@ pub struct Environment {
 /// Where a node computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Threads {
-    /// On threads of its own: for scans, for plans, and for SQL.
+    /// On threads of its own: for scans, for plans, for SQL, and for probes.
     Own,
     /// On those of the runtime on which it is started, in turn with everything else there. Computing takes no time
     /// then.
@@ -48,6 +50,7 @@ impl Environment {
         Environment {
             connector: Arc::new(Tcp),
             listener: Arc::new(Tcp),
+            datagrams: Arc::new(Udp),
             entropy: Arc::new(|bytes| getrandom::fill(bytes).map_err(io::Error::other)),
             threads: Threads::Own,
             disk: Disk::default(),
@@ -82,10 +85,18 @@ impl Threads {
     }
 
     /// Those that plans run on.
-    pub(super) fn plans(self, width: usize) -> io::Result<PlanRuntime> {
+    pub(super) fn plans(self, width: usize) -> io::Result<SideRuntime> {
         match self {
-            Threads::Own => PlanRuntime::start(width),
-            Threads::Callers => Ok(PlanRuntime::Callers(Handle::current())),
+            Threads::Own => SideRuntime::for_plans(width),
+            Threads::Callers => Ok(SideRuntime::Callers(Handle::current())),
+        }
+    }
+
+    /// The one that answers probes.
+    pub(super) fn probes(self) -> io::Result<SideRuntime> {
+        match self {
+            Threads::Own => SideRuntime::for_probes(),
+            Threads::Callers => Ok(SideRuntime::Callers(Handle::current())),
         }
     }
 

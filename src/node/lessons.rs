@@ -113,6 +113,11 @@ impl LessonsInForce {
         Arc::new(DisturbedConnector { connector, now: Arc::new(move || in_force.0.lock().between(&me, &peer)) })
     }
 
+    /// Whether the two are not to hear each other.
+    pub fn is_cut(&self, me: &NodeId, peer: &NodeId) -> bool {
+        self.0.lock().between(me, peer).is_cut
+    }
+
     /// Reads again and again.
     pub async fn follow(self, config: Arc<Config>) -> std::convert::Infallible {
         loop {

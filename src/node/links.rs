@@ -1,4 +1,4 @@
-//! The tasks that keep this node's links: hello, then news as it comes, at least once a second.
+//! The tasks that keep this node's links: hello, then news as it comes, and without any an empty word a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,9 @@ use tokio::time::Instant;
 
 use super::context::NodeContext;
 use super::lessons::LessonsInForce;
-use super::membership::{FORGET_AFTER, Membership};
+use super::membership::Membership;
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
-use crate::routing::announcements::Load;
 use crate::routing::{JoinedNodes, NodeId};
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::SharedConnector;
@@ -83,8 +82,9 @@ pub async fn keep_link(
 ) -> String {
     let mut link = link;
     let is_configured = hello.kind == LinkKind::Configured;
+    let down_after = membership.config().membership.probes().down_after;
     // Who is asked to take a link and is not there is not waited for.
-    let mut patience = if hello.kind == LinkKind::Adopted { Duration::ZERO } else { FORGET_AFTER };
+    let mut patience = if hello.kind == LinkKind::Adopted { Duration::ZERO } else { down_after };
     let mut heard = Instant::now();
     let news = membership.news(&neighbor);
     // The connection before this one, if it did not answer in time: its scans may only be waiting for a busy peer.
@@ -131,7 +131,7 @@ pub async fn keep_link(
         membership.at_least_incarnation(greeted.newest_incarnation);
         membership.greeted(&neighbor, greeted.nonce);
         silent = None;
-        (patience, heard) = (FORGET_AFTER, Instant::now());
+        (patience, heard) = (down_after, Instant::now());
         loop {
             // Marked before reading, so that what comes in between wakes the next round.
             let _ = news.notified().now_or_never();
@@ -195,14 +195,12 @@ fn replaced(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks) -> PeerLi
     std::mem::replace(link, next)
 }
 
-/// Speaks every second, and forgets who does not.
-pub async fn keep_announcing(membership: Arc<Membership>, load: impl Fn() -> Load + Send) {
+/// Looks every second for what time alone changes: links that are silent, members that were waited for.
+pub async fn keep_announcing(membership: Arc<Membership>) {
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        membership.expire();
-        membership.set_load(load());
         membership.announce_self();
     }
 }

@@ -31,6 +31,7 @@ mod memory;
 mod memory_account;
 pub mod os;
 mod peers;
+mod probing;
 mod query_failure;
 mod query_runner;
 mod query_service;
@@ -71,10 +72,10 @@ use context::NodeContext;
 use log_stream::LogStreams;
 use memory_account::MemoryAccount;
 use query_runner::QueryRunner;
-use threads::PlanRuntime;
+use threads::SideRuntime;
 
 /// Changes with every change of the wire that old nodes do not understand.
-pub const PROTOCOL_VERSION: u32 = 5;
+pub const PROTOCOL_VERSION: u32 = 6;
 
 /// How long a draining node lets running queries end.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
@@ -105,7 +106,7 @@ pub struct Node {
     close: watch::Sender<bool>,
     shutdown: watch::Receiver<Option<bool>>,
     log: Arc<LogStreams>,
-    _plans: PlanRuntime,
+    _threads: [SideRuntime; 2],
     http_address: Option<String>,
     data_remark: Option<String>,
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use overlay_ingest::PartitionId;
 
-use super::membership::FORGET_AFTER;
+use super::membership::STARTUP_GRACE;
 use super::query_failure::{expired, plan_failure};
 use super::query_runner::{QueryRunner, ReadyPlan};
 use crate::api::failure::Failure;
@@ -109,7 +109,7 @@ impl QueryRunner {
 
     /// Whether those who live may not have spoken yet, because this node has only just started.
     fn is_young(&self) -> bool {
-        self.node.now().since_start() < FORGET_AFTER
+        self.node.now().since_start() < STARTUP_GRACE
     }
 
     /// Members of which nobody knows what they have, as a failure; and whether their word may come in a moment.
@@ -120,7 +120,7 @@ impl QueryRunner {
         let message = format!("{names} {verb} never announced, so nobody knows which dates are missing");
         let failure = self.node.fail(Reason::NeverAnnounced, message);
         // One that is heard lacks only its list, which was asked for already.
-        let is_heard = |node: &NodeId| self.node.membership.heard_ago(node).is_some();
+        let is_heard = |node: &NodeId| self.node.membership.is_there(node);
         let is_coming = self.is_young() || members.iter().any(is_heard);
         Some((Failure { node: Some(first.clone()), ..failure }, is_coming))
     }

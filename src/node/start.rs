@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use overlay_ingest::lengths::in_32_bits;
 use overlay_ingest::schema::observations;
 use overlay_ingest::{Copies, DateRange};
 use parking_lot::Mutex;
@@ -28,14 +29,15 @@ use super::known_hosts::KnownHosts;
 use super::lessons::LessonsInForce;
 use super::links::{Dialer, keep_announcing, keep_link};
 use super::log_stream::LogStreams;
-use super::membership::{self, Membership};
+use super::membership::{self, Membership, ProcessFacts};
 use super::peers::Peers;
+use super::probing::{GossipPort, Prober};
 use super::query_runner::QueryRunner;
 use super::query_service::QueryService;
 use super::spool_files::Spool;
 use super::sql_threads::SqlThreads;
 use super::state_dir::StateDir;
-use super::threads::{PlanRuntime, thread_budget};
+use super::threads::{SideRuntime, thread_budget};
 use super::trace::Tracer;
 use super::uploads::{self, Uploads, keep_uploads};
 use super::view::StatusView;
@@ -79,13 +81,20 @@ impl Node {
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
         let (port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
+        let probes = environment.threads.probes().map_err(|error| cannot_start(&error))?;
+        let gossip = GossipPort::open(&process, port.number, &environment, probes.handle()).await?;
         let data = open_data(&config, &process, &state_dir, &environment).await?;
 
         let clock = environment.clock();
-        let nonce = environment.number().map_err(|error| cannot_start(&error))?;
+        let facts = ProcessFacts {
+            nonce: environment.number().map_err(|error| cannot_start(&error))?,
+            address: port.address.as_str().into(),
+            gossip_port: gossip.advertised,
+            cores: in_32_bits(thread_budget(&config)),
+        };
         let list = |before: Option<&[_]>| data.as_ref().and_then(|data| data.all_days(before));
         let (of, time) = (Arc::clone(&config), Arc::clone(&clock));
-        let membership = Membership::new(id.clone(), of, time, state_dir, list, nonce, &port.address)?;
+        let membership = Membership::new(id.clone(), of, time, state_dir, list, facts)?;
         let uploads = open_uploads(&membership, &environment).await?;
         uploads::tell(&uploads, &membership, data.as_deref());
         let (shutdown, shutdown_seen) = watch::channel(None);
@@ -163,13 +172,15 @@ impl Node {
             HttpPort::Shared | HttpPort::Own(_) => front::http_routes(&clients.any_node, &process.host),
         };
         let fronts = front::grpc_routes(&clients.any_node).merge(http.clone());
-        let let_in = KeyCheck(key);
+        let let_in = KeyCheck(key.clone());
         let end = closed(closing.clone());
         let (health, serving) = server::serve(port.incoming, Arc::new(peers), clients, fronts, let_in, end);
         node.membership.state_dir().write_address(&node.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
+        let prober = Prober { node: Arc::clone(&node), port: gossip, key, lessons: lessons.clone() };
+        prober.start(&mut tasks, probes.handle(), closed(closing.clone()));
         let http_address = http_port.as_ref().map(|port| port.address.clone());
         if let Some(port) = http_port {
             node.membership.state_dir().write_http_address(&port.address)?;
@@ -207,7 +218,7 @@ impl Node {
             close,
             shutdown: shutdown_seen,
             log,
-            _plans: plans,
+            _threads: [plans, probes],
             http_address,
             data_remark,
         })
@@ -222,6 +233,8 @@ fn cannot_start(error: &dyn std::fmt::Display) -> NodeError {
 struct Port {
     /// As it is dialled.
     address: String,
+    /// As it is bound.
+    number: u16,
     incoming: Incoming,
     places: Arc<ConnectionLimiter>,
 }
@@ -270,12 +283,14 @@ impl Port {
         if let Some(before) = before.filter(|_| port == 0) {
             let address = join_host_port(host, before);
             if let Ok((_, incoming)) = listen(address.clone()).await {
-                return Ok(Port { address, incoming, places });
+                return Ok(Port { address, number: before, incoming, places });
             }
         }
         let address = join_host_port(host, port);
         match listen(address.clone()).await {
-            Ok((bound, incoming)) => Ok(Port { address: join_host_port(host, bound.port()), incoming, places }),
+            Ok((bound, incoming)) => {
+                Ok(Port { address: join_host_port(host, bound.port()), number: bound.port(), incoming, places })
+            }
             Err(source) => Err((address, source)),
         }
     }
@@ -320,7 +335,7 @@ fn query_runner(
     node: &Arc<NodeContext>,
     links: &Arc<PeerLinks>,
     environment: &Environment,
-    plans: &PlanRuntime,
+    plans: &SideRuntime,
 ) -> Result<QueryRunner, NodeError> {
     let (config, clock) = (node.membership.config(), &node.clock);
     let threads = thread_budget(config);
@@ -419,6 +434,11 @@ fn keep_links(
             Ok(())
         });
     }
+    let announcing = keep_announcing(Arc::clone(&node.membership));
+    tasks.spawn(async move {
+        announcing.await;
+        Ok(())
+    });
     let (membership, clock) = (Arc::clone(&node.membership), Arc::clone(&node.clock));
     let adopting = adopted::keep_adopting(Arc::downgrade(adopted), membership, clock);
     tasks.spawn(async move {
@@ -427,17 +447,12 @@ fn keep_links(
     });
 }
 
-/// Starts what may start, ends what is overdue, and speaks of how busy the node is.
+/// Starts what may start, and ends what is overdue.
 fn keep_queries_going(
     tasks: &mut JoinSet<Result<(), NodeError>>,
     runner: &Arc<QueryRunner>,
     places: Arc<ConnectionLimiter>,
 ) {
-    let speaker = Arc::clone(runner);
-    tasks.spawn(async move {
-        keep_announcing(Arc::clone(&speaker.node.membership), move || speaker.load()).await;
-        Ok(())
-    });
     let keeper = Arc::clone(runner);
     tasks.spawn(async move {
         let mut ticks = tokio::time::interval(EXPIRE_INTERVAL);

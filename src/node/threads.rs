@@ -83,17 +83,17 @@ pub fn io_threads(config: &Config) -> usize {
     thread_budget(config).min(IO_THREADS_MAX)
 }
 
-/// The threads that plans run on.
-pub(super) enum PlanRuntime {
+/// Threads beside those that serve connections.
+pub(super) enum SideRuntime {
     /// Their own, which end when it is dropped. There always; taken only then.
     Own(Option<tokio::runtime::Runtime>),
     /// Those of whoever started the node.
     Callers(Handle),
 }
 
-impl PlanRuntime {
-    /// Starts so many threads, and at least [`PLAN_THREADS_MIN`].
-    pub fn start(threads: usize) -> io::Result<PlanRuntime> {
+impl SideRuntime {
+    /// Starts so many threads for plans, and at least [`PLAN_THREADS_MIN`].
+    pub fn for_plans(threads: usize) -> io::Result<SideRuntime> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads.max(PLAN_THREADS_MIN))
             .thread_name("plan")
@@ -102,21 +102,28 @@ impl PlanRuntime {
             .thread_stack_size(16 << 20)
             .enable_time()
             .build()?;
-        Ok(PlanRuntime::Own(Some(runtime)))
+        Ok(SideRuntime::Own(Some(runtime)))
+    }
+
+    /// Starts the one that answers probes.
+    pub fn for_probes() -> io::Result<SideRuntime> {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name("probe").on_thread_start(begin_to_serve).enable_all();
+        Ok(SideRuntime::Own(Some(builder.build()?)))
     }
 
     /// What tasks are spawned with.
     pub fn handle(&self) -> &Handle {
         match self {
-            PlanRuntime::Own(runtime) => runtime.as_ref().expect("it is taken only when this is dropped").handle(),
-            PlanRuntime::Callers(handle) => handle,
+            SideRuntime::Own(runtime) => runtime.as_ref().expect("it is taken only when this is dropped").handle(),
+            SideRuntime::Callers(handle) => handle,
         }
     }
 }
 
-impl Drop for PlanRuntime {
+impl Drop for SideRuntime {
     fn drop(&mut self) {
-        if let PlanRuntime::Own(runtime) = self
+        if let SideRuntime::Own(runtime) = self
             && let Some(runtime) = runtime.take()
         {
             // A runtime must not wait for its tasks inside another one, where a node starts, fails to, and ends.

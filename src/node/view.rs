@@ -12,6 +12,7 @@ use super::os;
 use super::query_runner::QueryRunner;
 use crate::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use crate::api::status::{MemberStatus, NodeStatus, PartitionStatus};
+use crate::cluster::MemberState;
 use crate::routing::NodeId;
 use crate::routing::announcements::NodeState;
 use crate::scheduling::admission::FlowCounters;
@@ -43,13 +44,17 @@ impl StatusView {
             .members
             .iter()
             .map(|(id, member)| {
-                let heard = membership.heard_ago(id);
+                let liveness = membership.liveness(id);
+                let is_alive = liveness.is_some_and(|(liveness, _)| liveness.state == MemberState::Alive);
+                let (incarnation, announcements) =
+                    membership.with_announcements(|said| said.newest(id)).unwrap_or_default();
                 let announced = membership.with_announcements(|said| said.get(id).map(|said| said.address.to_string()));
                 let (state, holds, links) = membership.with_announcements(|said| match said.get(id) {
                     Some(said) if !reachable.contains(id) => {
                         ("unreachable".to_owned(), said.holds.to_vec(), said.links.clone())
                     }
                     Some(said) => (said.state.name().to_owned(), said.holds.to_vec(), said.links.clone()),
+                    None if is_alive => ("unreachable".to_owned(), Vec::new(), Vec::new()),
                     None => ("dead".to_owned(), Vec::new(), Vec::new()),
                 });
                 MemberStatus {
@@ -63,7 +68,11 @@ impl StatusView {
                     partitions: holds.len() as u64,
                     links,
                     neighbors: topology.links.neighbors(id).cloned().collect(),
-                    heard_ms_ago: heard.map_or(u64::MAX, |ago| ago.as_millis() as u64),
+                    liveness: liveness.map_or(MemberState::Joining, |(liveness, _)| liveness.state).name().to_owned(),
+                    liveness_reason: liveness.map_or("", |(liveness, _)| liveness.reason).to_owned(),
+                    liveness_ms: liveness.map_or(0, |(_, since)| since.as_millis() as u64),
+                    incarnation,
+                    announcements,
                 }
             })
             .collect();

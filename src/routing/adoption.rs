@@ -20,7 +20,7 @@ use super::NodeId;
 
 use crate::moment::Moment;
 
-/// How long the Leader may be silent: three of its announcements. Less takes a busy Leader for a lost one.
+/// How long the Leader may be silent: three exchanges over a link. Less takes a busy Leader for a lost one.
 pub const SILENCE: Duration = Duration::from_secs(3);
 /// How long a node is without any link before it looks for one: long enough for a neighbour that is only started again.
 pub const ISOLATED_FOR: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// What a node knows when it decides.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaderContact {
-    /// When the newest announcement of the Leader came, by whatever way; `None` if the Leader counts as dead.
+    /// When a neighbour answered last from which links lead on to the Leader; `None` if there is none.
     pub leader_at: Option<Moment>,
     /// Whether links of the configuration that both ends report lead to the Leader.
     pub configured_path: bool,

@@ -1,5 +1,9 @@
-//! What every node last said of itself, and who counts as alive. It decides whether an announcement is news (and so
-//! is flooded on) and when a silent node is forgotten; sending, timers and what follows from a death are the node's.
+//! What every node last said of itself: the link-state database. It decides whether an announcement is news (and so is
+//! flooded on) and for how long it counts; sending and timers are the node's, who is alive is [`crate::cluster`]'s.
+//!
+//! A node announces itself when something has changed, and else never. What it said counts while links lead to it, and
+//! a little longer; then it is forgotten, until they do again. Neighbours compare a digest of all that counts, so what
+//! got lost comes a second later (anti-entropy).
 //!
 //! A node numbers its announcements: (incarnation, sequence), and the incarnation grows at each start. An announcement
 //! replaces all that its origin said before. The list of what a node knows is long and rarely changes; so most
@@ -20,6 +24,7 @@ use std::time::Duration;
 
 use overlay_ingest::PartitionId;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::known::UNLISTED;
 use super::{Graph, KnownPartition, Link, NodeId, Placement};
@@ -85,7 +90,7 @@ impl Load {
     }
 }
 
-/// All that a node says of itself, once a second.
+/// All that a node says of itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Announcement {
     pub origin: NodeId,
@@ -96,6 +101,8 @@ pub struct Announcement {
     pub state: NodeState,
     /// Where it listens; for people to see, since nodes go by the configuration.
     pub address: Arc<str>,
+    /// The UDP port at which it is probed; `None`: that with the number of the port at which it is dialled.
+    pub gossip_port: Option<u16>,
     /// The peers it hears. A link counts when both ends report it.
     pub links: Vec<NodeId>,
     /// `known_digest` of the list, or `UNLISTED` while the node has not read its files.
@@ -111,6 +118,7 @@ pub struct Announcement {
     pub copies: Arc<Vec<PartitionId>>,
     /// Digest of what all nodes should know alike: data sets that were added, and nodes that joined.
     pub shared_digest: u64,
+    /// Its load at rest. How busy it is travels with replies, see [`super::live_load`].
     pub load: Load,
     /// Where partitions should be; only the Leader says so.
     pub placement: Option<Arc<Placement>>,
@@ -122,7 +130,8 @@ impl Announcement {
         (self.incarnation, self.sequence)
     }
 
-    fn lacks_known(&self) -> bool {
+    /// Whether there is a list, and it is not here.
+    pub fn lacks_known(&self) -> bool {
         self.known.is_none() && self.known_digest != UNLISTED
     }
 }
@@ -143,39 +152,42 @@ pub enum Novelty {
     Impostor { incarnation: u64 },
 }
 
-/// The newest announcement of each node that is alive, this node's own included.
+/// The newest announcement of each node, this node's own included.
 #[derive(Debug)]
 pub struct Announcements {
     me: NodeId,
     configured: BTreeSet<NodeId>,
     forget_after: Duration,
-    alive: BTreeMap<NodeId, Heartbeat>,
-    /// The highest number ever accepted, per member; not forgotten when it dies.
-    newest: BTreeMap<NodeId, (u64, u64)>,
+    last: BTreeMap<NodeId, LastWord>,
     /// Counts the changes of what [`Announcements::graph`] gives.
     graph_version: u64,
 }
 
 #[derive(Debug)]
-struct Heartbeat {
+struct LastWord {
     announcement: Announcement,
-    at: Moment,
+    reach: Reach,
+}
+
+/// Whether links lead to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    Within,
+    OutSince(Moment),
+    Forgotten,
 }
 
 impl Announcements {
     /// Hears nobody yet; `announce` before the first `receive`, or old copies of this node's own words look like an
-    /// impostor's. `configured` are the only ids accepted; `forget_after` is how long a silent node counts as
-    /// alive (5 s; lower finds the dead sooner and takes a slow node for dead more easily; announcements come every
-    /// second).
+    /// impostor's. `configured` are the only ids accepted; `forget_after` is how long the word of a node counts to
+    /// which no link leads: time to adopt one.
     pub fn new(me: NodeId, configured: BTreeSet<NodeId>, forget_after: Duration) -> Announcements {
-        let (alive, newest) = (BTreeMap::new(), BTreeMap::new());
-        Announcements { me, configured, forget_after, alive, newest, graph_version: 0 }
+        Announcements { me, configured, forget_after, last: BTreeMap::new(), graph_version: 0 }
     }
 
-    /// Only these are heard from now on; what was heard of others is forgotten.
+    /// Only these are heard from now on; nothing is kept of others.
     pub fn configure(&mut self, members: BTreeSet<NodeId>) {
-        self.alive.retain(|node, _| members.contains(node));
-        self.newest.retain(|node, _| members.contains(node));
+        self.last.retain(|node, _| members.contains(node));
         self.configured = members;
         self.graph_version += 1;
     }
@@ -184,7 +196,7 @@ impl Announcements {
     /// changed. `own.known` must be the list (or `None` with `UNLISTED`).
     pub fn announce(&mut self, own: Announcement, now: Moment) -> Announcement {
         assert_eq!(own.origin, self.me, "a node announces itself only");
-        let before = self.alive.get(&self.me).map(|heard| heard.announcement.known_digest);
+        let before = self.get(&self.me).map(|said| said.known_digest);
         let mut to_flood = own.clone();
         if before == Some(own.known_digest) {
             to_flood.known = None;
@@ -198,12 +210,12 @@ impl Announcements {
         if !self.configured.contains(&announcement.origin) {
             return Novelty::Unconfigured;
         }
-        let newest = self.newest.get(&announcement.origin).copied();
+        let newest = self.newest(&announcement.origin);
         if announcement.origin == self.me {
             let is_mine = newest.is_some_and(|mine| announcement.number() <= mine);
             return if is_mine { Novelty::Stale } else { Novelty::Impostor { incarnation: announcement.incarnation } };
         }
-        let before = self.alive.get_mut(&announcement.origin).map(|heard| &mut heard.announcement);
+        let before = self.last.get_mut(&announcement.origin).map(|heard| &mut heard.announcement);
         if newest.is_some_and(|newest| announcement.number() <= newest) {
             // The one thing an equal announcement can still bring is the list that was asked for.
             if let Some(held) = before
@@ -228,35 +240,67 @@ impl Announcements {
         received
     }
 
-    /// Forgets the nodes that were silent for longer than `forget_after`, and names them. Never forgets this node.
-    pub fn expire(&mut self, now: Moment) -> Vec<NodeId> {
-        let is_silent = |heard: &Heartbeat| now.since(heard.at) > self.forget_after;
-        let dead: Vec<NodeId> = self
-            .alive
-            .iter()
-            .filter(|(node, heard)| **node != self.me && is_silent(heard))
-            .map(|(node, _)| node.clone())
-            .collect();
-        for node in &dead {
-            self.alive.remove(node);
-            self.graph_version += 1;
+    /// Finds out whom links lead to, after announcements were taken. Names those of them that had been forgotten.
+    pub fn find_reachable(&mut self, now: Moment) -> Vec<NodeId> {
+        let reachable = self.graph_of(|node| self.last_of(node)).reachable(&self.me);
+        let mut returned = Vec::new();
+        for (node, word) in &mut self.last {
+            if *node == self.me || reachable.contains(node) {
+                returned.extend((word.reach == Reach::Forgotten).then(|| node.clone()));
+                word.reach = Reach::Within;
+            } else if word.reach == Reach::Within {
+                word.reach = Reach::OutSince(now);
+            }
         }
-        dead
+        self.graph_version += returned.len() as u64;
+        returned
     }
 
-    /// The newest announcement of a node that is alive, with its list if that is here.
+    /// Whether links led to the node when that was found out last.
+    pub fn is_reachable(&self, node: &NodeId) -> bool {
+        self.last.get(node).is_some_and(|word| word.reach == Reach::Within)
+    }
+
+    /// Forgets nodes to which no link leads, if they have ended or it is for longer than `forget_after`, and names
+    /// them. Never forgets this node.
+    pub fn expire(&mut self, now: Moment, has_ended: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        let mut forgotten = Vec::new();
+        for (node, word) in &mut self.last {
+            if matches!(word.reach, Reach::OutSince(since) if now.since(since) > self.forget_after || has_ended(node)) {
+                word.reach = Reach::Forgotten;
+                forgotten.push(node.clone());
+            }
+        }
+        self.graph_version += forgotten.len() as u64;
+        forgotten
+    }
+
+    /// The announcement of a node that counts, with its list if that is here.
     pub fn get(&self, node: &NodeId) -> Option<&Announcement> {
-        self.alive.get(node).map(|heard| &heard.announcement)
+        self.last.get(node).filter(|word| word.reach != Reach::Forgotten).map(|word| &word.announcement)
     }
 
-    /// When a node that is alive was last heard.
-    pub fn heard_at(&self, node: &NodeId) -> Option<Moment> {
-        self.alive.get(node).map(|heard| heard.at)
+    /// The newest one, whether it counts or not.
+    pub fn last_of(&self, node: &NodeId) -> Option<&Announcement> {
+        self.last.get(node).map(|word| &word.announcement)
     }
 
-    /// The newest announcements of all nodes alive, by id; this node's own included.
+    /// All that count, by id; this node's own included.
     pub fn iter(&self) -> impl Iterator<Item = &Announcement> {
-        self.alive.values().map(|heard| &heard.announcement)
+        self.last.values().filter(|word| word.reach != Reach::Forgotten).map(|word| &word.announcement)
+    }
+
+    /// The same at two nodes that have nothing to tell each other.
+    pub fn digest(&self) -> u64 {
+        let mut digest = Xxh3::new();
+        for said in self.iter() {
+            let id = said.origin.as_str();
+            for number in [id.len() as u64, said.incarnation, said.sequence, said.lacks_known().into()] {
+                digest.update(&number.to_le_bytes());
+            }
+            digest.update(id.as_bytes());
+        }
+        digest.digest()
     }
 
     /// The announcement of a node to send to a neighbour that asked for the full one; `None` if the node is not alive
@@ -268,14 +312,18 @@ impl Announcements {
     /// The highest (incarnation, sequence) ever accepted of a node, dead or alive. A node that comes back with less
     /// lost its counter, and is told this number when it says hello.
     pub fn newest(&self, node: &NodeId) -> Option<(u64, u64)> {
-        self.newest.get(node).copied()
+        self.last_of(node).map(Announcement::number)
     }
 
-    /// The links that both ends report, among nodes alive.
+    /// The links that both ends report, among nodes whose word counts.
     pub fn graph(&self) -> Graph {
-        let reports = |from: &NodeId, to: &NodeId| self.get(from).is_some_and(|said| said.links.contains(to));
+        self.graph_of(|node| self.get(node))
+    }
+
+    fn graph_of<'a>(&self, said_by: impl Fn(&NodeId) -> Option<&'a Announcement>) -> Graph {
+        let reports = |from: &NodeId, to: &NodeId| said_by(from).is_some_and(|said| said.links.contains(to));
         let mut graph = Graph::default();
-        for announcement in self.iter() {
+        for announcement in self.last.keys().filter_map(&said_by) {
             for peer in announcement.links.iter().filter(|peer| reports(peer, &announcement.origin)) {
                 graph.insert(Link::between(&announcement.origin, peer));
             }
@@ -293,8 +341,8 @@ impl Announcements {
         if self.get(&origin).is_none_or(|before| before.links != announcement.links) {
             self.graph_version += 1;
         }
-        self.newest.insert(origin.clone(), announcement.number());
-        self.alive.insert(origin, Heartbeat { announcement, at: now });
+        let reach = if origin == self.me || self.is_reachable(&origin) { Reach::Within } else { Reach::OutSince(now) };
+        self.last.insert(origin, LastWord { announcement, reach });
     }
 }
 

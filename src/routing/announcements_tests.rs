@@ -24,6 +24,7 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         on_disk: Arc::default(),
         copies: Arc::default(),
         shared_digest: 0,
+        gossip_port: None,
         load: Load::default(),
         placement: None,
     }
@@ -69,7 +70,7 @@ fn a_node_knows_its_own_voice() {
     assert_eq!(heard.announce(full("A", 10, 2, list(2)), Moment::after(SECOND)).known, Some(list(2)));
     assert_eq!(heard.receive(full("A", 10, 1, list(1)), Moment::after(SECOND)), Novelty::Stale);
     assert_eq!(heard.receive(full("A", 10, 3, list(1)), Moment::after(SECOND)), Novelty::Impostor { incarnation: 10 });
-    assert!(heard.expire(Moment::after(100 * SECOND)).is_empty(), "a node never forgets itself");
+    assert!(heard.expire(Moment::after(100 * SECOND), |_| false).is_empty(), "a node never forgets itself");
     assert_eq!(heard.get(&"A".into()).unwrap().known, Some(list(2)));
 }
 
@@ -100,18 +101,17 @@ fn the_list_is_carried_over_only_under_its_digest() {
 }
 
 #[test]
-fn the_silent_are_forgotten_and_old_copies_do_not_revive_them() {
+fn those_out_of_reach_are_forgotten_and_old_copies_do_not_revive_them() {
     let mut heard = of("A");
     let b = NodeId::from("B");
     heard.receive(full("B", 1, 7, list(1)), Moment::after(SECOND));
-    assert!(heard.expire(Moment::after(6 * SECOND)).is_empty(), "5 s of silence are not more than 5 s");
-    assert_eq!(heard.heard_at(&b), Some(Moment::after(SECOND)));
-    assert_eq!(heard.expire(Moment::after(7 * SECOND)), vec![b.clone()]);
+    assert!(heard.expire(Moment::after(6 * SECOND), |_| false).is_empty(), "5 s of silence are not more than 5 s");
+    assert_eq!(heard.expire(Moment::after(7 * SECOND), |_| false), vec![b.clone()]);
     assert!(heard.get(&b).is_none());
     assert_eq!(heard.receive(full("B", 1, 6, list(1)), Moment::after(8 * SECOND)), Novelty::Stale);
     assert_eq!(heard.receive(full("B", 1, 7, list(1)), Moment::after(8 * SECOND)), Novelty::Stale);
     assert!(heard.get(&b).is_none());
-    assert_eq!(heard.receive(without_known(full("B", 1, 8, list(1))), Moment::after(8 * SECOND)), Novelty::NeedsKnown);
+    assert_eq!(heard.receive(without_known(full("B", 1, 8, list(1))), Moment::after(8 * SECOND)), Novelty::Fresh);
     assert!(heard.get(&b).is_some());
 }
 
@@ -132,9 +132,19 @@ fn a_link_needs_both_ends_alive() {
     assert_eq!(links(&heard), "B-C");
     heard.announce(Announcement { links: vec!["B".into()], ..full("A", 1, 0, list(1)) }, Moment::after(SECOND));
     assert_eq!(links(&heard), "A-B B-C");
-    say(&mut heard, "B", 6, &["A", "C"]);
-    heard.expire(Moment::after(7 * SECOND));
-    assert_eq!(links(&heard), "A-B", "C was forgotten");
+    let review = |heard: &mut Announcements, second: u32, has_ended| {
+        let now = Moment::after(second * SECOND);
+        format!("{:?} back, {:?} forgotten", heard.find_reachable(now), heard.expire(now, |_| has_ended))
+    };
+    assert_eq!(review(&mut heard, 100, true), "[] back, [] forgotten", "who is linked need not speak");
+    say(&mut heard, "B", 100, &["A"]);
+    assert_eq!(review(&mut heard, 100, false), "[] back, [] forgotten");
+    assert_eq!(review(&mut heard, 106, false), "[] back, [C] forgotten");
+    say(&mut heard, "B", 107, &["A", "C"]);
+    assert_eq!(review(&mut heard, 107, false), "[C] back, [] forgotten", "C may have noticed nothing");
+    assert_eq!(links(&heard), "A-B B-C");
+    say(&mut heard, "B", 108, &["A"]);
+    assert_eq!(review(&mut heard, 108, true), "[] back, [C] forgotten", "the dead are not waited for");
 }
 
 /// Nodes over a random graph whose messages are lost, doubled and reordered.

@@ -1,12 +1,10 @@
 //! How busy nodes are right now: what they said with their last replies, and what they were ordered to do since.
 //!
-//! Announcements tell a node's load once a second. A reply tells it at the moment of the reply, and the reader knows
-//! what it has ordered and not yet heard of; both are newer. It decides which word counts; what follows from it is the
-//! strategies'.
+//! A reply tells a node's load at the moment of the reply, and the reader knows what it has ordered and not yet heard of.
+//! What follows from it is the strategies'.
 //!
-//! Whatever is newer counts: an announcement takes the place of every reply before it. Where announcements stay away, a
-//! reply counts less with every moment, and after [`REPLY_COUNTS`] not at all: a load passes quickly, and a node that
-//! was once busy must not be passed over for ever.
+//! A reply counts less with every moment, and after [`REPLY_COUNTS`] the node is taken to be at rest: a load passes
+//! quickly, and a node that was once busy must not be passed over for ever.
 //!
 //! Invariant: one entry for each node that is told of; the caller tells only of configured ones.
 
@@ -17,7 +15,7 @@ use super::{Load, NodeId};
 
 use crate::moment::Moment;
 
-/// How long a reply counts. Higher trusts old replies; lower falls back to announcements, which are up to a second old.
+/// How long a reply counts, and an order without one. Higher trusts old replies; lower tries a busy node again sooner.
 pub const REPLY_COUNTS: Duration = Duration::from_secs(2);
 
 /// The newest replies.
@@ -40,10 +38,10 @@ impl LiveLoads {
         entry.ordered = 0;
     }
 
-    /// A node was ordered to scan so many partitions. `announced_at` is when it last announced itself.
-    pub fn ordered(&mut self, node: &NodeId, partitions: u32, announced_at: Option<Moment>, now: Moment) {
+    /// A node was ordered to scan so many partitions.
+    pub fn ordered(&mut self, node: &NodeId, partitions: u32, now: Moment) {
         let entry = self.0.entry(node.clone()).or_default();
-        if announced_at.is_some_and(|at| at > entry.ordered_at) {
+        if now.since(entry.ordered_at) >= REPLY_COUNTS {
             entry.ordered = 0;
         }
         entry.ordered = entry.ordered.saturating_add(partitions);
@@ -55,18 +53,13 @@ impl LiveLoads {
         self.0.get(node)?.replied.map(|(_, at)| at)
     }
 
-    /// How busy a node is, as far as known, given what it last announced and when.
-    pub fn load(&self, node: &NodeId, announced: Load, announced_at: Option<Moment>, now: Moment) -> Load {
-        let Some(entry) = self.0.get(node) else { return announced };
-        let is_newer = |at: Moment| announced_at.is_none_or(|announced_at| at >= announced_at);
-        let said = match entry.replied.filter(|(_, at)| is_newer(*at)) {
-            Some((replied, at)) => {
-                let age = now.since(at).as_secs_f32() / REPLY_COUNTS.as_secs_f32();
-                between(replied, announced, age.min(1.0))
-            }
-            None => announced,
-        };
-        let ordered = if is_newer(entry.ordered_at) { entry.ordered } else { 0 };
+    /// How busy a node is, as far as known, given its load at rest.
+    pub fn load(&self, node: &NodeId, at_rest: Load, now: Moment) -> Load {
+        let Some(entry) = self.0.get(node) else { return at_rest };
+        let said = entry.replied.map_or(at_rest, |(replied, at)| {
+            between(replied, at_rest, now.since(at).div_duration_f32(REPLY_COUNTS).min(1.0))
+        });
+        let ordered = if now.since(entry.ordered_at) < REPLY_COUNTS { entry.ordered } else { 0 };
         Load { queued: said.queued.saturating_add(ordered), ..said }
     }
 }
@@ -117,7 +110,7 @@ fn between(from: Load, to: Load, part: f32) -> Load {
         queued: count(from.queued, to.queued),
         // What a node is does not pass.
         capacity: from.capacity,
-        service_ms: mix(from.service_ms, to.service_ms),
+        service_ms: from.service_ms,
     }
 }
 
@@ -137,18 +130,17 @@ mod tests {
         Moment::after(ms(at))
     }
 
-    /// A node announced `announced` at 1000 ms and replied `replied` at the given time; so busy it counts at another.
+    /// A node announced `announced` and replied `replied` at the given time; so busy it counts at another.
     fn check(announced: u32, replied: (u32, u64), looked_at: u64, expected: u32) {
         let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
         live.replied(&node, busy(replied.0), at_ms(replied.1));
-        let load = live.load(&node, busy(announced), Some(at_ms(1_000)), at_ms(looked_at));
-        assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, expected, 4));
-        assert_eq!(live.load(&"C".into(), busy(announced), None, at_ms(looked_at)), busy(announced), "another node");
+        let load = live.load(&node, busy(announced), at_ms(looked_at));
+        assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, replied.0, 4));
+        assert_eq!(live.load(&"C".into(), busy(announced), at_ms(looked_at)), busy(announced), "another node");
     }
 
     #[test]
-    fn the_newer_word_counts_and_a_reply_fades_into_the_announcement() {
-        check(10, (90, 999), 1_000, 10);
+    fn a_reply_fades_into_the_announcement() {
         check(10, (90, 1_000), 1_000, 90);
         check(10, (90, 1_500), 1_500, 90);
         check(10, (90, 1_500), 2_000, 70);
@@ -178,20 +170,18 @@ mod tests {
     #[test]
     fn what_was_ordered_counts_until_the_node_speaks() {
         let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
-        let queued = |live: &LiveLoads, announced_at, now| {
-            live.load(&"B".into(), busy(0), Some(at_ms(announced_at)), at_ms(now)).queued
-        };
-        live.ordered(&node, 3, Some(at_ms(0)), at_ms(100));
-        live.ordered(&node, 4, Some(at_ms(0)), at_ms(110));
-        assert_eq!(queued(&live, 0, 120), 7);
+        let queued = |live: &LiveLoads, now| live.load(&"B".into(), busy(0), at_ms(now)).queued;
+        live.ordered(&node, 3, at_ms(100));
+        live.ordered(&node, 4, at_ms(110));
+        assert_eq!(queued(&live, 120), 7);
         live.replied(&node, busy(0), at_ms(130));
-        assert_eq!(queued(&live, 0, 140), 0, "its reply tells of what it has");
-        live.ordered(&node, 5, Some(at_ms(0)), at_ms(150));
-        assert_eq!((queued(&live, 0, 160), queued(&live, 155, 160)), (5, 0), "an announcement does so too");
-        live.ordered(&node, 1, Some(at_ms(155)), at_ms(170));
-        assert_eq!(queued(&live, 155, 180), 1);
-        live.ordered(&node, u32::MAX, Some(at_ms(155)), at_ms(170));
-        assert_eq!(queued(&live, 155, 180), u32::MAX);
+        assert_eq!(queued(&live, 140), 0, "its reply tells of what it has");
+        live.ordered(&node, 5, at_ms(150));
+        assert_eq!((queued(&live, 2_149), queued(&live, 2_150)), (5, 0), "what was cancelled gets no reply");
+        live.ordered(&node, 1, at_ms(2_170));
+        assert_eq!(queued(&live, 2_180), 1);
+        live.ordered(&node, u32::MAX, at_ms(2_170));
+        assert_eq!(queued(&live, 2_180), u32::MAX);
     }
 
     #[test]
@@ -200,7 +190,7 @@ mod tests {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
             let (mut replied, mut now, mut before) = (None, Moment::START, None);
-            let (announced, announced_at) = (busy(random.u32(..1_000)), at_ms(random.u64(..5_000)));
+            let announced = busy(random.u32(..1_000));
             for _ in 0..20 {
                 now += ms(random.u64(..700));
                 if random.u8(..5) == 0 {
@@ -208,7 +198,7 @@ mod tests {
                     live.replied(&node, load, now);
                     (replied, before) = (Some(load), None);
                 }
-                let load = live.load(&node, announced, Some(announced_at), now);
+                let load = live.load(&node, announced, now);
                 let other = replied.unwrap_or(announced);
                 let bounds = announced.active.min(other.active)..=announced.active.max(other.active);
                 assert!(bounds.contains(&load.active), "{load:?} is not in {bounds:?}, seed {seed}");
@@ -218,7 +208,7 @@ mod tests {
                 before = Some(distance);
             }
             now += REPLY_COUNTS;
-            assert_eq!(live.load(&node, announced, Some(announced_at), now).active, announced.active, "seed {seed}");
+            assert_eq!(live.load(&node, announced, now).active, announced.active, "seed {seed}");
         }
     }
 }

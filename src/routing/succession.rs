@@ -103,6 +103,7 @@ mod tests {
             on_disk: Arc::default(),
             copies: Arc::default(),
             shared_digest: 0,
+            gossip_port: None,
             load: Load::default(),
             placement: None,
         }

@@ -1,5 +1,5 @@
 //! The key that the nodes of a cluster have in common, and nobody else has. Calls between nodes carry it, and those that
-//! read a log, change a setting or end a node. Queries of clients do not.
+//! read a log, change a setting or end a node. Queries of clients do not. Datagrams are signed with it.
 //!
 //! It is sent as it is, and so are rows: whoever can read what goes over the network has both. Where that matters, the
 //! hosts need an encrypted network below, such as WireGuard.
@@ -19,6 +19,8 @@ use crate::api::reason::Reason;
 const HEADER: &str = "overlay-key";
 /// Hexadecimal digits of a key.
 const DIGITS: usize = 64;
+/// What [`ClusterKey::sign`] adds.
+pub const SIGNATURE_BYTES: usize = blake3::OUT_LEN;
 
 /// The key; by default there is none, and calls go without. Clones stay the same key when it is changed.
 #[derive(Clone, Default)]
@@ -67,12 +69,32 @@ impl ClusterKey {
         }
     }
 
+    /// The datagram behind its signature, which holds within the cluster of this name.
+    pub fn sign(&self, cluster: &str, datagram: &[u8]) -> Vec<u8> {
+        [signature(self.0.read().own.as_ref(), cluster, datagram).as_bytes(), datagram].concat()
+    }
+
+    /// The datagram that was signed; `None` if that was with another key, for another cluster, or another datagram.
+    pub fn verify<'a>(&self, cluster: &str, signed: &'a [u8]) -> Option<&'a [u8]> {
+        let (given, datagram) = signed.split_first_chunk::<SIGNATURE_BYTES>()?;
+        let ring = self.0.read();
+        // Hashes are compared in constant time.
+        let fits = |key| signature(key, cluster, datagram) == *given;
+        (fits(ring.own.as_ref()) || ring.other.as_ref().is_some_and(|other| fits(Some(other)))).then_some(datagram)
+    }
+
     /// Puts it into a call.
     pub(super) fn attach(&self, metadata: &mut MetadataMap) {
         if let Some(key) = &self.0.read().own {
             metadata.insert(HEADER, key.clone());
         }
     }
+}
+
+/// BLAKE3 in its keyed mode. Without a key it finds damage, and datagrams of other clusters.
+fn signature(key: Option<&AsciiMetadataValue>, cluster: &str, datagram: &[u8]) -> blake3::Hash {
+    let secret = [key.map_or(&[0; DIGITS][..], AsciiMetadataValue::as_bytes), cluster.as_bytes()].concat();
+    blake3::keyed_hash(&blake3::derive_key("overlay membership datagrams 1", &secret), datagram)
 }
 
 impl Interceptor for ClusterKey {
@@ -155,7 +177,9 @@ mod tests {
         let hears = |one: &ClusterKey, other: &ClusterKey| {
             let mut metadata = MetadataMap::new();
             other.attach(&mut metadata);
-            KeyCheck(one.clone()).check(&metadata).is_ok()
+            let takes_calls = KeyCheck(one.clone()).check(&metadata).is_ok();
+            assert_eq!(one.verify("ours", &other.sign("ours", b"ping")).is_some(), takes_calls);
+            takes_calls
         };
         for count in 0..=steps.len() {
             for other in [count, (count + 1).min(steps.len())] {
@@ -164,6 +188,19 @@ mod tests {
             }
         }
         assert!(!hears(&after(3), &before) && !hears(&before, &after(3)));
+    }
+
+    #[test]
+    fn a_datagram_is_taken_as_it_was_signed() {
+        let (own, signed) = (key("a"), key("a").sign("ours", b"ping"));
+        assert_eq!(own.verify("ours", &signed), Some(&b"ping"[..]));
+        assert_eq!(own.verify("theirs", &signed), None);
+        assert_eq!(own.verify("ours", &ClusterKey::default().sign("ours", b"ping")), None);
+        for bit in 0..signed.len() * 8 {
+            let mut damaged = signed.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!((own.verify("ours", &damaged), own.verify("ours", &signed[..bit / 8])), (None, None));
+        }
     }
 
     #[test]

@@ -332,6 +332,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         sequence: announcement.sequence,
         state: position(&STATES, &announcement.state),
         address: announcement.address.to_string(),
+        gossip_port: announcement.gossip_port.map_or(0, u32::from),
         links: names(&announcement.links),
         known_digest: announcement.known_digest,
         known: (announcement.known.as_ref())
@@ -399,6 +400,7 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         state: *state.ok_or_else(|| malformed(format!("{} is no state of a node", announcement.state)))?,
         // Nobody dials it, so what can be none is left out.
         address: Some(announcement.address).filter(|said| is_address(said)).unwrap_or_default().into(),
+        gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
         links: nodes(announcement.links),
         known_digest: announcement.known_digest,
         known,

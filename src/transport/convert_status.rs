@@ -41,7 +41,11 @@ pub(super) fn node_status_to_wire(status: NodeStatus) -> wire::NodeStatus {
                 partitions: member.partitions,
                 links: names(&member.links),
                 neighbors: names(&member.neighbors),
-                heard_ms_ago: member.heard_ms_ago,
+                liveness: member.liveness,
+                liveness_reason: member.liveness_reason,
+                liveness_ms: member.liveness_ms,
+                incarnation: member.incarnation,
+                announcements: member.announcements,
             })
             .collect(),
         partitions: status
@@ -88,7 +92,11 @@ pub(super) fn node_status_from_wire(status: wire::NodeStatus) -> Result<NodeStat
                 partitions: member.partitions,
                 links: nodes(member.links),
                 neighbors: nodes(member.neighbors),
-                heard_ms_ago: member.heard_ms_ago,
+                liveness: member.liveness,
+                liveness_reason: member.liveness_reason,
+                liveness_ms: member.liveness_ms,
+                incarnation: member.incarnation,
+                announcements: member.announcements,
             })
         })
         .collect::<Result<_, Failure>>()?;

@@ -3,6 +3,7 @@
 //! - [`connector`] says how a connection is made: TCP, or an in-process pipe; [`listener`] takes those that arrive, and
 //!   [`connection_limiter`] says how many stay, and whose; `counted_calls` whether they are in use, `request_bodies`
 //!   how much of unfinished requests is held, `unread_answers` how much of what nobody reads.
+//! - [`datagrams`] go between any two members, for their probes.
 //! - [`services`] are what a node must offer to be served; [`server`] serves them, some only to who has the
 //!   [`cluster_key`].
 //! - [`peer`] talks to a neighbour and implements [`crate::engine::exchange::scan_relay::RemoteScan`]; [`leader`] talks
@@ -24,6 +25,7 @@ mod convert_peer;
 mod convert_status;
 mod convert_trace;
 mod counted_calls;
+pub mod datagrams;
 pub mod datasets;
 pub mod disturbed;
 pub mod leader;

@@ -130,7 +130,7 @@ impl PeerLink {
         let mut client = self.client.clone();
         let reply = within(timeout, client.announce(message)).await?;
         let load = reply.load.map(load_from_wire).transpose()?;
-        Ok(NewsAnswer { wanted: nodes(reply.wanted), nonce: reply.nonce, load })
+        Ok(NewsAnswer { wanted: nodes(reply.wanted), nonce: reply.nonce, load, digest: reply.digest })
     }
 
     /// Visits what lies behind the neighbour.
@@ -286,5 +286,10 @@ pub(super) fn news_from_wire(request: wire::AnnounceRequest) -> Result<News, Fai
 }
 
 pub(super) fn news_answer_to_wire(answer: NewsAnswer) -> wire::AnnounceReply {
-    wire::AnnounceReply { wanted: names(&answer.wanted), nonce: answer.nonce, load: answer.load.map(load_to_wire) }
+    wire::AnnounceReply {
+        wanted: names(&answer.wanted),
+        nonce: answer.nonce,
+        load: answer.load.map(load_to_wire),
+        digest: answer.digest,
+    }
 }

@@ -80,6 +80,8 @@ pub struct NewsAnswer {
     pub nonce: u64,
     /// How busy the node is at this moment, if it says so.
     pub load: Option<Load>,
+    /// See [`crate::routing::Announcements::digest`].
+    pub digest: u64,
 }
 
 /// Asks for a copy of a partition.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use overlay::api::failure::Failure;
 use overlay::api::metrics::Metrics;
 use overlay::api::request::QuerySpec;
-use overlay::api::status::NodeStatus;
+use overlay::api::status::{MemberStatus, NodeStatus};
 use overlay::client::Client;
 use overlay::config::Config;
 use overlay::node::environment::Environment;
@@ -133,7 +133,14 @@ impl Running {
 impl Cluster {
     /// Data, configuration and every node, complete.
     pub async fn start(setup: Setup) -> Cluster {
+        Cluster::start_changed(setup, |_| {}).await
+    }
+
+    /// The same with another configuration.
+    pub async fn start_changed(setup: Setup, change: impl FnOnce(&mut Value)) -> Cluster {
         let mut cluster = Cluster::prepare(&setup);
+        change(&mut cluster.text);
+        cluster.config = parse(&cluster.text);
         for id in cluster.ids() {
             cluster.start_node(&id).await;
         }
@@ -213,8 +220,8 @@ impl Cluster {
         runtime.spawn(node.drain(PATIENCE)).await.expect("no panic");
     }
 
-    /// Stops a node's only thread, as SIGSTOP does: its connections stay and nothing answers. Dropping what is returned
-    /// lets it go on.
+    /// Stops the thread that serves a node's connections: they stay, and nothing but probes is answered. Dropping what is
+    /// returned lets it go on.
     pub fn freeze(&self, id: &str) -> Sender<()> {
         let (release, held) = channel::<()>();
         let (tell, told) = channel();
@@ -264,6 +271,11 @@ impl Cluster {
 
     pub async fn status(&self, id: &str) -> NodeStatus {
         self.client_of(id).status(CALL).await.unwrap_or_else(|error| panic!("no status of {id}: {error}"))
+    }
+
+    /// How the Leader sees a member.
+    pub async fn member(&self, id: &str) -> MemberStatus {
+        self.status("A").await.members.into_iter().find(|member| member.process_id == id.into()).expect("a member")
     }
 
     pub async fn metrics(&self) -> Metrics {

@@ -18,15 +18,8 @@ use crate::rows::assert_same;
 
 /// Six nodes with two replicas of everything, whose copies are made again as soon as a node is taken for dead.
 async fn started(limits: Value) -> Cluster {
-    let mut cluster = Cluster::prepare(&Setup { replicas: json!(2), limits, ..Setup::default() });
-    let mut text = cluster.text.clone();
-    text["repair_after_s"] = json!(0);
-    cluster.configure(text);
-    for id in cluster.ids() {
-        cluster.start_node(&id).await;
-    }
-    cluster.until_complete().await;
-    cluster
+    let setup = Setup { replicas: json!(2), limits, ..Setup::default() };
+    Cluster::start_changed(setup, |text| text["repair_after_s"] = json!(0)).await
 }
 
 fn copies(cluster: &Cluster, id: &str) -> PathBuf {

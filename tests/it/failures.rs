@@ -78,8 +78,7 @@ async fn check_whole(cluster: &Cluster, what: &str) -> Answer {
 
 async fn until_dead(cluster: &Cluster, id: &str) {
     until(&format!("{id} counts as dead"), async || {
-        let status = cluster.status("A").await;
-        let member = status.members.into_iter().find(|member| member.process_id == id.into()).expect("configured");
+        let member = cluster.member(id).await;
         if member.state == "dead" { Ok(()) } else { Err(format!("{member:?}")) }
     })
     .await;
@@ -169,7 +168,11 @@ async fn a_dead_team_leader_takes_along_only_what_is_behind_it() {
         assert_same(&answer.rows, &without(&cluster, &lost), what);
         assert_eq!(answer.footer.state, QueryState::Partial);
         until_dead(&cluster, "B").await;
-        until_dead(&cluster, "C").await;
+        until("C is forgotten, and not dead", async || match cluster.member("C").await {
+            member if member.partitions == 0 && member.state == "unreachable" && member.liveness == "alive" => Ok(()),
+            member => Err(format!("{member:?}")),
+        })
+        .await;
     }
 }
 

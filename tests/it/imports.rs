@@ -29,8 +29,9 @@ const SEES: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["api", "columnar", "delivery", "routing", "transport"]),
+    ("cluster", &["routing"]),
     ("columnar", &[]),
-    ("config", &["delivery", "routing", "scheduling"]),
+    ("config", &["cluster", "delivery", "routing", "scheduling"]),
     ("datasets", &["routing"]),
     ("delivery", &["api", "columnar", "scheduling"]),
     ("engine::range_predicate", &["columnar"]),
@@ -80,6 +81,7 @@ const SEES: &[(&str, &[&str])] = &[
         "node",
         &[
             "api",
+            "cluster",
             "columnar",
             "config",
             "datasets",

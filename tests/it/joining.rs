@@ -38,6 +38,7 @@ async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
         port: free.port(),
         listens_at: None,
         http_port: HttpPort::Shared,
+        gossip_port: None,
         neighbors: welcome.neighbors,
         holds_data: true,
     };

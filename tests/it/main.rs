@@ -32,6 +32,7 @@ mod imports;
 mod joining;
 mod leader_restart;
 mod live_load;
+mod membership;
 mod message_sizes;
 mod oracle;
 #[cfg(unix)]

@@ -14,12 +14,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
+use async_trait::async_trait;
 use fastrand::Rng;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use overlay::api::answer::QueryState;
 use overlay::api::reason::FailureKind;
 use overlay::api::request::QuerySpec;
+use overlay::api::status::NodeStatus;
 use overlay::client::Client;
 use overlay::config::Config;
 use overlay::node::environment::{Entropy, Environment, Threads};
@@ -27,11 +29,12 @@ use overlay::node::{Node, cluster_key};
 use overlay::routing::NodeId;
 use overlay::transport::connection_limiter::ConnectionLimiter;
 use overlay::transport::connector::{Connection, Connector, Incoming};
+use overlay::transport::datagrams::{DatagramNetwork, DatagramSocket};
 use overlay::transport::listener::{Listener, placed};
 use overlay_ingest::Disk;
 use overlay_ingest::disk::FileChange;
 use turmoil::Sim;
-use turmoil::net::{TcpListener, TcpStream};
+use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::asking::{Answer, range, read, sql};
 use crate::cluster::{Cluster, Graph, Setup, parse};
@@ -78,6 +81,46 @@ impl Listener for SimulatedNetwork {
             let accepted = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
             Ok((address, placed(accepted.boxed(), places)))
         })
+    }
+}
+
+/// Each datagram arrives so many times: with 0, a firewall lets none through.
+struct SimulatedDatagrams(u64);
+struct SimulatedSocket(UdpSocket, u64);
+
+impl SimulatedDatagrams {
+    fn of(seed: u64) -> SimulatedDatagrams {
+        SimulatedDatagrams([1, 1, 1, 2, 0][seed as usize % 5])
+    }
+}
+
+#[async_trait]
+impl DatagramNetwork for SimulatedDatagrams {
+    async fn bind(&self, _: &str) -> io::Result<Arc<dyn DatagramSocket>> {
+        Ok(Arc::new(SimulatedSocket(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?, self.0)))
+    }
+}
+
+#[async_trait]
+impl DatagramSocket for SimulatedSocket {
+    fn port(&self) -> io::Result<u16> {
+        Ok(PORT)
+    }
+
+    async fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
+        let (host, _) = address.split_once(':').expect("HOST:PORT");
+        Ok((turmoil::lookup(host), PORT).into())
+    }
+
+    async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        for _ in 0..self.1 {
+            self.0.send_to(datagram, to).await?;
+        }
+        Ok(())
+    }
+
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(self.0.recv_from(buffer).await?.0)
     }
 }
 
@@ -205,12 +248,16 @@ fn check(answer: &Answer, expected: Vec<(String, String)>) {
 /// What a client asked, when, and what became of it.
 type History = Arc<Mutex<Vec<String>>>;
 
-/// Whether everybody follows the first Leader.
-async fn has_one_leader(nodes: &[String]) -> bool {
+/// Whether everybody follows the first Leader, and has all others for alive; without datagrams, for suspect.
+async fn all_agree(nodes: &[String], seed: u64) -> bool {
+    let liveness = if SimulatedDatagrams::of(seed).0 == 0 { "suspect" } else { "alive" };
+    let has_all = |status: &NodeStatus| {
+        status.members.iter().all(|member| member.liveness == liveness || member.process_id == status.process_id)
+    };
     let clients = nodes.iter().map(|node| Client::over(Arc::new(SimulatedNetwork), node).named("client"));
     for client in clients {
         let status = client.status(Duration::from_secs(1)).await;
-        if !status.is_ok_and(|status| status.leader == "A".into()) {
+        if !status.is_ok_and(|status| status.leader == "A".into() && has_all(&status)) {
             return false;
         }
     }
@@ -253,7 +300,7 @@ async fn ask(prepared: Arc<Cluster>, seed: u64, history: History) -> turmoil::Re
         };
         history.lock().expect("no panic").push(format!("{begun:?} + {took:?}: {words}"));
         let is_whole = outcome.is_ok_and(|answer| answer.footer.coverage.is_complete());
-        if begun > TROUBLE && is_whole && has_one_leader(&nodes).await {
+        if begun > TROUBLE && is_whole && all_agree(&nodes, seed).await {
             return Ok(());
         }
         assert!(begun < TROUBLE + HEALED_AFTER, "it is not well again");
@@ -353,6 +400,7 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
     let environment = Environment {
         connector: Arc::new(SimulatedNetwork),
         listener: Arc::new(SimulatedNetwork),
+        datagrams: Arc::new(SimulatedDatagrams::of(seed)),
         entropy: entropy(seed),
         threads: Threads::Callers,
         disk: Disk::default(),

@@ -147,21 +147,20 @@ impl Sandbox {
         for id in ids {
             self.spawn(id)?;
         }
-        // The Leader may still believe in the old processes; what it hears once the new ones are ready is of those.
+        // The Leader may still believe in the old processes.
+        let mut incarnations = Vec::new();
         for id in ids {
             let pid = self.pid(id);
             let address = |place: &Sandbox| place.cluster().and_then(|(_, target)| target.address(id));
             let is_new = |status: &NodeStatus| Some(status.pid) == pid && status.state == "ready";
-            self.until(id.as_str(), address, |status| (!is_new(status)).then(|| format!("{id} is not ready"))).await?;
+            let missing = |status: &NodeStatus| (!is_new(status)).then(|| format!("{id} is not ready"));
+            incarnations.push((id, self.until(id.as_str(), address, missing).await?.incarnation));
         }
-        let ready = Instant::now();
         let missing = |status: &NodeStatus| {
-            let since = ready.elapsed().as_millis();
-            let is_old = |id: &&NodeId| {
-                let mut members = status.members.iter();
-                !members.any(|member| member.process_id == **id && u128::from(member.heard_ms_ago) < since)
+            let is_old = |(id, incarnation): &&(&NodeId, u64)| {
+                !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
             };
-            let unheard = ids.iter().find(is_old).map(|id| format!("the Leader has not heard {id}"));
+            let unheard = incarnations.iter().find(is_old).map(|(id, _)| format!("the Leader has not heard {id}"));
             unheard.or_else(|| not_ready(status))
         };
         self.until("the Leader", Sandbox::leader_address, missing).await.map(drop)

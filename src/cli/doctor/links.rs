@@ -1,11 +1,14 @@
 //! Whether links are live in both directions. Each end dials the other, so each direction can fail on its own: a
 //! firewall, or a wrong address in one host's file.
 
+use std::collections::BTreeSet;
+
 use super::finding::Finding;
 use super::nodes::hears;
 use super::probe::Probe;
+use crate::api::status::MemberStatus;
 use crate::config::Config;
-use crate::routing::NodeId;
+use crate::routing::{NodeId, names};
 
 /// Whether each link is live in both directions: each end dials the other.
 pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
@@ -32,6 +35,19 @@ pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
         findings.push(Finding::ok(format!("not to be seen, an end does not run: {}", unknown.join(" "))));
     }
     findings
+}
+
+/// Members that links lead to, and that have been suspected for longer than it takes to refute that.
+pub fn unprobed(config: &Config, probes: &[Probe]) -> Option<Finding> {
+    let is_unprobed = |member: &&MemberStatus| {
+        member.state == "ready"
+            && member.liveness == "suspect"
+            && member.liveness_ms > 2 * config.membership.down_after_ms
+    };
+    let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
+    let ids: BTreeSet<&NodeId> = members.filter(is_unprobed).map(|member| &member.process_id).collect();
+    let hint = "open their ports for UDP as for TCP; until then a node that is only busy may be taken for dead";
+    (!ids.is_empty()).then(|| Finding::warning(format!("probes do not get through to {}", names(ids, " ")), hint))
 }
 
 fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {

@@ -81,6 +81,7 @@ fn examine(common: &Common, report: &mut DoctorReport) -> Result<(), CliError> {
     report.add("ports", here::ports(&target, &local, &probes));
     let mut found = nodes::nodes(&target, &probes, &flag);
     found.extend(nodes::joined(&target, &probes, &flag));
+    found.extend(links::unprobed(&target.config, &probes));
     report.add("nodes", found);
     let on_purpose = lessons::broken(&target.config)
         .map(|broken| Finding::warning(format!("on purpose: {broken}"), format!("mend it with `overlay{flag} heal`")));

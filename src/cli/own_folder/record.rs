@@ -37,6 +37,7 @@ impl JoinRecord {
             port: self.port,
             listens_at: self.listens_at.clone(),
             http_port: HttpPort::Shared,
+            gossip_port: None,
             neighbors: self.neighbors.clone(),
             holds_data: true,
         };

@@ -9,11 +9,13 @@ use tokio::sync::Notify;
 
 use super::{Membership, MembershipState};
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::routing::{Announcement, Announcements, NodeId};
 use crate::transport::services::{News, NewsAnswer};
 
 /// A link counts as live this long after its last good exchange.
 const LINK_LIVE: Duration = Duration::from_secs(4);
+/// For how long digests may differ because news are on their way.
+const DIFFERENCE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Neighbor {
@@ -25,6 +27,8 @@ pub(super) struct Neighbor {
     round_trip: Option<Duration>,
     /// The process that answered last, by its nonce.
     process: Option<u64>,
+    /// Since when its digest of all announcements is another than this node's.
+    differs_since: Option<Moment>,
     /// Origins whose newest announcement it has not been sent.
     pub(super) unsent: BTreeSet<NodeId>,
     /// The digest of the known list that it was sent last, by origin.
@@ -34,7 +38,8 @@ pub(super) struct Neighbor {
 /// What to send to a neighbour, and how to take it back if that fails.
 pub struct Outgoing {
     pub news: News,
-    origins: Vec<(NodeId, u64)>,
+    /// Each with the digest of the list that the neighbour has afterwards.
+    origins: Vec<(NodeId, Option<u64>)>,
 }
 
 impl Membership {
@@ -46,11 +51,12 @@ impl Membership {
         let mut origins = Vec::new();
         if let Some(entry) = state.neighbors.get_mut(neighbor) {
             for origin in std::mem::take(&mut entry.unsent) {
-                let Some(mut announcement) = state.announcements.get(&origin).cloned() else { continue };
+                let Some(mut announcement) = state.announcements.last_of(&origin).cloned() else { continue };
+                let listed = (!announcement.lacks_known()).then_some(announcement.known_digest);
                 if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
                     announcement.known = None;
                 }
-                origins.push((origin, announcement.known_digest));
+                origins.push((origin, listed));
                 news.announcements.push(announcement);
             }
         }
@@ -72,7 +78,7 @@ impl Membership {
     pub fn told(&self, neighbor: &NodeId, outgoing: &Outgoing, answer: &NewsAnswer, took: Duration) {
         let now = (self.clock)();
         let came_up = {
-            let mut state = self.lock();
+            let state = &mut *self.lock();
             let Some(entry) = state.neighbors.get_mut(neighbor) else { return };
             let was_live = entry.is_live(now);
             entry.heard = Some(now);
@@ -81,11 +87,19 @@ impl Membership {
             if let Some(load) = answer.load {
                 state.live.replied(neighbor, load, now);
             }
-            let Some(entry) = state.neighbors.get_mut(neighbor) else { return };
-            entry.sent_known.extend(outgoing.origins.iter().cloned());
+            entry
+                .sent_known
+                .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
+            entry.compare(&state.announcements, answer.digest, now);
             for origin in &answer.wanted {
                 entry.sent_known.remove(origin);
-                entry.unsent.insert(origin.clone());
+                // A list that is not here either is passed on when it comes; one that was sent in vain is not the
+                // one that is wanted.
+                let was_left_out = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
+                let is_here = state.announcements.get(origin).is_some_and(|said| said.known.is_some());
+                if is_here && outgoing.news.announcements.iter().any(was_left_out) {
+                    entry.unsent.insert(origin.clone());
+                }
             }
             !was_live
         };
@@ -152,6 +166,15 @@ impl Membership {
 }
 
 impl Neighbor {
+    /// Anti-entropy: a neighbour that has known otherwise for a while is told everything, as this node is by it.
+    fn compare(&mut self, own: &Announcements, digest: u64, now: Moment) {
+        self.differs_since = (own.digest() != digest).then(|| self.differs_since.unwrap_or(now));
+        if self.differs_since.take_if(|since| now.since(*since) >= DIFFERENCE_MAX).is_some() {
+            self.unsent.extend(own.iter().map(|said| said.origin.clone()));
+            self.news.notify_one();
+        }
+    }
+
     fn is_live(&self, now: Moment) -> bool {
         self.heard.is_some_and(|heard| now.since(heard) <= LINK_LIVE)
     }
@@ -160,6 +183,14 @@ impl Neighbor {
 impl MembershipState {
     pub(super) fn live_links(&self, now: Moment) -> Vec<NodeId> {
         self.neighbors.iter().filter(|(_, entry)| entry.is_live(now)).map(|(id, _)| id.clone()).collect()
+    }
+
+    /// When a neighbour answered last from which links lead on to that node.
+    pub(super) fn last_answer_towards(&self, me: &NodeId, node: &NodeId) -> Option<Moment> {
+        let graph = self.announcements.graph();
+        let around_it = graph.among(&|other| other != me).reachable(node);
+        let on_the_way = graph.neighbors(me).filter(|neighbor| *neighbor == node || around_it.contains(*neighbor));
+        on_the_way.filter_map(|neighbor| self.neighbors.get(neighbor)?.heard).max()
     }
 
     pub(super) fn tell_all_but(&mut self, origin: &NodeId, sender: Option<&NodeId>) {

@@ -1,7 +1,5 @@
 //! What was heard of others, for those who ask: who lives, who holds what, whether the Leader is heard.
 
-use std::time::Duration;
-
 use overlay_ingest::PartitionId;
 
 use super::Membership;
@@ -34,10 +32,13 @@ impl Membership {
         let is_stand_in = leader == self.me && topology.succession().first() != Some(&&self.me);
         let state = self.lock();
         let up: Graph = state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
-        let is_isolated = state.live_links((self.clock)()).is_empty();
+        let now = (self.clock)();
         LeaderContact {
-            is_isolated,
-            leader_at: state.announcements.heard_at(&leader).filter(|_| !is_stand_in),
+            is_isolated: state.live_links(now).is_empty(),
+            leader_at: match leader == self.me {
+                true => Some(now).filter(|_| !is_stand_in),
+                false => state.last_answer_towards(&self.me, &leader),
+            },
             configured_path: match leader == self.me {
                 true => up.neighbors(&self.me).next().is_some(),
                 false => up.reachable(&self.me).contains(&leader),
@@ -106,11 +107,5 @@ impl Membership {
     /// Whether a node is alive, as far as this one heard.
     pub fn is_there(&self, node: &NodeId) -> bool {
         *node == self.me || self.lock().announcements.get(node).is_some()
-    }
-
-    /// How long ago a node alive was heard.
-    pub fn heard_ago(&self, node: &NodeId) -> Option<Duration> {
-        let now = (self.clock)();
-        self.lock().announcements.heard_at(node).map(|at| now.since(at))
     }
 }

@@ -3,12 +3,14 @@
 //! Plain synchronous state behind one lock; the tasks in [`super::links`] and [`super::loading`] act on it. It decides
 //! what is news. What this node says of itself is in [`own`], what each neighbour is told in [`exchange`], what there
 //! is and who shall hold it in [`placing`], the data sets that were added in [`datasets`], the nodes that joined in
-//! [`joined`], what was heard in [`heard`], what queries see in [`overview`]. Who scans what is decided by `routing`.
+//! [`joined`], who is alive in [`liveness`], what was heard in [`heard`],
+//! what queries see in [`overview`]. Who scans what is decided by `routing`.
 
 pub mod datasets;
 mod exchange;
 mod heard;
 pub mod joined;
+mod liveness;
 mod overview;
 mod own;
 mod placing;
@@ -23,12 +25,13 @@ use tokio::sync::{Notify, watch};
 use super::state_dir::StateDir;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
+use crate::cluster::{Liveness, ProbeVerdict};
 use crate::config::Config;
 use crate::datasets::DatasetCatalog;
 use crate::engine::message::NodeInstance;
 use crate::leader::manifest::StoredManifest;
 use crate::moment::Moment;
-use crate::routing::announcements::{Announcement, Announcements, Load, NodeState, Novelty};
+use crate::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
 use crate::routing::known::{KnownPartition, UNLISTED, known_digest};
 use crate::routing::placement::Placement;
 use crate::routing::succession::UnlinkedNodes;
@@ -40,11 +43,12 @@ use crate::transport::services::{News, NewsAnswer};
 use datasets::DATASETS_FILE;
 use exchange::Neighbor;
 use joined::JOINED_FILE;
+pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
 use placing::CatalogCache;
 
-/// How long a silent node counts as alive; announcements come every second.
-pub const FORGET_AFTER: Duration = Duration::from_secs(5);
+/// How long after its start a node has heard of all who are there.
+pub const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 const MANIFEST_FILE: &str = "manifest.json";
 const PLACEMENT_FILE: &str = "placement.json";
@@ -56,6 +60,8 @@ pub struct Membership {
     nonce: u64,
     /// Where it listens.
     address: Arc<str>,
+    gossip_port: Option<u16>,
+    cores: u32,
     /// Who is in the overlay.
     topology: watch::Sender<Arc<Topology>>,
     /// Who leads, as this node sees it, in which of its lives; 0 until it was heard.
@@ -65,7 +71,7 @@ pub struct Membership {
     state: GuardedState<MembershipState>,
     /// The placement this node acts on.
     placement: watch::Sender<Option<Arc<Placement>>>,
-    /// Bumped whenever an announcement changed what is known.
+    /// Bumped whenever an announcement changed what is known, and every second.
     changed: watch::Sender<u64>,
     /// Told when a node replies that it has less to do than cores.
     room_told: Notify,
@@ -76,6 +82,10 @@ struct MembershipState {
     sequence: u64,
     started: Moment,
     announcements: Announcements,
+    /// What the failure detector says.
+    verdicts: BTreeMap<NodeId, ProbeVerdict>,
+    /// How each member stands, and since when that is its state.
+    liveness: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
     stored: StoredManifest,
     /// The last catalog that somebody asked for.
@@ -93,7 +103,6 @@ struct MembershipState {
     shared_digest: u64,
     /// What the data sets will be once partitions on their way have arrived where they are placed.
     preparing: Option<Arc<DatasetCatalog>>,
-    load: Load,
     live: LiveLoads,
     neighbors: BTreeMap<NodeId, Neighbor>,
     placement: Option<Arc<Placement>>,
@@ -101,6 +110,18 @@ struct MembershipState {
     away_since: BTreeMap<NodeId, Moment>,
     /// The last refusal of a neighbour, in words; for `status`.
     refusal: Option<String>,
+}
+
+/// What stays the same while a process runs.
+pub struct ProcessFacts {
+    /// A random number.
+    pub nonce: u64,
+    /// Where it listens.
+    pub address: Arc<str>,
+    /// See [`Announcement::gossip_port`].
+    pub gossip_port: Option<u16>,
+    /// For scans.
+    pub cores: u32,
 }
 
 /// Whether this node has told before, in the same cluster, which days it has.
@@ -118,8 +139,7 @@ impl Membership {
         clock: Clock,
         state_dir: StateDir,
         list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
-        nonce: u64,
-        address: &str,
+        ProcessFacts { nonce, address, gossip_port, cores }: ProcessFacts,
     ) -> Result<Membership, super::state_dir::StateError> {
         let incarnation = state_dir.next_incarnation()?;
         let stored: StoredManifest = state_dir.load(MANIFEST_FILE)?.unwrap_or_default();
@@ -136,7 +156,9 @@ impl Membership {
             incarnation,
             sequence: 0,
             started: now,
-            announcements: Announcements::new(me.clone(), members, FORGET_AFTER),
+            announcements: Announcements::new(me.clone(), members, config.membership.probes().down_after),
+            verdicts: BTreeMap::new(),
+            liveness: BTreeMap::new(),
             unlinked: UnlinkedNodes::default(),
             stored,
             made: None,
@@ -150,7 +172,6 @@ impl Membership {
             datasets: Arc::new(datasets),
             joined,
             preparing: None,
-            load: Load::default(),
             live: LiveLoads::default(),
             neighbors: neighbors.into_iter().map(|id| (id, Neighbor::default())).collect(),
             placement: placement.clone(),
@@ -160,7 +181,9 @@ impl Membership {
         let membership = Membership {
             me,
             nonce,
-            address: address.into(),
+            address,
+            gossip_port,
+            cores,
             topology: watch::Sender::new(Arc::new(topology)),
             leadership: watch::Sender::new(NodeInstance { id: config.leader().id.clone(), incarnation: 0 }),
             config,
@@ -244,9 +267,9 @@ impl Membership {
         self.leadership.subscribe()
     }
 
-    /// Finds out who leads; to be called whenever somebody was heard, or not for a while.
+    /// Finds out who leads, and follows its placement.
     fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
-        let is_young = now < state.started + FORGET_AFTER;
+        let is_young = now < state.started + STARTUP_GRACE;
         let topology = self.topology();
         state.unlinked.update(&topology, &self.me, &state.announcements, now);
         // At a start links come up one by one.
@@ -255,6 +278,10 @@ impl Membership {
         let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_young);
         // A node that ends leads to its end where there is nobody else.
         let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.incarnation));
+        let said = state.announcements.get(&id).filter(|_| id != self.me);
+        if let Some(placement) = said.and_then(|said| said.placement.clone()) {
+            self.adopt_placement(state, placement);
+        }
         let leader = NodeInstance { id, incarnation };
         self.leadership.send_if_modified(|before| {
             if before.id != leader.id {
@@ -267,7 +294,11 @@ impl Membership {
     }
 
     fn bump(&self) {
-        self.lock().neighbors.values().for_each(|entry| entry.news.notify_one());
+        self.lock()
+            .neighbors
+            .values()
+            .filter(|entry| !entry.unsent.is_empty())
+            .for_each(|entry| entry.news.notify_one());
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -286,14 +317,14 @@ impl Membership {
             for announcement in news.announcements {
                 let (origin, number) = (announcement.origin.clone(), announcement.number());
                 let received = state.announcements.receive(announcement, now);
+                if state.announcements.get(&origin).is_some_and(Announcement::lacks_known) {
+                    wanted.push(origin.clone());
+                }
                 match received {
                     Novelty::Fresh | Novelty::NeedsKnown => {
                         fresh = true;
                         state.tell_all_but(&origin, Some(&news.from));
-                        if received == Novelty::NeedsKnown {
-                            wanted.push(origin.clone());
-                        }
-                        remembered |= self.follow(&mut state, &origin);
+                        remembered |= state.remember(&origin);
                     }
                     Novelty::Impostor { incarnation } => {
                         state.incarnation = incarnation + 1;
@@ -309,6 +340,9 @@ impl Membership {
                     Novelty::Stale | Novelty::Unconfigured => {}
                 }
             }
+            if fresh {
+                self.review(&mut state, now);
+            }
             if remembered {
                 self.store_manifest(&state);
             }
@@ -323,20 +357,7 @@ impl Membership {
             }
             self.bump();
         }
-        Ok(NewsAnswer { wanted, nonce: self.nonce, load: None })
-    }
-
-    /// Acts on what a node now says: the Leader remembers it, everybody follows the Leader's placement.
-    fn follow(&self, state: &mut MembershipState, origin: &NodeId) -> bool {
-        let Some(announcement) = state.announcements.get(origin).cloned() else { return false };
-        self.follow_succession(state, (self.clock)());
-        if let Some(placement) = &announcement.placement
-            && self.leadership.borrow().id == *origin
-        {
-            self.adopt_placement(state, Arc::clone(placement));
-        }
-        // A list that is not here yet must not replace one that is.
-        !announcement_lacks_known(&announcement) && state.stored.replace(&announcement)
+        Ok(NewsAnswer { wanted, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
     }
 
     fn raise_incarnation(&self, incarnation: u64) {
@@ -361,28 +382,17 @@ impl Membership {
             self.raise_incarnation(incarnation);
         }
     }
+}
 
-    /// Forgets nodes that fell silent; to be called every second.
-    pub fn expire(&self) {
-        let now = (self.clock)();
-        let dead = {
-            let mut state = self.lock();
-            let dead = state.announcements.expire(now);
-            self.follow_succession(&mut state, now);
-            dead
-        };
-        if !dead.is_empty() {
-            tracing::warn!(nodes = ?dead, "not heard any more");
-            self.changed.send_modify(|count| *count += 1);
-        }
+impl MembershipState {
+    /// Keeps what a node now says of its partitions; gives whether that is to be stored.
+    fn remember(&mut self, origin: &NodeId) -> bool {
+        // A list that is not here yet must not replace one that is.
+        self.announcements.get(origin).is_some_and(|said| !said.lacks_known() && self.stored.replace(said))
     }
 }
 
 /// Of what all nodes should know alike.
 fn digest_of(datasets: &DatasetCatalog, joined: &JoinedNodes) -> u64 {
     datasets.digest().rotate_left(1) ^ joined.digest()
-}
-
-fn announcement_lacks_known(announcement: &Announcement) -> bool {
-    announcement.known_digest != UNLISTED && announcement.known.is_none()
 }

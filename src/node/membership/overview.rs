@@ -32,9 +32,8 @@ impl Membership {
         let state = self.lock();
         let loads = state.announcements.iter().map(|said| (&said.origin, said.load)).filter_map(|(node, announced)| {
             let scans = *node != self.me && topology.holds_data(node);
-            let heard_at = state.announcements.heard_at(node);
-            let spoke_at = heard_at.max(state.live.replied_at(node)).filter(|at| now.since(*at) <= SPOKE_WITHIN);
-            spoke_at.filter(|_| scans).map(|_| state.live.load(node, announced, heard_at, now))
+            let spoke_at = state.live.replied_at(node).filter(|at| now.since(*at) <= SPOKE_WITHIN);
+            spoke_at.filter(|_| scans).map(|_| state.live.load(node, announced, now))
         });
         Cores::of(loads)
     }
@@ -53,7 +52,7 @@ impl Overview for NodeOverview {
             let said = &state.announcements;
             let mut snapshot = Snapshot::of(self.membership.me.clone(), &topology, said);
             for (node, view) in &mut snapshot.nodes {
-                view.load = state.live.load(node, view.load, said.heard_at(node), now);
+                view.load = state.live.load(node, view.load, now);
             }
             snapshot
         };
@@ -81,8 +80,7 @@ impl Overview for NodeOverview {
         let mut state = self.membership.lock();
         for order in orders {
             let holder = order.path.holder();
-            let announced_at = state.announcements.heard_at(holder);
-            state.live.ordered(holder, in_32_bits(order.partitions.len()), announced_at, now);
+            state.live.ordered(holder, in_32_bits(order.partitions.len()), now);
         }
     }
 

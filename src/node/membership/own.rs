@@ -1,4 +1,4 @@
-//! What this node says of itself: its state, what it knows and holds, how busy it is.
+//! What this node says of itself: its state, what it knows and holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,16 @@ use crate::routing::announcements::{Announcement, Load, NodeState};
 use crate::routing::known::{KnownPartition, PartitionStats, UNLISTED, known_digest};
 
 impl Membership {
-    /// Says anew what this node is, has and hears; to be called every second and after every change.
+    /// Says what this node is, has and hears, if that is news; to be called every second and after every change.
     pub fn announce_self(&self) {
         let now = (self.clock)();
         {
             let mut state = self.lock();
-            self.follow_succession(&mut state, now);
+            self.review(&mut state, now);
             match self.is_leader() {
                 true => self.place(&mut state, now),
                 false => self.note_absence(&mut state, now),
             }
-            state.sequence += 1;
             let links = state.live_links(now);
             let own = Announcement {
                 origin: self.me.clone(),
@@ -29,6 +28,7 @@ impl Membership {
                 sequence: state.sequence,
                 state: state.node_state,
                 address: Arc::clone(&self.address),
+                gossip_port: self.gossip_port,
                 links,
                 known_digest: state.known_digest,
                 known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),
@@ -36,14 +36,19 @@ impl Membership {
                 on_disk: Arc::clone(&state.on_disk),
                 copies: Arc::clone(&state.copies),
                 shared_digest: state.shared_digest,
-                load: state.load,
+                load: Load { capacity: self.cores, ..Load::default() },
                 placement: if self.is_leader() { state.placement.clone() } else { None },
             };
-            let remembered = state.stored.replace(&own);
-            state.announcements.announce(own, now);
-            state.tell_all_but(&self.me, None);
-            if remembered {
-                self.store_manifest(&state);
+            if state.announcements.get(&self.me) != Some(&own) {
+                state.sequence += 1;
+                let own = Announcement { sequence: state.sequence, ..own };
+                if state.stored.replace(&own) {
+                    self.store_manifest(&state);
+                }
+                state.announcements.announce(own, now);
+                state.tell_all_but(&self.me, None);
+                // Its links may be others.
+                self.review(&mut state, now);
             }
         }
         self.bump();
@@ -104,10 +109,5 @@ impl Membership {
     pub fn set_draining(&self) {
         self.lock().node_state = NodeState::Draining;
         self.announce_self();
-    }
-
-    /// How busy this node is; told with the next announcement.
-    pub fn set_load(&self, load: Load) {
-        self.lock().load = load;
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use overlay_ingest::PartitionId;
 
 use super::joined::leaving;
-use super::{FORGET_AFTER, MANIFEST_FILE, Membership, MembershipState, PLACEMENT_FILE};
+use super::{MANIFEST_FILE, Membership, MembershipState, PLACEMENT_FILE, STARTUP_GRACE};
 use crate::datasets::DatasetCatalog;
 use crate::leader::catalog::Catalog;
 use crate::leader::manifest::ExpectedData;
@@ -20,6 +20,10 @@ use crate::routing::{NodeId, Topology};
 /// How long the Leader waits for members that never spoke before it places what is known: long enough for processes
 /// started together, short enough to serve what there is.
 const FIRST_PLACEMENT_GRACE: Duration = Duration::from_secs(5);
+
+/// How much longer a member is waited for that is alive, while no link leads to it: it is busy as a rule, and copies would
+/// be made in vain. Not for ever, since nobody can ask it.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(30);
 
 fn ids(known: &[KnownPartition]) -> impl Iterator<Item = PartitionId> {
     known.iter().map(|known| known.id)
@@ -95,7 +99,7 @@ impl Membership {
     pub(super) fn note_absence(&self, state: &mut MembershipState, now: Moment) {
         let MembershipState { announcements, away_since, started, .. } = state;
         // Those who live may not have spoken yet.
-        let earliest = *started + FORGET_AFTER;
+        let earliest = *started + STARTUP_GRACE;
         away_since.retain(|member, _| announcements.get(member).is_none());
         let members = self.topology().data_members().into_keys();
         for member in members.filter(|member| announcements.get(member).is_none()) {
@@ -105,8 +109,11 @@ impl Membership {
 
     /// Those that have been away for so long that others shall take their place.
     fn gone(&self, state: &MembershipState, now: Moment) -> BTreeSet<NodeId> {
-        let patience = Duration::from_secs(self.config.repair_after_s);
-        let away = state.away_since.iter().filter(|(_, since)| now >= **since + patience);
+        let patience = |member: &NodeId| {
+            let is_alive = state.liveness.get(member).is_some_and(|(liveness, _)| !liveness.state.has_ended());
+            Duration::from_secs(self.config.repair_after_s) + if is_alive { UNREACHABLE_GRACE } else { Duration::ZERO }
+        };
+        let away = state.away_since.iter().filter(|(member, since)| now >= **since + patience(member));
         away.map(|(member, _)| member.clone()).collect()
     }
 
@@ -121,8 +128,8 @@ impl Membership {
         }
     }
 
-    /// Made anew only when one of the lists that it is made of is another: every query asks for it, and announcements
-    /// come every second to say that nothing changed. A digest stands for the list it is of.
+    /// Made anew only when one of the lists that it is made of is another: every query asks for it.
+    /// A digest stands for the list it is of.
     pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<Catalog> {
         let said =
             state.announcements.iter().map(|said| (said.origin.clone(), said.known_digest, said.known.is_some()));

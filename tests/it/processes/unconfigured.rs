@@ -67,8 +67,8 @@ fn one_node_is_an_overlay_that_others_join() {
     let (first, second) = (Host::new(), Host::new());
     let files = first.0.path().join("files");
     let made = generate(&files, &GenerateOptions { days: 3, sites: 10, ..GenerateOptions::default() }).unwrap();
-    let (founder, address) = first.node(&[], &[("REPAIR_INTERVAL", "30")]);
-    assert!(founder.errors().contains("REPAIR_INTERVAL is set: repair_interval_s is 30"), "{}", founder.errors());
+    let (founder, address) = first.node(&[], &[("GOSSIP_FANOUT", "3")]);
+    assert!(founder.errors().contains("GOSSIP_FANOUT is set: membership.gossip_fanout is 3"), "{}", founder.errors());
     first.check(&["node"], 1, &["N1 runs here already", &format!("overlay node --join {address}")]);
     // Commands in its folder find it.
     first.check(&["dataset", "add", "fire", "files"], 0, &[]);
@@ -148,7 +148,7 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
 fn a_bad_variable_is_refused_before_anything_starts() {
     let host = Host::new();
     for (name, value, words) in [
-        ("REPAIR_INTERVAL", "soon", "must be a time (is \"soon\")"),
+        ("HEARTBEAT_TIMEOUT", "soon", "must be a time (is \"soon\")"),
         ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
         ("ADVERTISE_ADDR", "here", "write HOST:PORT"),
         ("NODE_ID", "a b", "no id of a node"),

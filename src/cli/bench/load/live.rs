@@ -234,7 +234,11 @@ mod tests {
             partitions: 3,
             links: Vec::new(),
             neighbors: Vec::new(),
-            heard_ms_ago: 0,
+            liveness: String::new(),
+            liveness_reason: String::new(),
+            liveness_ms: 0,
+            incarnation: 1,
+            announcements: 1,
         }
     }
 
