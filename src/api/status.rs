@@ -98,4 +98,6 @@ pub struct PartitionStatus {
     pub placed: Vec<NodeId>,
     /// Holders that had no memory left for it and read it from disk for every scan.
     pub on_disk: Vec<NodeId>,
+    /// Nodes that have set their copy aside as damaged, and not made it again yet.
+    pub quarantined: Vec<NodeId>,
 }

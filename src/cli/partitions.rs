@@ -84,13 +84,18 @@ fn matrix(status: &NodeStatus) -> String {
 
 /// What a member has to do with a partition; nothing, if it neither has it nor should.
 fn cell(status: &NodeStatus, partition: &PartitionStatus, member: &NodeId) -> &'static str {
-    let is_heard = status.members.iter().any(|other| other.process_id == *member && other.state != "dead");
+    let is_heard = status
+        .members
+        .iter()
+        .any(|other| other.process_id == *member && !matches!(other.state.as_str(), "dead" | "unreachable"));
     match (partition.holders.contains(member), partition.placed.contains(member)) {
+        _ if partition.quarantined.contains(member) => "quarantined",
         (true, true) if partition.on_disk.contains(member) => "on disk",
         (true, true) => "held",
         // It goes once those have it that should.
         (true, false) => "spare",
-        (false, true) if is_heard => "loading",
+        (false, true) if is_heard && partition.holders.is_empty() => "wanted",
+        (false, true) if is_heard => "repairing",
         (false, true) => "missing",
         (false, false) if partition.last_holders.contains(member) => "lost",
         (false, false) => "",

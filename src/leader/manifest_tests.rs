@@ -49,6 +49,7 @@ fn says(node: &str, known: &str) -> Announcement {
         holds,
         on_disk: Arc::default(),
         copies: Arc::default(),
+        quarantined: Arc::default(),
         shared_digest: 0,
         gossip_port: None,
         load: Load::default(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use overlay_ingest::PartitionId;
 
 use super::adopted::AdoptedLinks;
 use super::context::NodeContext;
@@ -136,6 +137,18 @@ impl PeerService for Peers {
 
     async fn fetch(&self, request: FetchRequest) -> Result<CopyStream, Failure> {
         self.copies.give(request).await
+    }
+
+    fn list_copies(&self) -> Vec<PartitionId> {
+        self.copies.data.as_ref().map(|data| data.copies().ids()).unwrap_or_default()
+    }
+
+    async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
+        self.copies.replicate(partition).await
+    }
+
+    async fn delete_copy(&self, partition: PartitionId) -> Result<bool, Failure> {
+        self.copies.delete(partition).await
     }
 
     fn exchange_shared(&self, news: SharedNews) -> SharedNews {

@@ -97,6 +97,12 @@ impl StatusView {
                         let reads = |node: &NodeId| said.get(node).is_some_and(|said| said.on_disk.contains(&id));
                         holders.iter().filter(|node| reads(node)).cloned().collect()
                     }),
+                    quarantined: membership.with_announcements(|said| {
+                        said.iter()
+                            .filter(|said| said.quarantined.contains(&id))
+                            .map(|said| said.origin.clone())
+                            .collect()
+                    }),
                     holders,
                     placed: placement
                         .as_ref()

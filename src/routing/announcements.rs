@@ -114,6 +114,8 @@ pub struct Announcement {
     pub holds: Arc<Vec<PartitionId>>,
     /// Those of them that it reads from disk for every scan; for people to see.
     pub on_disk: Arc<Vec<PartitionId>>,
+    /// Partitions whose copy it has set aside as damaged, and not made again yet; for people to see.
+    pub quarantined: Arc<Vec<PartitionId>>,
     /// Partitions of data sets that were added of which it has a file, held or not: others can have it.
     pub copies: Arc<Vec<PartitionId>>,
     /// Digest of what all nodes should know alike: data sets that were added, and nodes that joined.

@@ -23,6 +23,7 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         holds: Arc::default(),
         on_disk: Arc::default(),
         copies: Arc::default(),
+        quarantined: Arc::default(),
         shared_digest: 0,
         gossip_port: None,
         load: Load::default(),

@@ -102,6 +102,7 @@ mod tests {
             holds: Arc::default(),
             on_disk: Arc::default(),
             copies: Arc::default(),
+            quarantined: Arc::default(),
             shared_digest: 0,
             gossip_port: None,
             load: Load::default(),

@@ -52,7 +52,7 @@ pub(super) fn partition_id(partition: Option<wire::PartitionRef>) -> Result<Part
     Ok(PartitionId { date, digest: u128::from_be_bytes(digest) })
 }
 
-fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
+pub(super) fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
     partitions.into_iter().map(|partition| partition_id(Some(partition))).collect()
 }
 
@@ -339,6 +339,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
             .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_to_wire).collect() }),
         holds: announcement.holds.iter().map(partition_ref).collect(),
         on_disk: announcement.on_disk.iter().map(partition_ref).collect(),
+        quarantined: announcement.quarantined.iter().map(partition_ref).collect(),
         copies: announcement.copies.iter().map(partition_ref).collect(),
         shared_digest: announcement.shared_digest,
         load: Some(load_to_wire(announcement.load)),
@@ -406,6 +407,7 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         known,
         holds: Arc::new(ascending(partition_ids(announcement.holds)?)),
         on_disk: Arc::new(partition_ids(announcement.on_disk)?),
+        quarantined: Arc::new(partition_ids(announcement.quarantined)?),
         copies: Arc::new(partition_ids(announcement.copies)?),
         shared_digest: announcement.shared_digest,
         load,

@@ -61,6 +61,7 @@ pub(super) fn node_status_to_wire(status: NodeStatus) -> wire::NodeStatus {
                 holders: names(&partition.holders),
                 last_holders: names(&partition.last_holders),
                 on_disk: names(&partition.on_disk),
+                quarantined: names(&partition.quarantined),
                 placed: names(&partition.placed),
             })
             .collect(),
@@ -133,6 +134,7 @@ pub(super) fn node_status_from_wire(status: wire::NodeStatus) -> Result<NodeStat
                 holders: nodes(partition.holders),
                 last_holders: nodes(partition.last_holders),
                 on_disk: nodes(partition.on_disk),
+                quarantined: nodes(partition.quarantined),
                 placed: nodes(partition.placed),
             })
             .collect(),

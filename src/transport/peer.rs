@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use hyper_util::rt::TokioIo;
+use overlay_ingest::PartitionId;
 use parking_lot::RwLock;
 use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
@@ -19,7 +20,7 @@ use super::convert_copy::{copy_piece_from_wire, fetch_request_to_wire};
 use super::convert_dataset;
 use super::convert_peer::{
     announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes,
-    scan_message_from_wire, scan_request_to_wire,
+    partition_ids, partition_ref, scan_message_from_wire, scan_request_to_wire,
 };
 use super::convert_trace::{trace_hop_from_wire, trace_request_to_wire};
 use super::services::{CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews};
@@ -142,7 +143,7 @@ impl PeerLink {
     /// A copy of a partition that the neighbour has, or one behind it. Each piece may take so long, from the asking on.
     pub async fn fetch(&self, request: FetchRequest, piece_timeout: Duration) -> Result<CopyStream, Failure> {
         let mut client = self.client.clone();
-        let pieces = within(piece_timeout, client.fetch(fetch_request_to_wire(&request))).await?;
+        let pieces = within(piece_timeout, client.fetch_partition(fetch_request_to_wire(&request))).await?;
         let next = move |mut pieces: tonic::Streaming<wire::CopyPiece>| async move {
             let piece = match tokio::time::timeout(piece_timeout, pieces.message()).await {
                 Ok(Ok(piece)) => copy_piece_from_wire(piece?),
@@ -153,6 +154,22 @@ impl PeerLink {
         };
         // Whoever reads it stops at the first failure.
         Ok(stream::unfold(pieces, next).boxed())
+    }
+
+    /// The copies in the node's folder.
+    pub async fn list_copies(&self, timeout: Duration) -> Result<Vec<PartitionId>, Failure> {
+        let mut client = self.client.clone();
+        partition_ids(within(timeout, client.list_partitions(wire::ListPartitionsRequest {})).await?.partitions)
+    }
+
+    /// Has it check its copy, or make one; gives whether it made one.
+    pub async fn replicate(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
+        Ok(within(timeout, self.client.clone().replicate_partition(partition_ref(partition))).await?.changed)
+    }
+
+    /// Has it remove its copy; gives whether there was one.
+    pub async fn delete_copy(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
+        Ok(within(timeout, self.client.clone().delete_partition(partition_ref(partition))).await?.changed)
     }
 
     /// Compares what both know of added data sets: gives what the neighbour has beyond what was seen here, and what it

@@ -27,7 +27,7 @@ use super::convert_answer::{
 };
 use super::convert_copy::{copy_piece_to_wire, fetch_request_from_wire};
 use super::convert_dataset;
-use super::convert_peer::{scan_message_to_wire, scan_request_from_wire};
+use super::convert_peer::{partition_id, partition_ref, scan_message_to_wire, scan_request_from_wire};
 use super::convert_status::{metrics_to_wire, node_status_to_wire};
 use super::convert_trace::{trace_hop_to_wire, trace_request_from_wire, trace_to_wire};
 use super::counted_calls::CountedCalls;
@@ -210,12 +210,38 @@ impl Peer for PeerWire {
         Ok(Response::new(trace_hop_to_wire(self.0.trace(request).await.map_err(to_status)?)))
     }
 
-    type FetchStream = WireStream<wire::CopyPiece>;
+    type FetchPartitionStream = WireStream<wire::CopyPiece>;
 
-    async fn fetch(&self, request: Request<wire::FetchRequest>) -> Result<Response<Self::FetchStream>, Status> {
+    async fn fetch_partition(
+        &self,
+        request: Request<wire::FetchRequest>,
+    ) -> Result<Response<Self::FetchPartitionStream>, Status> {
         let request = fetch_request_from_wire(request.into_inner()).map_err(to_status)?;
         let pieces = self.0.fetch(request).await.map_err(to_status)?;
         Ok(Response::new(pieces.map(|piece| piece.map(copy_piece_to_wire).map_err(to_status)).boxed()))
+    }
+
+    async fn list_partitions(
+        &self,
+        _: Request<wire::ListPartitionsRequest>,
+    ) -> Result<Response<wire::CopyList>, Status> {
+        Ok(Response::new(wire::CopyList { partitions: self.0.list_copies().iter().map(partition_ref).collect() }))
+    }
+
+    async fn replicate_partition(
+        &self,
+        request: Request<wire::PartitionRef>,
+    ) -> Result<Response<wire::CopyChange>, Status> {
+        let partition = partition_id(Some(request.into_inner())).map_err(to_status)?;
+        Ok(Response::new(wire::CopyChange { changed: self.0.replicate(partition).await.map_err(to_status)? }))
+    }
+
+    async fn delete_partition(
+        &self,
+        request: Request<wire::PartitionRef>,
+    ) -> Result<Response<wire::CopyChange>, Status> {
+        let partition = partition_id(Some(request.into_inner())).map_err(to_status)?;
+        Ok(Response::new(wire::CopyChange { changed: self.0.delete_copy(partition).await.map_err(to_status)? }))
     }
 
     async fn exchange_shared(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {

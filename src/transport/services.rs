@@ -135,6 +135,15 @@ pub trait PeerService: Send + Sync + 'static {
     /// A copy of a partition that this node has, or one behind it.
     async fn fetch(&self, request: FetchRequest) -> Result<CopyStream, Failure>;
 
+    /// The copies in this node's folder, ascending.
+    fn list_copies(&self) -> Vec<PartitionId>;
+
+    /// Sees to it that a whole copy is there; gives whether it had to be made.
+    async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure>;
+
+    /// Removes a copy, unless it may be the last; gives whether there was one.
+    async fn delete_copy(&self, partition: PartitionId) -> Result<bool, Failure>;
+
     /// Takes in what the neighbour knows, and says what it lacks.
     fn exchange_shared(&self, news: SharedNews) -> SharedNews;
 }

@@ -6,13 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use overlay::api::answer::QueryState;
+use overlay::transport::cluster_key::ClusterKey;
+use overlay::transport::connector::Tcp;
+use overlay::transport::peer::PeerLink;
 use overlay_ingest::{Cache, PartitionId};
 use serde_json::{Value, json};
 
 use crate::asking::{range, sql};
-use crate::cluster::{Cluster, Setup, ZONES, ingest, until};
+use crate::cluster::{Cluster, PATIENCE, Setup, ZONES, ingest, until};
 use crate::oracle::{Oracle, Question};
 use crate::rows::assert_same;
 
@@ -185,6 +189,61 @@ async fn a_copy_that_is_damaged_while_it_is_read_gives_no_wrong_row_and_is_made_
         check_whole(&cluster, "while copies are damaged").await;
         let whole = copied(&cluster, "D").values().filter(|is_whole| **is_whole).count();
         if whole > 0 { Ok(()) } else { Err(format!("none of {damaged} is whole")) }
+    })
+    .await;
+}
+
+fn link_to(cluster: &Cluster, id: &str) -> PeerLink {
+    let address = cluster.node(id).address().to_owned();
+    PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), ClusterKey::default())
+}
+
+#[tokio::test]
+async fn two_hundred_flipped_bits_are_found_and_repaired_on_request() {
+    let cluster = started(json!({ "threads": 1 })).await;
+    until_copied(&cluster, "BCDEF").await;
+    remove_data_set(&cluster);
+    let link = link_to(&cluster, "C");
+    let held = link.list_copies(PATIENCE).await.expect("listed");
+    assert_eq!(held, cluster.node("C").store().ids());
+    let mut random = fastrand::Rng::with_seed(1);
+    for id in held.iter().cycle().take(200) {
+        assert!(!link.replicate(id, PATIENCE).await.expect("checked"), "a whole one stays");
+        let folder = copies(&cluster, "C").join(id.to_string());
+        let path = folder.join(&Cache::open(&folder).expect("a copy").manifest().partitions[0].file);
+        let whole = fs::read(&path).expect("its file");
+        let (mut damaged, bit) = (whole.clone(), random.usize(..whole.len() * 8));
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        fs::write(&path, damaged).expect("written");
+        // The node may be making it by itself at this moment.
+        until("it is made again", async || link.replicate(id, PATIENCE).await.map(drop).map_err(|why| why.message))
+            .await;
+        assert!(fs::read(&path).expect("its file") == whole, "bit {bit} of {id}");
+    }
+    check_whole(&cluster, "afterwards").await;
+}
+
+#[tokio::test]
+async fn copies_stay_in_their_team_and_the_last_one_is_neither_deleted_nor_damaged_in_silence() {
+    let mut cluster = started(json!({ "threads": 1 })).await;
+    until_copied(&cluster, "BCDEF").await;
+    remove_data_set(&cluster);
+    let (link, own, pinks) =
+        (link_to(&cluster, "B"), cluster.node("B").store().ids()[0], cluster.node("D").store().ids()[0]);
+    let refused = link.replicate(&pinks, PATIENCE).await.expect_err("of another team");
+    assert!(refused.message.contains("no partition of team green"), "{refused}");
+    assert!(!link.delete_copy(&pinks, PATIENCE).await.expect("there is none"));
+    assert!(link.delete_copy(&own, PATIENCE).await.expect("C has one"));
+    cluster.kill("C");
+    until("C is away", async || if cluster.member("C").await.state == "ready" { Err("ready".into()) } else { Ok(()) })
+        .await;
+    let refused = link.delete_copy(&own, PATIENCE).await.expect_err("the last");
+    assert!(refused.message.contains("may be the last") && copied(&cluster, "B")[&own], "{refused}");
+    damage(&copies(&cluster, "B"));
+    link.replicate(&own, PATIENCE).await.expect_err("nobody has it");
+    until("it is shown", async || {
+        let partitions = cluster.status("A").await.partitions;
+        if partitions[0].quarantined == ["B".into()] { Ok(()) } else { Err(format!("{partitions:#?}")) }
     })
     .await;
 }

@@ -17,6 +17,7 @@ use super::super::context::NodeContext;
 use super::super::environment::Threads;
 use super::super::host_data::HostData;
 use super::super::uploads::Uploads;
+use super::set_aside;
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
@@ -66,7 +67,7 @@ impl CopyExchange {
     /// Hands a copy out, or passes on what a node behind this one hands out.
     pub async fn give(&self, request: FetchRequest) -> Result<CopyStream, Failure> {
         let me = self.node.me();
-        let permit = Permit::take(&self.given).ok_or_else(|| self.no_copy(&format!("{GIVEN_MAX} are on their way")))?;
+        let permit = self.permit(&self.given)?;
         let pieces = match request.path.next_after(me) {
             _ if request.path.holder() == me => return self.own(request, permit).await,
             Some(next) => match self.links.get(next) {
@@ -102,9 +103,7 @@ impl CopyExchange {
 
     /// For a client: the copy of whoever has it.
     pub async fn hand_out(&self, id: PartitionId) -> Result<CopyStream, Failure> {
-        let permit = Permit::take(&self.downloaded);
-        let permit = permit.ok_or_else(|| self.no_copy(&format!("{GIVEN_MAX} are on their way")))?;
-        match self.copy_here(id, permit).await? {
+        match self.copy_here(id, self.permit(&self.downloaded)?).await? {
             (Some(copy), permit) => Ok(self.in_pieces(copy, 0, permit)),
             (None, permit) => Ok(self.in_pieces(self.fetch(id).await?, 0, permit)),
         }
@@ -127,6 +126,10 @@ impl CopyExchange {
             }
         });
         until_the_end(pieces.boxed(), permit)
+    }
+
+    fn permit(&self, of: &Arc<AtomicUsize>) -> Result<Permit, Failure> {
+        Permit::take(of).ok_or_else(|| self.no_copy(&format!("{GIVEN_MAX} are on their way")))
     }
 
     fn no_copy(&self, why: &str) -> Failure {
@@ -155,6 +158,57 @@ impl CopyExchange {
         };
         self.threads.blocking(move || data.copies().keep(&copy)).await.map_err(interrupted)??;
         Ok(())
+    }
+
+    /// Reads this node's copy whole, and sets it aside if it is damaged. Gives its bytes; 0 if there is no whole one.
+    pub async fn verify(&self, id: PartitionId) -> u64 {
+        let Some(data) = self.data.clone() else { return 0 };
+        let verified = self.threads.blocking(move || match data.copies().verify(&id) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                if error.is_damage() {
+                    set_aside(data.copies(), &id, &error);
+                }
+                0
+            }
+        });
+        // Else the process ends.
+        verified.await.unwrap_or(0)
+    }
+
+    /// On somebody's word: checks this node's copy, or makes one. Gives whether it made one.
+    pub async fn replicate(&self, id: PartitionId) -> Result<bool, Failure> {
+        let _permit = self.permit(&self.downloaded)?;
+        let team = self.node.membership.member().team;
+        if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team != team) {
+            return Err(self.node.fail(Reason::NoCopy, format!("{id} is no partition of team {team}")));
+        }
+        if self.verify(id).await > 0 {
+            return Ok(false);
+        }
+        match self.obtain(id).await {
+            Ok(()) => Ok(true),
+            Err(Unobtainable::Elsewhere(failure)) => Err(failure),
+            Err(Unobtainable::Here(error)) => Err(self.node.fail(Reason::Storage, error.to_string())),
+        }
+    }
+
+    /// On somebody's word: removes this node's copy, once another node has sent a whole one; where the placement wants
+    /// one, that takes its place in the same step. Gives whether there was one.
+    pub async fn delete(&self, id: PartitionId) -> Result<bool, Failure> {
+        let Some(data) = self.data.clone().filter(|data| data.copies().get(&id).is_some()) else { return Ok(false) };
+        let _permit = self.permit(&self.downloaded)?;
+        let last = |why| self.node.fail(Reason::NoCopy, format!("this copy of {id} may be the last, and stays: {why}"));
+        let theirs = self.fetch(id).await.map_err(last)?;
+        // Two holders that are told at the same time have each seen the other's.
+        let placed = self.node.membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
+        let done = self.threads.blocking({
+            let is_wanted = placed.is_none_or(|holders| holders.contains(self.node.me()));
+            move || if is_wanted { data.copies().keep(&theirs) } else { data.copies().remove(&id) }
+        });
+        let failed = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
+        done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        Ok(true)
     }
 
     /// The copy of another node.

@@ -17,7 +17,6 @@ use super::super::membership::Membership;
 use super::super::os;
 use super::exchange::CopyExchange;
 use super::scrubber::Scrubber;
-use super::set_aside;
 use crate::engine::storage::store::{PartitionStorage, Store};
 use crate::routing::announcements::NodeState;
 use crate::routing::placement::Placement;
@@ -64,6 +63,7 @@ pub async fn keep_copies(exchange: Arc<CopyExchange>, store: Arc<Store>, data: A
     loop {
         looks.tick().await;
         keeper.drop_damaged().await;
+        keeper.membership.set_quarantined(keeper.quarantined());
         // What is to be loaded is needed sooner.
         if keeper.membership.node_state().0 == NodeState::Ready {
             keeper.copy_held().await;
@@ -112,7 +112,7 @@ impl Keeper {
         let damaged = self.store.damaged();
         for id in &damaged {
             // The file may have been one of the data set's cache.
-            self.verify(*id).await;
+            self.exchange.verify(*id).await;
             self.store.remove(id);
         }
         if !damaged.is_empty() {
@@ -120,20 +120,12 @@ impl Keeper {
         }
     }
 
-    /// Reads this node's copy whole, and sets it aside if it is damaged. Gives its bytes.
-    async fn verify(&self, id: PartitionId) -> u64 {
-        let data = Arc::clone(&self.data);
-        match self.exchange.threads.blocking(move || data.copies().verify(&id)).await {
-            Ok(Ok(bytes)) => bytes,
-            Ok(Err(error)) => {
-                if error.is_damage() {
-                    set_aside(self.data.copies(), &id, &error);
-                }
-                0
-            }
-            // The process ends.
-            Err(_) => 0,
-        }
+    /// What this node should hold, and has only a damaged copy of.
+    fn quarantined(&self) -> Vec<PartitionId> {
+        let Some(placement) = self.membership.placement() else { return Vec::new() };
+        let wanted = placement.holders.iter().filter(|(_, holders)| holders.contains(self.membership.me()));
+        let copies = self.data.copies();
+        wanted.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_damaged(id)).collect()
     }
 
     fn drop_unneeded(&self) {
@@ -194,7 +186,7 @@ impl Keeper {
     /// Reads the next copy again, if it is time.
     async fn read_again(&mut self) {
         let Some(id) = self.scrubber.next(&self.data.copies().ids(), self.exchange.node.now()) else { return };
-        let bytes = self.verify(id).await;
+        let bytes = self.exchange.verify(id).await;
         self.scrubber.read(bytes, self.exchange.node.now());
     }
 }

@@ -95,6 +95,7 @@ struct MembershipState {
     known_digest: u64,
     holds: Arc<Vec<PartitionId>>,
     on_disk: Arc<Vec<PartitionId>>,
+    quarantined: Arc<Vec<PartitionId>>,
     /// Files of partitions of added data sets.
     copies: Arc<Vec<PartitionId>>,
     datasets: Arc<DatasetCatalog>,
@@ -167,6 +168,7 @@ impl Membership {
             known: known.unwrap_or_default(),
             holds: Arc::new(Vec::new()),
             on_disk: Arc::new(Vec::new()),
+            quarantined: Arc::default(),
             copies: Arc::default(),
             shared_digest: digest_of(&datasets, &joined),
             datasets: Arc::new(datasets),

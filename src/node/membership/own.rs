@@ -34,6 +34,7 @@ impl Membership {
                 known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),
                 holds: Arc::clone(&state.holds),
                 on_disk: Arc::clone(&state.on_disk),
+                quarantined: Arc::clone(&state.quarantined),
                 copies: Arc::clone(&state.copies),
                 shared_digest: state.shared_digest,
                 load: Load { capacity: self.cores, ..Load::default() },
@@ -103,6 +104,11 @@ impl Membership {
             known.stats = counted.get(&known.id).cloned();
         }
         state.known_digest = known_digest(&state.known);
+    }
+
+    /// Copies of these partitions are set aside as damaged; told within a second.
+    pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
+        self.lock().quarantined = Arc::new(partitions);
     }
 
     /// This node takes no new work.
