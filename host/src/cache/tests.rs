@@ -1,0 +1,225 @@
+//! Writers and readers in threads and in processes. What belongs under a key follows from the key, so every hit can be
+//! judged.
+
+use std::fs::{self, File, Permissions};
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering::Relaxed;
+
+use fastrand::Rng;
+use tempfile::tempdir;
+
+use super::directory::HEAD_WORDS;
+use super::*;
+use crate::slots::SLOT_WORDS;
+
+const LIMITS: CacheLimits = CacheLimits { bytes_max: 512 << 10, ttl: Duration::from_secs(3600) };
+/// About three times what there is room for.
+const KEYS: u64 = 200;
+
+fn writer(state: &Path, limits: CacheLimits) -> CacheWriter {
+    CacheWriter::join(HostFolder::create(state).unwrap(), "test", limits).unwrap()
+}
+
+fn reader(state: &Path) -> io::Result<CacheReader> {
+    CacheReader::open(&HostFolder::open(state)?, "test")
+}
+
+fn key(number: u64) -> CacheKey {
+    CacheKey::of(EntryKind::Scan, &[&number.to_le_bytes()])
+}
+
+fn content(number: u64) -> Bytes {
+    number.to_le_bytes().repeat(1 + number as usize * 37 % 1_500).into()
+}
+
+fn insert(writer: &CacheWriter, number: u64) -> bool {
+    writer.insert(&key(number), &[content(number).slice(..3), content(number).slice(3..)]).unwrap()
+}
+
+/// Panics if it is there and wrong.
+fn is_right(found: Option<Bytes>, number: u64) -> bool {
+    found.inspect(|found| assert!(*found == content(number), "another content under key {number}")).is_some()
+}
+
+fn has(reader: &CacheReader, number: u64) -> bool {
+    is_right(reader.get(&key(number)), number)
+}
+
+/// As a node would.
+fn use_once(writer: &CacheWriter, random: &mut Rng) {
+    let number = random.u64(..KEYS);
+    if !is_right(writer.get(&key(number)), number) && !insert(writer, number) {
+        writer.sweep();
+    }
+}
+
+/// A child of another test holds what this process had open, from its fork to its exec.
+fn eventually(mut holds: impl FnMut() -> bool) {
+    let until = uptime() + Duration::from_secs(30);
+    while !holds() {
+        assert!(uptime() < until, "not in time");
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn parts_of_a_key_are_not_run_together() {
+    let of = |parts: &[&[u8]]| CacheKey::of(EntryKind::Answer, parts);
+    assert_ne!(of(&[b"ab", b"c"]), of(&[b"a", b"bc"]));
+    assert_ne!(of(&[b"a", b""]), of(&[b"a"]));
+}
+
+#[test]
+fn the_cache_outlives_its_first_writer_and_ends_with_its_last() {
+    let state = tempdir().unwrap();
+    let (first, second) = (writer(state.path(), LIMITS), writer(state.path(), LIMITS));
+    assert!(insert(&first, 1) && insert(&second, 2));
+    let being_read = second.get(&key(1));
+    drop(first);
+    let late = reader(state.path()).unwrap();
+    assert!(!has(&late, 1) && has(&late, 2));
+    assert_eq!(being_read.as_ref().unwrap().as_ptr().addr() % 64, 0);
+    assert!(is_right(being_read, 1));
+    drop(second);
+    assert_eq!(reader(state.path()).unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert_eq!(fs::read_dir(state.path().join("host")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_folder_that_is_open_to_others_is_not_used() {
+    let state = tempdir().unwrap();
+    let _writer = writer(state.path(), LIMITS);
+    fs::set_permissions(state.path().join("host"), Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(reader(state.path()).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+}
+
+#[test]
+fn entries_and_versions_end_with_their_time_however_often_they_are_read() {
+    let (state, ttl) = (tempdir().unwrap(), Duration::from_millis(50));
+    let (writer, begun) = (writer(state.path(), CacheLimits { ttl, ..LIMITS }), uptime());
+    assert_eq!(writer.reader().confirmed_version(Duration::MAX), None);
+    writer.confirm_version(|| Some(7 << 100));
+    insert(&writer, 1);
+    eventually(|| !has(writer.reader(), 1));
+    assert!(uptime() - begun >= ttl);
+    assert_eq!([ttl / 2, LIMITS.ttl].map(|age| writer.reader().confirmed_version(age)), [None, Some(7 << 100)]);
+    writer.sweep();
+    assert_eq!(writer.reader().report().bytes, 0);
+}
+
+#[test]
+fn what_is_read_stays_and_the_budget_holds() {
+    let state = tempdir().unwrap();
+    let writer = writer(state.path(), LIMITS);
+    assert!(!writer.insert(&key(0), &[vec![0; 65 << 10].into()]).unwrap(), "too large");
+    let mut lost = 0;
+    for number in 1..1_000 {
+        lost += usize::from(!has(writer.reader(), 0) && insert(&writer, 0));
+        assert!(insert(&writer, number) && writer.reader().report().bytes <= LIMITS.bytes_max);
+    }
+    // At first, and when the hand first finds all of them new.
+    assert!(lost <= 2, "{lost} times");
+    // Another one's entries count until it has let go of them.
+    let other = self::writer(state.path(), LIMITS);
+    assert!(other.reader().clear() > 10 && !has(other.reader(), 0));
+    assert!(!(0..50).all(|number| insert(&other, number)) && other.reader().report().bytes <= LIMITS.bytes_max);
+    writer.sweep();
+    assert!((50..100).all(|number| insert(&other, number)));
+}
+
+#[test]
+fn a_hundred_thousand_operations_at_once_find_nothing_wrong() {
+    let state = tempdir().unwrap();
+    let (state, writers) = (state.path(), [(); 6].map(|()| writer(state.path(), LIMITS)));
+    std::thread::scope(|scope| {
+        for seed in 0..20 {
+            let (writers, reader, mut random) = (&writers, reader(state).unwrap(), Rng::with_seed(seed));
+            scope.spawn(move || {
+                for _ in 0..500 {
+                    use_once(&writers[random.usize(..6)], &mut random);
+                    (0..9).for_each(|_| _ = has(&reader, random.u64(..KEYS)));
+                }
+            });
+        }
+    });
+    let CacheReport { hits, misses, evictions, damaged, bytes, .. } = writers[0].reader().report();
+    println!("{hits} hits, {misses} misses, {evictions} evictions");
+    assert!(hits + misses == 100_000 && hits > 1_000 && evictions > 100 && damaged == 0 && bytes <= LIMITS.bytes_max);
+}
+
+#[test]
+fn every_flipped_bit_of_a_slot_is_a_miss_and_heals() {
+    let state = tempdir().unwrap();
+    let (writer, reader) = (writer(state.path(), LIMITS), reader(state.path()).unwrap());
+    // The second word is a hint.
+    for bit in (0..64).chain(128..SLOT_WORDS * 64) {
+        assert!(insert(&writer, 1) && has(&reader, 1));
+        reader.directory.0.words()[HEAD_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
+        assert!(!has(&reader, 1) && writer.get(&key(1)).is_none(), "bit {bit}");
+        writer.sweep();
+        assert_eq!(reader.report().bytes, 0, "bit {bit}");
+    }
+    // Those of the phase say that there is nothing.
+    assert_eq!(reader.report().damaged, 7 * 64 - 2);
+}
+
+#[test]
+fn every_flipped_bit_of_an_entry_is_found() {
+    let (_, sealed) = Entry::write(&key(1), 5, LIMITS.ttl, &[content(1)]).unwrap();
+    assert!(Entry::check(&sealed.bytes, 5).is_some() && Entry::check(&sealed.bytes, 6).is_none());
+    for bit in 0..sealed.bytes.len() * 8 {
+        let mut damaged = sealed.bytes.to_vec();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        assert!(
+            Entry::check(&damaged.into(), 5).is_none() && Entry::check(&sealed.bytes.slice(..bit / 8), 5).is_none()
+        );
+    }
+}
+
+#[test]
+fn nothing_can_be_cut_short_under_a_reader() {
+    let state = tempdir().unwrap();
+    let writer = writer(state.path(), LIMITS);
+    insert(&writer, 1);
+    let (_, listing) = writer.reader().directory.listings().next().unwrap();
+    let mut entry = File::options().write(true).open(format!("/proc/self/fd/{}", listing.address.descriptor)).unwrap();
+    assert!(entry.set_len(0).is_err() && entry.write(b"x").is_err());
+    assert!(writer.reader().directory.0.file.set_len(0).is_err());
+    assert!(has(writer.reader(), 1));
+}
+
+/// The test starts itself as those that are killed.
+#[test]
+fn writers_that_are_killed_lose_their_own_entries_and_leave_nothing() {
+    const STATE: &str = "OVERLAY_KILLED_WRITER_IN";
+    let limits = CacheLimits { bytes_max: 64 << 20, ..LIMITS };
+    if let Some(state) = std::env::var_os(STATE) {
+        // Its entries expire at once, so it is always at writing or at letting go.
+        let writer = writer(Path::new(&state), CacheLimits { ttl: Duration::from_millis(3), ..limits });
+        let mut random = Rng::new();
+        eprintln!("writing");
+        return (0..100_000).for_each(|_| use_once(&writer, &mut random));
+    }
+    let (state, mut random) = (tempdir().unwrap(), Rng::with_seed(1));
+    let survivor = writer(state.path(), limits);
+    assert!((0..20).all(|number| insert(&survivor, number)));
+    let (before, mut left_behind) = (survivor.reader().report().bytes, 0);
+    for _ in 0..200 {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["writers_that_are_killed", "--nocapture"]).env(STATE, state.path());
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        assert_eq!(BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap(), "writing");
+        (0..random.usize(..200)).for_each(|_| _ = has(survivor.reader(), random.u64(..KEYS)));
+        child.kill().unwrap();
+        assert_eq!(child.wait().unwrap().code(), None, "it found nothing wrong");
+        left_behind += usize::from(survivor.reader().report().bytes > before);
+        survivor.sweep();
+        assert_eq!(survivor.reader().report().bytes, before);
+        assert!((0..20).all(|number| has(survivor.reader(), number)));
+    }
+    println!("{left_behind} of 200 had entries when they were killed");
+    assert!(left_behind > 0 && fs::read_dir(state.path().join("host")).unwrap().count() <= 2);
+}

@@ -1,0 +1,59 @@
+//! The protocol under loom, which tries the schedules and the reorderings that the memory model allows.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use loom::sync::atomic::AtomicU64;
+use loom::thread::spawn;
+
+use super::{SLOT_WORDS, Slot, Slots};
+
+type Words = Arc<Vec<AtomicU64>>;
+
+fn check(what: &str, slots: usize, scenario: fn(Words)) {
+    let schedules = Arc::new(AtomicUsize::new(0));
+    let (mut model, counted) = (loom::model::Builder::new(), Arc::clone(&schedules));
+    model.preemption_bound = Some(4);
+    model.check(move || {
+        counted.fetch_add(1, Ordering::Relaxed);
+        scenario(Arc::new((0..slots * SLOT_WORDS).map(|_| AtomicU64::new(0)).collect()));
+    });
+    println!("{what}: {schedules:?} schedules");
+}
+
+/// Every word of a writer's record is its number.
+fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
+    let (slots, number) = (Slots(words), u64::from(writer));
+    slots.publish(slots.claim(writer, number, bytes_max)?, &[number; 5])
+}
+
+#[test]
+fn nobody_reads_half_of_one_record_and_half_of_the_next() {
+    check("a reader, a writer that lets go, and the next one", 1, |words| {
+        let first = insert(&words, 1, 9).expect("there is room");
+        let (one, other) = (Arc::clone(&words), Arc::clone(&words));
+        let reading = spawn(move || {
+            let slot = Slots(&one).at(0);
+            let number = u64::from(slot.writer);
+            assert!(Slots(&one).read(slot).is_none_or(|read| read == (number, [number; 5])));
+        });
+        let writing = spawn(move || insert(&other, 2, 9));
+        assert!(Slots(&words).evict(first));
+        Slots(&words).free(Slots(&words).at(0));
+        reading.join().unwrap();
+        writing.join().unwrap();
+    });
+}
+
+#[test]
+fn writers_at_the_same_time_share_no_slot_and_keep_the_budget() {
+    check("three writers, room for two", 3, |words| {
+        let writers = [2, 3, 4].map(|writer| {
+            let words = Arc::clone(&words);
+            spawn(move || Slots(&words).claim(writer, writer.into(), 6))
+        });
+        let claimed: Vec<Slot> = writers.into_iter().filter_map(|writer| writer.join().unwrap()).collect();
+        assert!(claimed.iter().map(|slot| slot.writer).sum::<u32>() <= 6, "{claimed:?}");
+        assert!(claimed.iter().all(|slot| Slots(&words).at(slot.index) == *slot), "{claimed:?}");
+    });
+}
