@@ -132,6 +132,10 @@ impl ClientService for Ready {
         unreachable!("the bench asks for no days")
     }
 
+    fn data_version(&self) -> Result<Option<u128>, Failure> {
+        not_here()
+    }
+
     fn metrics(&self) -> Metrics {
         unreachable!("the bench asks for no metrics")
     }
@@ -172,6 +176,18 @@ impl PeerService for NoPeers {
     }
 
     async fn fetch(&self, _: FetchRequest) -> Result<CopyStream, Failure> {
+        not_here()
+    }
+
+    fn list_copies(&self) -> Vec<PartitionId> {
+        Vec::new()
+    }
+
+    async fn replicate(&self, _: PartitionId) -> Result<bool, Failure> {
+        not_here()
+    }
+
+    async fn delete_copy(&self, _: PartitionId) -> Result<bool, Failure> {
         not_here()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
 use overlay_ingest::{Date, DateRange};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::query_id::QueryId;
 use crate::routing::{Link, NodeId, Team};
@@ -81,7 +81,7 @@ pub struct QueryHandle {
 }
 
 /// One partition that is missing from an answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingPartition {
     pub date: String,
     pub partition: String,
@@ -92,7 +92,7 @@ pub struct MissingPartition {
 }
 
 /// What became of the partitions of the manifest, over all leaves: a partition counts where it fared worst.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageSummary {
     /// The digest of the pinned manifest, 32 hexadecimal digits.
     pub manifest_version: String,
@@ -131,9 +131,28 @@ pub struct Footer {
     /// Links on the routes that are not in the configuration.
     pub adopted: Vec<Link>,
     pub coverage: CoverageSummary,
+    /// The rows come from the host's cache, and the coverage is that of the query which put them there.
+    pub is_cached: bool,
 }
 
 impl Footer {
+    /// Of an answer from the host's cache, without its rows and times.
+    pub fn cached(id: QueryId, coverage: CoverageSummary) -> Footer {
+        let (elapsed, queued, planned, work, adopted) = Default::default();
+        Footer {
+            id,
+            state: QueryState::Ready,
+            rows: 0,
+            elapsed,
+            queued,
+            planned,
+            work,
+            adopted,
+            coverage,
+            is_cached: true,
+        }
+    }
+
     /// Rows that were looked at, on all nodes.
     pub fn rows_scanned(&self) -> u64 {
         self.work.iter().fold(0, |sum, work| sum.saturating_add(work.rows_scanned))
@@ -181,7 +200,7 @@ pub struct NodeWork {
 }
 
 /// Days in a row that the data set has and no answer, for the same reason; see [`crate::leader::left_out`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftOutDays {
     /// What their data set is called where it is asked; `None`: it is the first.
     #[serde(skip_serializing_if = "Option::is_none")]

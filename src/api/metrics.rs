@@ -116,6 +116,10 @@ macro_rules! node_metrics {
             footer_cache_hits: u64 = Counter One;
             /// Times that it had to be read whole first.
             footer_cache_misses: u64 = Counter One;
+            /// Answers and scans that this node found in the host's cache.
+            host_cache_hits: u64 = Counter One;
+            /// Those that it looked for there in vain.
+            host_cache_misses: u64 = Counter One;
             /// How often all threads for SQL were lost to statements that did not end, and replaced.
             sql_threads_lost: u64 = Counter One;
             /// Time of a core that the process took; absent where its system does not tell.

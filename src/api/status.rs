@@ -58,6 +58,8 @@ pub struct MemberStatus {
     pub partitions: u64,
     /// The peers it hears now.
     pub links: Vec<NodeId>,
+    /// Those of them that it reaches over a Unix socket.
+    pub socket_links: Vec<NodeId>,
     /// The peers of its configuration.
     pub neighbors: Vec<NodeId>,
     /// joining, alive, suspect, down or left.

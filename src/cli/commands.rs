@@ -109,6 +109,15 @@ pub enum Command {
     Doctor(DoctorArgs),
     /// Show every partition: date, rows, who holds it
     Partitions(ListArgs),
+    /// Show the answers and scans that the processes of this host keep in shared memory
+    #[command(args_conflicts_with_subcommands = true)]
+    HostCache {
+        #[command(subcommand)]
+        command: Option<HostCacheCommand>,
+        /// For programs
+        #[arg(long)]
+        json: bool,
+    },
     /// Put a load on the Leader and measure it: latency, throughput, refusals; `fairness` and `compare` below
     ///
     /// Examples:
@@ -141,6 +150,12 @@ pub enum Command {
     ///   overlay man ~/.local/share/man/man1 && man overlay-query
     #[command(verbatim_doc_comment)]
     Man { folder: Option<PathBuf> },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum HostCacheCommand {
+    /// Drop every entry
+    Clear,
 }
 
 #[derive(Debug, Subcommand)]

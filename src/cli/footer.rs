@@ -12,13 +12,15 @@ use super::table::{TextTable, bytes, grouped};
 /// A few lines: rows, time, what was scanned and by whom, coverage, the query's id.
 pub fn render(footer: &Footer, local: bool) -> String {
     let coverage = &footer.coverage;
+    let source = match footer.is_cached {
+        true => "cached".to_owned(),
+        false => format!("scanned {} rows, {}", grouped(footer.rows_scanned()), bytes(footer.bytes_scanned())),
+    };
     let mut text = format!(
-        "{} row{} in {:.3} s; scanned {} rows, {}",
+        "{} row{} in {:.3} s; {source}",
         grouped(footer.rows),
         if footer.rows == 1 { "" } else { "s" },
         footer.elapsed.as_secs_f64(),
-        grouped(footer.rows_scanned()),
-        bytes(footer.bytes_scanned()),
     );
     if footer.queued.as_millis() >= 1 {
         text.push_str(&format!("; queued {:.3} s", footer.queued.as_secs_f64()));
@@ -43,7 +45,8 @@ pub fn render(footer: &Footer, local: bool) -> String {
         parts.push(format!("{} MISSING", coverage.gaps.len()));
     }
     text.push_str(&format!("coverage: {} partitions: {}", coverage.partitions, parts.join(", ")));
-    if !local {
+    // What no Leader was asked for has none.
+    if footer.id.0 != 0 {
         text.push_str(&format!("; query {}", footer.id));
     }
     text.push('\n');

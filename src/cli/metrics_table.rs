@@ -14,6 +14,12 @@ const WIDTH: usize = 80;
 /// The tables.
 pub(super) fn render(figures: &[Metrics]) -> String {
     let mut parts = vec![nodes(figures), work(figures), caches(figures)];
+    parts.extend(
+        figures
+            .iter()
+            .any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0)
+            .then(|| host_cache(figures)),
+    );
     parts.extend(figures.iter().filter(|metrics| metrics.role == "leader").map(of_leader));
     let trips = round_trips(figures);
     if !trips.is_empty() {
@@ -76,6 +82,19 @@ fn caches(figures: &[Metrics]) -> String {
             bytes(metrics.footer_cache_bytes),
             grouped(metrics.footer_cache_hits),
             grouped(metrics.footer_cache_misses),
+        ]);
+    }
+    table.render()
+}
+
+/// What each found in the cache of its host.
+fn host_cache(figures: &[Metrics]) -> String {
+    let mut table = TextTable::new(&["id", ">host cache: hits", ">misses"]);
+    for metrics in figures {
+        table.row(vec![
+            metrics.process_id.clone(),
+            grouped(metrics.host_cache_hits),
+            grouped(metrics.host_cache_misses),
         ]);
     }
     table.render()

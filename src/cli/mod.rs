@@ -17,6 +17,7 @@ mod doctor;
 mod error;
 mod footer;
 mod get;
+mod host_cache;
 mod interrupt;
 mod left_out;
 mod lessons;
@@ -82,6 +83,7 @@ pub fn run() -> ExitCode {
         Command::Check(check) => check::run(common, &check),
         Command::Control(ControlCommand::Fairness { name }) => control::fairness(common, &name),
         Command::Dataset(dataset) => dataset::run(common, dataset),
+        Command::HostCache { command, json } => host_cache::run(common, command, json),
         Command::Peers(peers) => peers::run(common, &peers),
         Command::Logs(logs) => logs::run(common, &logs),
         Command::Doctor(doctor) => doctor::run(common, &doctor),

@@ -25,6 +25,8 @@ struct LinkRow {
     state: &'static str,
     /// The ends that hear the other one.
     heard_by: Vec<NodeId>,
+    /// See [`transport`]; empty unless it is up.
+    over: &'static str,
 }
 
 /// Shows them as the Leader sees them.
@@ -42,17 +44,31 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
             println!("{json}");
         }
         ListFormat::Csv => {
-            println!("a,b,kind,state,heard_by");
+            println!("a,b,kind,state,heard_by,over");
             for row in &rows {
-                println!("{},{},{},{},{}", row.a, row.b, row.kind, row.state, routing::names(&row.heard_by, " "));
+                println!(
+                    "{},{},{},{},{},{}",
+                    row.a,
+                    row.b,
+                    row.kind,
+                    row.state,
+                    routing::names(&row.heard_by, " "),
+                    row.over
+                );
             }
         }
         ListFormat::Table => {
             println!("{}", members(&status));
-            let mut table = TextTable::new(&["link", "kind", "state", "heard by"]);
+            let mut table = TextTable::new(&["link", "kind", "state", "heard by", "over"]);
             for row in &rows {
                 let link = format!("{} - {}", row.a, row.b);
-                table.row(vec![link, row.kind.into(), row.state.into(), routing::names(&row.heard_by, " ")]);
+                table.row(vec![
+                    link,
+                    row.kind.into(),
+                    row.state.into(),
+                    routing::names(&row.heard_by, " "),
+                    row.over.into(),
+                ]);
             }
             print!("{}", table.render());
             print!("{}", summary(&rows));
@@ -97,9 +113,25 @@ fn rows(status: &NodeStatus) -> Vec<LinkRow> {
             kind: if configured.contains(link) { "configured" } else { "adopted" },
             state: ["down", "one way", "up"][heard_by.len()],
             heard_by,
+            over: transport(status, link).unwrap_or_default(),
         }
     };
     configured.union(&heard).map(row).collect()
+}
+
+/// What a link that is up goes over, and if that is TCP, why.
+pub fn transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
+    let end = |id: &NodeId, peer: &NodeId| {
+        let member = status.members.iter().find(|member| member.process_id == *id && member.links.contains(peer))?;
+        Some((member.socket_links.contains(peer), member.announced_address.rsplit_once(':').map(|(host, _)| host)))
+    };
+    let (a, b) = link.ends();
+    Some(match (end(a, b)?, end(b, a)?) {
+        ((true, _), (true, _)) => "Unix socket",
+        ((true, _), _) | (_, (true, _)) => "Unix socket one way and TCP the other",
+        ((_, here), (_, there)) if here != there => "TCP: two hosts",
+        _ => "TCP: no socket in a common state_dir",
+    })
 }
 
 fn summary(rows: &[LinkRow]) -> String {

@@ -4,7 +4,9 @@ use std::io::{IsTerminal, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use futures::FutureExt;
 use overlay_ingest::DateRange;
 
 use super::arguments::{AnswerArgs, Common, OverrideArgs, RangeArgs, RowFormat, SqlArgs};
@@ -18,12 +20,15 @@ use super::place;
 use super::target::{self, Target};
 use crate::api::answer::{Footer, QueryState};
 use crate::api::failure::Failure;
+use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::client::{Client, is_leader_lost};
+use crate::delivery::cached_answer::CachedAnswer;
 use crate::engine::planning::sql_refusal::SQL_BYTES_MAX;
+use crate::node::host_cache;
 use crate::node::local::LocalOverlay;
 use crate::routing::Team;
 
@@ -120,7 +125,11 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
         } else {
             let client = target::leader(common, &runtime)?;
             let client = if answer.no_resume { client.without_resuming() } else { client };
-            let footer = ask_leader(&client, ask.clone(), answer, &interrupt, &mut reading).await?;
+            let (spec, asked) = (spec(ask.clone(), answer), Instant::now());
+            let footer = match look_up(common, &client, &spec, answer).await {
+                Some(cached) => print_cached(cached, asked, answer, &interrupt, &mut reading)?,
+                None => ask_leader(&client, spec, answer, &interrupt, &mut reading).await?,
+            };
             let note = note(AnswerSource::Leader(&client), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
             Ok((unless_interrupted(note, &interrupt).await, footer))
         }
@@ -222,24 +231,67 @@ impl Printer<'_> {
     }
 }
 
+fn spec(ask: Ask, answer: &AnswerArgs) -> QuerySpec {
+    QuerySpec {
+        team: answer.team.as_deref().map(Team::from),
+        encoding: answer.encoding,
+        time_left: answer.timeout.map(Duration::from_secs_f64),
+        allow_partial: answer.allow_partial,
+        limit: answer.limit,
+        cancel_on_disconnect: true,
+        ..QuerySpec::of(ask)
+    }
+}
+
+/// The answer as it lies in the host's cache. A Leader that is named may be another overlay's, and a team that is named
+/// is to be billed.
+async fn look_up(common: &Common, client: &Client, spec: &QuerySpec, answer: &AnswerArgs) -> Option<CachedAnswer> {
+    if !common.leader.is_empty() || spec.team.is_some() {
+        return None;
+    }
+    let cache = host_cache::open(&Target::read(common, &OverrideArgs::default()).ok()?.config).ok()?;
+    client.cached(&cache, spec, Duration::from_millis(answer.max_age_ms)).await
+}
+
+fn print_cached(
+    CachedAnswer { schema, coverage, rows }: CachedAnswer,
+    asked: Instant,
+    answer: &AnswerArgs,
+    interrupt: &Interrupt,
+    reading: &mut Reading,
+) -> Result<Option<Footer>, CliError> {
+    let (elapsed, count) = (asked.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
+    let mut printer = Printer { answer, interrupt, writer: None };
+    // As from a Leader: an answer without rows has its columns all the same.
+    let none = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());
+    for slice in rows.into_iter().chain(none) {
+        if interrupt.heard().now_or_never().is_some() {
+            return Err(printer.abandon(interrupted()));
+        }
+        let batch = slice.to_batch().map_err(|error| WriteError::Failed(error.to_string()));
+        match batch.and_then(|batch| printer.open(&schema)?.write(&batch)) {
+            Ok(()) => {}
+            Err(WriteError::Closed) => return Ok(None),
+            Err(WriteError::Failed(why)) => return Err(printer.abandon(not_written(&why))),
+        }
+    }
+    *reading = Reading { first: Some(elapsed), all: asked.elapsed() };
+    close(printer, Some(Footer { rows: count, elapsed, ..Footer::cached(QueryId(0), coverage) }))
+}
+
+fn not_written(why: &str) -> CliError {
+    CliError::new(Exit::FAILED, format!("writing failed: {why}"))
+}
+
 async fn ask_leader(
     client: &Client,
-    ask: Ask,
+    spec: QuerySpec,
     answer: &AnswerArgs,
     interrupt: &Interrupt,
     reading: &mut Reading,
 ) -> Result<Option<Footer>, CliError> {
     let asked = Instant::now();
-    let timeout = answer.timeout.map(Duration::from_secs_f64);
-    let spec = QuerySpec {
-        team: answer.team.as_deref().map(Team::from),
-        encoding: answer.encoding,
-        time_left: timeout,
-        allow_partial: answer.allow_partial,
-        limit: answer.limit,
-        cancel_on_disconnect: true,
-        ..QuerySpec::of(ask)
-    };
+    let timeout = spec.time_left;
     let shown = |failure: &Failure| CliError::from_failure(failure, client.address());
     let overdue = async {
         match timeout {
@@ -300,7 +352,7 @@ async fn ask_leader(
             }
             Err(WriteError::Failed(why)) => {
                 stream.cancel().await;
-                return Err(printer.abandon(CliError::new(Exit::FAILED, format!("writing failed: {why}"))));
+                return Err(printer.abandon(not_written(&why)));
             }
         }
     }
@@ -337,7 +389,7 @@ fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Foot
     match writer.finish() {
         Ok(()) => Ok(footer),
         Err(WriteError::Closed) => Ok(None),
-        Err(WriteError::Failed(why)) => Err(CliError::new(Exit::FAILED, format!("writing failed: {why}"))),
+        Err(WriteError::Failed(why)) => Err(not_written(&why)),
     }
 }
 

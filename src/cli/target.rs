@@ -14,7 +14,8 @@ use crate::config::{Config, Overrides};
 use crate::node::{NodeError, cluster_key, dial_address, fingerprint};
 use crate::routing::NodeId;
 use crate::transport::cluster_key::ClusterKey;
-use crate::transport::connector::Tcp;
+use crate::transport::connector::{SharedConnector, Tcp};
+use crate::transport::unix_sockets::UnixSocketFirst;
 
 /// For what is only looked up.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,7 +93,7 @@ impl Target {
         if addresses.is_empty() {
             self.address(&self.config.leader().id)?;
         }
-        Ok(Client::among(Arc::new(Tcp), addresses).with_key(self.key()))
+        Ok(Client::among(connector(&self.config), addresses).with_key(self.key()))
     }
 
     /// A client of one node.
@@ -145,6 +146,11 @@ impl Target {
     }
 }
 
+/// To the nodes of a configuration, by the shortest way.
+pub fn connector(config: &Config) -> SharedConnector {
+    UnixSocketFirst::before(Arc::new(Tcp), &config.state_dir)
+}
+
 /// Puts what was typed in the place of the file's settings.
 pub fn apply(config: &mut Config, typed: &OverrideArgs) -> Result<(), CliError> {
     let overrides = Overrides {
@@ -154,6 +160,7 @@ pub fn apply(config: &mut Config, typed: &OverrideArgs) -> Result<(), CliError> 
         fairness_strategy: typed.fairness_strategy.clone(),
         chunk_size: typed.chunk_size,
         result_ttl_s: typed.result_ttl,
+        host_cache: typed.host_cache.clone(),
         dataset_root: typed.dataset_root.clone(),
     };
     config.apply(&overrides).map_err(|error| CliError::of(Exit::USAGE, &error))

@@ -9,6 +9,7 @@ mod activity_monitor;
 mod answer;
 pub mod datasets;
 mod handed_out;
+mod host_answers;
 mod leader_search;
 mod leader_watch;
 mod retry;

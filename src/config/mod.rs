@@ -88,6 +88,10 @@ pub struct Config {
     /// something changes.
     pub repair_interval_s: u64,
     pub membership: MembershipConfig,
+    pub host_cache: HostCacheConfig,
+    /// Whether processes with one `state_dir` talk over Unix sockets; default true. False has everything go over TCP,
+    /// where it can be captured.
+    pub unix_sockets: bool,
     /// Whether a node cut off from the Leader may open a link that is not configured; default true. Without it the
     /// loss of a cut node hides what is behind it.
     pub adopt_links: bool,
@@ -106,6 +110,16 @@ pub struct Config {
     /// The process that this is the configuration of, if it joined a running overlay: the others do not have it in
     /// theirs. No key of the file.
     pub joined: Option<NodeId>,
+}
+
+/// The cache of answers and scans that the processes of a host share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostCacheConfig {
+    /// Of all of them together, and at most a quarter of the machine's memory; an entry may have an eighth of it.
+    /// Default 0: there is none, and every query shows routes, shares and failures.
+    pub bytes_max: u64,
+    /// How long an entry is kept; default 300,000. None is ever stale, so lower only frees memory sooner.
+    pub ttl_ms: u64,
 }
 
 /// How members watch each other, and spread what they know. Counts at each node for itself, so hosts may differ.

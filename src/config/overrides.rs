@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::error::{ConfigFault, Problems};
 use super::json::Tree;
-use super::value::{address, one_of, path, whole, whole_u32};
+use super::value::{address, bytes_or_none, one_of, path, whole, whole_u32};
 use super::{Config, ConfigError, chunking_names, fairness_names, forwarding_names};
 use crate::routing::NodeId;
 
@@ -19,6 +19,8 @@ pub struct Overrides {
     /// Rows.
     pub chunk_size: Option<u32>,
     pub result_ttl_s: Option<u64>,
+    /// Bytes, or with their unit.
+    pub host_cache: Option<String>,
     /// Of the first data set; a cache below the old root moves along.
     pub dataset_root: Option<PathBuf>,
 }
@@ -70,6 +72,10 @@ impl Config {
         if let Some(seconds) = overrides.result_ttl_s {
             let read: Result<u64, ConfigFault> = whole(1, 86_400)(&Tree::Whole(i128::from(seconds)));
             changed.limits.result_ttl_s = problems.note("--result-ttl", read).unwrap_or(changed.limits.result_ttl_s);
+        }
+        if let Some(written) = &overrides.host_cache {
+            let read = bytes_or_none(&written.parse().map_or_else(|_| Tree::Text(written.clone()), Tree::Whole));
+            changed.host_cache.bytes_max = problems.note("--host-cache", read).unwrap_or_default();
         }
         if let Some(root) = &overrides.dataset_root {
             let read = path(&Tree::Text(root.to_string_lossy().into_owned()));
@@ -123,11 +129,13 @@ mod tests {
             fairness_strategy: Some("strict".into()),
             chunk_size: Some(7),
             result_ttl_s: Some(9),
+            host_cache: Some("2MiB".into()),
             dataset_root: Some("/data".into()),
         };
         config.apply(&right).unwrap();
         assert_eq!(config.strategies.forwarding_strategy, "round_robin");
         assert_eq!((config.strategies.chunk_size, config.limits.result_ttl_s), (7, 9));
+        assert_eq!(config.host_cache.bytes_max, 2 << 20);
         assert_eq!(
             (config.dataset().root.as_path(), config.dataset().cache.as_path()),
             (Path::new("/data"), Path::new("/data/.overlay"))

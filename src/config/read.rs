@@ -24,6 +24,8 @@ pub(super) struct Draft {
     pub repair_after_s: Option<u64>,
     pub repair_interval_s: Option<u64>,
     pub membership: Option<MembershipConfig>,
+    pub host_cache: Option<HostCacheConfig>,
+    pub unix_sockets: Option<bool>,
     pub adopt_links: Option<bool>,
     pub succession: Option<Vec<NodeId>>,
     pub clients_insecure: Option<bool>,
@@ -77,6 +79,8 @@ impl Draft {
             repair_after_s: self.repair_after_s?,
             repair_interval_s: self.repair_interval_s?,
             membership: self.membership?,
+            host_cache: self.host_cache?,
+            unix_sockets: self.unix_sockets?,
             adopt_links: self.adopt_links?,
             succession: self.succession?,
             clients_insecure: self.clients_insecure?,
@@ -103,6 +107,8 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
         repair_after_s: root.or("repair_after_s", 15, whole(0, 86_400)),
         repair_interval_s: root.or("repair_interval_s", 10, repair_interval_s),
         membership: root.section_or_empty("membership").and_then(read_membership),
+        host_cache: root.section_or_empty("host_cache").and_then(read_host_cache),
+        unix_sockets: root.or("unix_sockets", true, flag),
         adopt_links: root.or("adopt_links", true, flag),
         succession: if root.has("succession") { read_ids(&root, "succession", problems) } else { Some(Vec::new()) },
         clients_insecure: root.or("clients_insecure", false, flag),
@@ -112,6 +118,13 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
     };
     root.close();
     Some(draft)
+}
+
+fn read_host_cache(section: ConfigSection) -> Option<HostCacheConfig> {
+    let bytes_max = section.or("bytes_max", 0, bytes_or_none);
+    let ttl_ms = section.or("ttl_ms", 300_000, whole(1, 86_400_000));
+    section.close();
+    Some(HostCacheConfig { bytes_max: bytes_max?, ttl_ms: ttl_ms? })
 }
 
 fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {

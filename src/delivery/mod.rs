@@ -7,6 +7,7 @@
 //!
 //! Invariant: a row once appended is in exactly one chunk, and a chunk once handed out is the same at every later read.
 
+pub mod cached_answer;
 mod chunk;
 pub mod chunking;
 pub mod message;

@@ -118,6 +118,8 @@ pub enum How {
     Index,
     /// The zone map ruled them all out, or all in.
     ZoneMap,
+    /// They were found before, and lay in the host's cache.
+    Cache,
 }
 
 /// The rows themselves.

@@ -84,6 +84,17 @@ impl Catalog {
         hash.digest128()
     }
 
+    /// A digest of all that an answer and its footer depend on; `None` while it is not known what there is.
+    pub fn data_version(&self) -> Option<u128> {
+        if !self.unheard().is_empty() || self.manifests.iter().any(|manifest| !manifest.conflicts.is_empty()) {
+            return None;
+        }
+        let mut hash = Xxh3::new();
+        hash.update(&self.version().to_be_bytes());
+        hash.update(&serde_json::to_vec(&self.left_out(|_, _| true)).ok()?);
+        Some(hash.digest128())
+    }
+
     /// Configured members that hold data whose list is not known, by id. A list has the partitions of all data sets.
     pub fn unheard(&self) -> &[NodeId] {
         self.manifests.first().map_or(&[], |manifest| &manifest.unheard)

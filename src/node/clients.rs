@@ -100,6 +100,11 @@ impl ClientService for ClientApi {
         self.node.membership.catalog().left_out(|_, _| true)
     }
 
+    fn data_version(&self) -> Result<Option<u128>, Failure> {
+        self.node.check_leads("the version of the data is told")?;
+        Ok(self.node.membership.catalog().data_version())
+    }
+
     fn metrics(&self) -> Metrics {
         self.view.metrics()
     }

@@ -32,6 +32,8 @@ pub struct Environment {
     pub entropy: Entropy,
     pub threads: Threads,
     pub disk: Disk,
+    /// Whether nodes with one state folder are on one host, and may share sockets and memory.
+    pub is_real_host: bool,
 }
 
 /// Where a node computes.
@@ -54,6 +56,7 @@ impl Environment {
             entropy: Arc::new(|bytes| getrandom::fill(bytes).map_err(io::Error::other)),
             threads: Threads::Own,
             disk: Disk::default(),
+            is_real_host: true,
         }
     }
 

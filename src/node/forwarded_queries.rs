@@ -200,6 +200,10 @@ impl ClientService for ForwardedQueries {
         self.own.left_out()
     }
 
+    fn data_version(&self) -> Result<Option<u128>, Failure> {
+        self.own.data_version()
+    }
+
     fn metrics(&self) -> Metrics {
         self.own.metrics()
     }

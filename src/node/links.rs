@@ -129,7 +129,7 @@ pub async fn keep_link(
             }
         };
         membership.at_least_incarnation(greeted.newest_incarnation);
-        membership.greeted(&neighbor, greeted.nonce);
+        membership.greeted(&neighbor, &greeted);
         silent = None;
         (patience, heard) = (down_after, Instant::now());
         loop {

@@ -98,6 +98,7 @@ impl LocalOverlay {
             clock,
             schema: observations(),
             functions: engine.functions(),
+            cache: None,
         });
         Ok(LocalOverlay { relay, engine, tables: Arc::new(tables), left_out: all_left_out, remark })
     }
@@ -185,6 +186,7 @@ impl LocalOverlay {
             work,
             adopted: Vec::new(),
             coverage,
+            is_cached: false,
         })
     }
 }

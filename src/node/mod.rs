@@ -3,6 +3,7 @@
 //! Tasks, timers and connections live here and in `client` and `transport`; what they decide by lives in the parts.
 
 mod adopted;
+mod answer_cache;
 mod billing;
 mod clients;
 pub mod cluster_key;
@@ -15,6 +16,7 @@ mod datasets;
 pub mod environment;
 mod error;
 mod forwarded_queries;
+pub mod host_cache;
 mod host_data;
 mod joining;
 mod key_rotation;
@@ -51,6 +53,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_host::HostFolder;
 use overlay_ingest::schema::{LAYOUT_VERSION, observations};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -191,6 +194,13 @@ impl Node {
             tracing::warn!("queries were still running when the time to drain was over");
         }
         self.runner.end_all(&format!("{} was shut down", self.node.membership.me()));
+        // While the port is this node's, so is the socket of that name.
+        if let Ok(folder) = HostFolder::open(&self.node.membership.config().state_dir) {
+            folder.remove_socket(self.address());
+        }
+        if let Some(cache) = &self.runner.cache {
+            cache.writer.withdraw();
+        }
         self.close.send_replace(true);
         // Serving ends when the last connection does; the other tasks never end by themselves.
         let closed = async { while let Some(Ok(Ok(()))) = self.tasks.join_next().await {} };

@@ -73,6 +73,7 @@ impl PeerService for Peers {
             incarnation: self.node.membership.instance().incarnation,
             newest_incarnation: self.node.membership.newest_incarnation(&hello.process_id),
             nonce: self.node.membership.nonce(),
+            is_over_unix_socket: false,
         })
     }
 

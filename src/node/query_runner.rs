@@ -16,11 +16,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use arrow::datatypes::SchemaRef;
 use overlay_ingest::lengths::in_32_bits;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use super::answer_cache::{self, AnswerLookup, AnswerRecorder};
 use super::context::NodeContext;
+use super::host_cache::HostCache;
 use super::membership::NodeOverview;
 use super::memory_account::MemoryAccount;
 use super::query_failure::{expired, read_failure};
@@ -34,6 +37,7 @@ use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::columnar::encoding;
 use crate::columnar::encoding::{Encoding, row_block};
+use crate::delivery::cached_answer::CachedAnswer;
 use crate::delivery::chunking::Chunking;
 use crate::delivery::result::ChunkingParams;
 use crate::engine::exchange::leaf_reader::QueryContext;
@@ -50,6 +54,7 @@ use crate::routing::{Link, Load};
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::executor::ScanPool;
 use crate::scheduling::guarded_state::GuardedState;
+use crate::scheduling::meter::Meter;
 use crate::scheduling::result_reservations::ResultReservations;
 use crate::scheduling::scheduled_plan::PlanScheduling;
 use crate::scheduling::share::Flow;
@@ -85,6 +90,7 @@ pub struct QueryRunner {
     pub pool: CpuPool,
     pub reservations: ResultReservations,
     pub spool: Spool,
+    pub(super) cache: Option<Arc<HostCache>>,
     pub turn: AtomicU64,
     /// When a query started last, in nanoseconds of the clock.
     pub started: AtomicU64,
@@ -199,6 +205,17 @@ impl QueryRunner {
         stop: &Stop,
         deadline: Moment,
     ) -> Result<Footer, Failure> {
+        let recorder = match self.look_up(&spec, deadline).await {
+            AnswerLookup::Miss(recorder) => recorder,
+            // Its blocks go on as they are.
+            AnswerLookup::Hit(cached) if spec.encoding == row_block::NAME => {
+                return self.replay(id, &spec, deadline, cached).await;
+            }
+            AnswerLookup::Hit(cached) => {
+                let queries = Arc::clone(self);
+                return self.on(&self.cpu, async move { queries.replay(id, &spec, deadline, cached).await }).await;
+            }
+        };
         let is_sql = matches!(spec.ask, Ask::Sql(_));
         let cpu = if is_sql { self.sql.handle() } else { self.cpu.clone() };
         // These are the threads for range queries already, and most of them only pass rows on.
@@ -207,7 +224,7 @@ impl QueryRunner {
             false => None,
         };
         let planned = match planned {
-            Some(planned) if planned.plan.passes_rows_on() => ControlFlow::Continue(planned),
+            Some(planned) if planned.plan.passes_rows_on() => ControlFlow::Continue((planned, recorder)),
             planned => {
                 let (queries, spec, stop) = (Arc::clone(self), Arc::clone(&spec), stop.clone());
                 let unwanted = Stop::default();
@@ -219,8 +236,11 @@ impl QueryRunner {
                         None => queries.settled_plan(id, &spec, &stop, deadline).await?,
                     };
                     match planned.plan.passes_rows_on() {
-                        true => Ok(ControlFlow::Continue(planned)),
-                        false => queries.execute(id, &spec, deadline, planned, unwanted).await.map(ControlFlow::Break),
+                        true => Ok(ControlFlow::Continue((planned, recorder))),
+                        false => queries
+                            .execute(id, &spec, deadline, planned, recorder, unwanted)
+                            .await
+                            .map(ControlFlow::Break),
                     }
                 };
                 self.on(&cpu, compute).await?
@@ -228,7 +248,9 @@ impl QueryRunner {
         };
         match planned {
             ControlFlow::Break(footer) => Ok(footer),
-            ControlFlow::Continue(planned) => self.execute(id, &spec, deadline, planned, stop.clone()).await,
+            ControlFlow::Continue((planned, recorder)) => {
+                self.execute(id, &spec, deadline, planned, recorder, stop.clone()).await
+            }
         }
     }
 
@@ -255,25 +277,18 @@ impl QueryRunner {
         spec: &QuerySpec,
         deadline: Moment,
         planned: ReadyPlan,
+        recorder: Option<AnswerRecorder>,
         unwanted: Stop,
     ) -> Result<Footer, Failure> {
         let ReadyPlan { catalog, context, mut plan, took: planned } = planned;
+        let mut recorder =
+            recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let rows = plan.rows_estimate.unwrap_or_else(|| catalog.rows_of(&plan.partitions));
         self.registry().planned(id, rows, Arc::clone(&context.meter));
         // Held until the last row is stored, or the query ends otherwise.
         let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
         let _room = self.reservations.wait_for(plan.rows_estimate, &plan.schema(), &flow, left).await;
-        let encoding = self.encoding(spec.encoding)?;
-        let chunking = ChunkingParams {
-            strategy: Arc::clone(&self.chunking),
-            estimate: plan.rows_estimate.unwrap_or(0),
-            limit: spec.limit,
-            base: self.node.membership.config().strategies.chunk_size as usize,
-            chunk_rows_max: self.node.membership.config().limits.chunk_rows_max as usize,
-            encoding: Arc::clone(&encoding),
-        };
-        self.make_way(id, &context.meter).await;
-        self.registry().open_result(id, plan.schema(), chunking, self.node.now())?;
+        let encoding = self.open_result(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
         let (pool, share, meter) = (self.pool.clone(), self.turn_share(id), Arc::clone(&context.meter));
         let taking = PlanScheduling::new(pool, share, meter, unwanted, Arc::clone(&self.relay.work_clock));
         let is_metered = plan.take_turns(&taking).map_err(|error| read_failure(&error, self.node.me()))?;
@@ -284,16 +299,21 @@ impl QueryRunner {
         while let Some(arrived) = self.next_arrived(&mut batches, meter).await {
             let arrived = arrived.map_err(|error| read_failure(&error, self.node.me()))?;
             if arrived.rows() > 0 {
+                recorder = recorder.and_then(|recorder| recorder.with(&arrived));
                 self.keep_rows(arrived, context.sink.has_gaps(), &*encoding, &mut writer, &context.meter).await?;
             }
         }
         // Leaves report when they are dropped, so the stream goes first.
         drop(batches);
+        let schema = plan.schema();
         drop(plan);
         let unheard = catalog.unheard().to_vec();
         let (mut coverage, work) = judge(&context.sink, &context.tables, catalog.version(), unheard)?;
         let lacking = context.sink.lacking();
         coverage.left_out = catalog.left_out(|dataset, date| lacking.contains(&(dataset, *date)));
+        if let Some(recorder) = recorder {
+            recorder.finish(schema, &coverage);
+        }
         let state = if coverage.is_complete() { QueryState::Ready } else { QueryState::Partial };
         // Times and rows are the registry's to tell.
         let topology = self.node.membership.topology();
@@ -304,7 +324,65 @@ impl QueryRunner {
             .collect();
         let (elapsed, queued) = (Duration::ZERO, Duration::ZERO);
         let adopted = adopted.into_iter().collect();
-        Ok(Footer { id, state, rows: 0, elapsed, queued, planned, work, adopted, coverage })
+        Ok(Footer { id, state, rows: 0, elapsed, queued, planned, work, adopted, coverage, is_cached: false })
+    }
+
+    /// From now on rows can be kept for the query; gives the encoding in which they will leave.
+    async fn open_result(
+        &self,
+        id: QueryId,
+        spec: &QuerySpec,
+        schema: SchemaRef,
+        rows_estimate: Option<u64>,
+        meter: &Meter,
+    ) -> Result<Arc<dyn Encoding>, Failure> {
+        let encoding = self.encoding(spec.encoding)?;
+        let chunking = ChunkingParams {
+            strategy: Arc::clone(&self.chunking),
+            estimate: rows_estimate.unwrap_or(0),
+            limit: spec.limit,
+            base: self.node.membership.config().strategies.chunk_size as usize,
+            chunk_rows_max: self.node.membership.config().limits.chunk_rows_max as usize,
+            encoding: Arc::clone(&encoding),
+        };
+        self.make_way(id, meter).await;
+        self.registry().open_result(id, schema, chunking, self.node.now())?;
+        Ok(encoding)
+    }
+
+    async fn look_up(&self, spec: &QuerySpec, deadline: Moment) -> AnswerLookup {
+        let Some(cache) = &self.cache else { return AnswerLookup::Miss(None) };
+        let Some(version) = self.node.membership.catalog().data_version() else { return AnswerLookup::Miss(None) };
+        answer_cache::look_up(cache, spec, version, deadline.since(self.node.now())).await
+    }
+
+    /// Keeps the rows of an answer from the host's cache as the query's result. No plan and no scan is billed.
+    async fn replay(
+        &self,
+        id: QueryId,
+        spec: &QuerySpec,
+        deadline: Moment,
+        cached: CachedAnswer,
+    ) -> Result<Footer, Failure> {
+        let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
+        self.registry().planned(id, 0, Arc::clone(&meter));
+        let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
+        let _room = self.reservations.wait_for(Some(rows), &cached.schema, &flow, left).await;
+        let encoding = self.open_result(id, spec, cached.schema, Some(rows), &meter).await?;
+        let mut writer = self.spool_writer(id);
+        for slice in cached.rows {
+            self.keep_rows(slice, false, &*encoding, &mut writer, &meter).await?;
+        }
+        Ok(Footer::cached(id, cached.coverage))
+    }
+
+    /// Frees what the host's cache has evicted, and tells its readers the current data; to be called ten times a second.
+    pub fn tend_cache(&self) {
+        let (Some(cache), membership) = (&self.cache, &self.node.membership) else { return };
+        cache.writer.sweep();
+        if membership.is_leader() {
+            cache.writer.confirm_version(|| membership.catalog().data_version());
+        }
     }
 
     /// The encoding of that name.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use overlay_host::HostFolder;
 use overlay_ingest::lengths::in_32_bits;
 use overlay_ingest::schema::observations;
 use overlay_ingest::{Copies, DateRange};
@@ -22,6 +23,7 @@ use super::copies::{CopyExchange, keep_copies};
 use super::datasets::DatasetKeeper;
 use super::environment::Environment;
 use super::forwarded_queries::ForwardedQueries;
+use super::host_cache::HostCache;
 use super::host_data::HostData;
 use super::joining::{MemberKeeper, keep_departures, keep_joined_links};
 use super::key_rotation::KeyKeeper;
@@ -62,6 +64,7 @@ use crate::transport::connector::Incoming;
 use crate::transport::peer::PeerLinks;
 use crate::transport::server;
 use crate::transport::services::{ClientServices, LinkKind};
+use crate::transport::unix_sockets::{self, UnixSocketFirst};
 
 /// Connections that a node holds, and at most half of the descriptors that its process may have: the others are for its
 /// files and its own connections to neighbours. More cost memory that nothing counts.
@@ -72,7 +75,7 @@ const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
 impl Node {
     /// Starts the process `id` of the configuration. It serves when this returns, though it may still wait for the
     /// Leader's placement.
-    pub async fn start(config: Arc<Config>, id: &NodeId, environment: Environment) -> Result<Node, NodeError> {
+    pub async fn start(config: Arc<Config>, id: &NodeId, mut environment: Environment) -> Result<Node, NodeError> {
         let Some(process) = config.process(id).cloned() else {
             let known = routing::names(config.processes.keys(), ", ");
             return Err(NodeError::UnknownProcess { id: id.clone(), known });
@@ -80,7 +83,11 @@ impl Node {
         let key = cluster_key::of_host(&config, config.leader().host == process.host)?;
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
-        let (port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
+        let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
+        if environment.is_real_host && config.unix_sockets {
+            port = port.with_unix_socket(&config);
+            environment.connector = UnixSocketFirst::before(environment.connector, &config.state_dir);
+        }
         let probes = environment.threads.probes().map_err(|error| cannot_start(&error))?;
         let gossip = GossipPort::open(&process, port.number, &environment, probes.handle()).await?;
         let data = open_data(&config, &process, &state_dir, &environment).await?;
@@ -269,6 +276,20 @@ async fn open_ports(
 }
 
 impl Port {
+    /// The same for the processes of this host too, where a socket can be had.
+    fn with_unix_socket(self, config: &Config) -> Port {
+        match HostFolder::create(&config.state_dir).and_then(|folder| folder.listen(&self.address)) {
+            Ok(listener) => {
+                let beside = unix_sockets::incoming(listener, Arc::clone(&self.places));
+                Port { incoming: Box::pin(futures::stream::select(self.incoming, beside)), ..self }
+            }
+            Err(error) => {
+                tracing::info!(%error, "no Unix socket below state_dir: processes of this host come over TCP");
+                self
+            }
+        }
+    }
+
     /// With port 0 that of the start before, if it is free, so that others find the node where it was. Fails with the
     /// address.
     async fn open(
@@ -345,6 +366,7 @@ fn query_runner(
     // At least two: with one, plans that would run in parallel are shaped differently for no gain.
     let engine =
         Engine::new(memory, &config.tables(), &observations(), threads.max(2)).map_err(|error| cannot_start(&error))?;
+    let cache = environment.is_real_host.then(|| HostCache::join(config)).flatten();
     let relay = ScanRelay {
         me: node.me().clone(),
         store: Arc::new(Store::default()),
@@ -354,6 +376,7 @@ fn query_runner(
         work_clock: environment.threads.work_clock(clock),
         schema: observations(),
         functions: engine.functions(),
+        cache: cache.clone().map(|cache| cache as Arc<_>),
     };
     let disk_bytes_max = config.limits.result_disk_bytes_max;
     let spool =
@@ -377,6 +400,7 @@ fn query_runner(
         pool,
         reservations: ResultReservations::new(config.limits.result_bytes_max.saturating_add(disk_bytes_max)),
         spool,
+        cache,
         turn: AtomicU64::new(0),
         started: AtomicU64::new(0),
         memory: OnceLock::new(),
@@ -464,6 +488,7 @@ fn keep_queries_going(
             keeper.look_at_memory();
             places.close_unread(keeper.node.now());
             keeper.expire();
+            keeper.tend_cache();
         }
     });
     let starter = Arc::clone(runner);

@@ -67,6 +67,9 @@ impl StatusView {
                     rows: catalog.rows_of(&holds),
                     partitions: holds.len() as u64,
                     links,
+                    socket_links: membership
+                        .with_announcements(|said| said.get(id).map(|said| said.socket_links.clone()))
+                        .unwrap_or_default(),
                     neighbors: topology.links.neighbors(id).cloned().collect(),
                     liveness: liveness.map_or(MemberState::Joining, |(liveness, _)| liveness.state).name().to_owned(),
                     liveness_reason: liveness.map_or("", |(liveness, _)| liveness.reason).to_owned(),
@@ -156,6 +159,7 @@ impl StatusView {
         let (plans, footers) = (runner.engine.plan_figures(), self.runner.relay.store.footers().figures());
         let peer =
             |(peer, trip): (NodeId, Duration)| PeerMetrics { peer: peer.to_string(), round_trip_us: micros(trip) };
+        let (host_cache_hits, host_cache_misses) = runner.cache.as_ref().map_or((0, 0), |cache| cache.lookups());
         Metrics {
             process_id: membership.me().to_string(),
             role: own.role.to_string(),
@@ -191,6 +195,8 @@ impl StatusView {
             footer_cache_bytes: footers.bytes,
             footer_cache_hits: footers.hits,
             footer_cache_misses: footers.misses,
+            host_cache_hits,
+            host_cache_misses,
             plan_tasks: (runner.cpu.metrics().num_alive_tasks() + runner.sql.tasks()) as u64,
             sql_threads_lost: runner.sql.lost(),
             cpu_ms: os::cpu_time(pid).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),

@@ -105,6 +105,8 @@ pub struct Announcement {
     pub gossip_port: Option<u16>,
     /// The peers it hears. A link counts when both ends report it.
     pub links: Vec<NodeId>,
+    /// Those of them that it reaches over a Unix socket; for people to see.
+    pub socket_links: Vec<NodeId>,
     /// `known_digest` of the list, or `UNLISTED` while the node has not read its files.
     pub known_digest: u64,
     /// What it has the files of, by id, days of other teams and of none included; `None` means "as before, see the

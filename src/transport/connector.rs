@@ -34,7 +34,7 @@ const CAME_TOGETHER_BYTES: usize = 512;
 /// system, which holds what is under way on a long path. Within a host nothing is: all that it holds, up to tens of
 /// megabytes, are bytes that the other end has not come to read, and a message of a few bytes on the same connection
 /// waits until it has read them all. Less costs more switches between the two ends, for each piece of this size.
-const LOOPBACK_BUFFER_BYTES: usize = 1 << 20;
+pub(super) const LOOPBACK_BUFFER_BYTES: usize = 1 << 20;
 
 /// When a silent connection is probed, and how often until it is given up: nine times, as systems have it.
 const PROBED_AFTER: Duration = Duration::from_secs(15);
@@ -59,6 +59,7 @@ pub struct Connection {
 pub struct Caller {
     pub host: Option<IpAddr>,
     pub place: Option<ConnectionLease>,
+    pub is_over_unix_socket: bool,
 }
 
 trait Duplex: AsyncRead + AsyncWrite + Send {}
@@ -84,7 +85,13 @@ impl Connection {
 
     /// Says who called, and which of the node's places that takes.
     pub fn from_host(self, host: IpAddr, place: ConnectionLease) -> Connection {
-        Connection { caller: Caller { host: Some(host), place: Some(place) }, ..self }
+        Connection { caller: Caller { host: Some(host), place: Some(place), is_over_unix_socket: false }, ..self }
+    }
+
+    /// Says that it arrived at a Unix socket.
+    pub fn over_unix_socket(mut self) -> Connection {
+        self.caller.is_over_unix_socket = true;
+        self
     }
 }
 

@@ -249,6 +249,7 @@ pub(super) fn footer_to_wire(footer: Footer) -> wire::Footer {
         rows: footer.rows,
         elapsed_us: micros(footer.elapsed),
         queued_us: micros(footer.queued),
+        cached: footer.is_cached,
         planned_us: micros(footer.planned),
         rows_scanned,
         bytes_scanned,
@@ -281,6 +282,7 @@ pub(super) fn footer_from_wire(footer: wire::Footer) -> Result<Footer, Failure> 
         rows: footer.rows,
         elapsed: Duration::from_micros(footer.elapsed_us),
         queued: Duration::from_micros(footer.queued_us),
+        is_cached: footer.cached,
         planned: Duration::from_micros(footer.planned_us),
         work: footer
             .nodes

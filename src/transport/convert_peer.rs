@@ -60,11 +60,9 @@ pub(super) fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<P
 
 /// Fails if its predicate cannot be written.
 pub(super) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::Result<wire::ScanRequest> {
-    let scan = request.scan;
     Ok(wire::ScanRequest {
         query_id: request.query.0.to_be_bytes().to_vec(),
         attempt: request.attempt,
-        leaf: scan.leaf,
         team: request.team.map(|team| team.to_string()).unwrap_or_default(),
         weight: request.weight,
         client: request.client,
@@ -86,11 +84,20 @@ pub(super) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::R
             .map(|(id, zones)| wire::ZoneList { partition: Some(partition_ref(id)), zones: zones.clone() })
             .collect(),
         in_flight: u32::try_from(request.in_flight).unwrap_or(u32::MAX),
+        limit: request.limit,
+        ..zone_scan_to_wire(&request.scan)?
+    })
+}
+
+/// What is wanted of each zone, and nothing of who asks.
+pub(super) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
+    Ok(wire::ScanRequest {
+        leaf: scan.leaf,
         projection: scan.projection.iter().map(|column| in_32_bits(*column)).collect(),
         predicate: scan.predicate.encoded()?.to_vec(),
-        limit: request.limit,
         scan_path: position(&PATHS, &scan.scan_path),
         stage: scan.stage.as_deref().map(stage_to_wire),
+        ..Default::default()
     })
 }
 
@@ -196,7 +203,7 @@ const PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Refere
 
 const PARTIAL_STATES: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
 
-const HOW: [How; 3] = [How::Scanned, How::Index, How::ZoneMap];
+const HOW: [How; 4] = [How::Scanned, How::Index, How::ZoneMap, How::Cache];
 
 const CODES: [FailureKind; 8] = [
     FailureKind::Unavailable,
@@ -334,6 +341,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         address: announcement.address.to_string(),
         gossip_port: announcement.gossip_port.map_or(0, u32::from),
         links: names(&announcement.links),
+        socket_links: names(&announcement.socket_links),
         known_digest: announcement.known_digest,
         known: (announcement.known.as_ref())
             .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_to_wire).collect() }),
@@ -403,6 +411,7 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         address: Some(announcement.address).filter(|said| is_address(said)).unwrap_or_default().into(),
         gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
         links: nodes(announcement.links),
+        socket_links: nodes(announcement.socket_links),
         known_digest: announcement.known_digest,
         known,
         holds: Arc::new(ascending(partition_ids(announcement.holds)?)),

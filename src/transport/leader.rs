@@ -182,6 +182,12 @@ impl NodeConnection {
         Ok(metrics_from_wire(self.client.clone().get_metrics(request).await.map_err(failed)?.into_inner()))
     }
 
+    /// Which data the Leader would answer from now, if that is settled.
+    pub async fn data_version(&self) -> Result<Option<u128>, Failure> {
+        let reply = self.client.clone().get_data_version(wire::DataVersionRequest {}).await.map_err(failed)?;
+        Ok(reply.into_inner().version.try_into().ok().map(u128::from_be_bytes))
+    }
+
     /// The route probe from this node. Each hop keeps 100 ms for itself.
     pub async fn forward(&self, time_left: Duration) -> Result<Trace, Failure> {
         let request = wire::ForwardRequest { time_left_ms: millis(time_left) };

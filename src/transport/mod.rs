@@ -3,6 +3,7 @@
 //! - [`connector`] says how a connection is made: TCP, or an in-process pipe; [`listener`] takes those that arrive, and
 //!   [`connection_limiter`] says how many stay, and whose; `counted_calls` whether they are in use, `request_bodies`
 //!   how much of unfinished requests is held, `unread_answers` how much of what nobody reads.
+//! - [`unix_sockets`] take the place of TCP within a host; [`cached_scan`] is a scan as it lies in the host's cache.
 //! - [`datagrams`] go between any two members, for their probes.
 //! - [`services`] are what a node must offer to be served; [`server`] serves them, some only to who has the
 //!   [`cluster_key`].
@@ -13,6 +14,7 @@
 //!   what its numbers can be.
 
 mod bounds;
+pub mod cached_scan;
 mod chunk_batch;
 pub mod cluster_key;
 mod codec;
@@ -36,6 +38,7 @@ mod request_bodies;
 pub mod server;
 pub mod services;
 mod status;
+pub mod unix_sockets;
 mod unread_answers;
 
 #[cfg(feature = "http")]

@@ -118,6 +118,7 @@ impl PeerLink {
             incarnation: reply.incarnation,
             newest_incarnation: incarnation(reply.newest_incarnation, "this node")?,
             nonce: reply.nonce,
+            is_over_unix_socket: reply.over_unix_socket,
         })
     }
 

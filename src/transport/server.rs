@@ -165,7 +165,7 @@ pub(super) type WireStream<T> = BoxStream<'static, Result<T, Status>>;
 #[async_trait]
 impl Peer for PeerWire {
     async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloReply>, Status> {
-        let place = request.extensions().get::<Caller>().and_then(|caller| caller.place.clone());
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let request = request.into_inner();
         let hello = Hello {
             process_id: NodeId::from(request.process_id.as_str()),
@@ -179,7 +179,7 @@ impl Peer for PeerWire {
             fingerprint: request.fingerprint.into_iter().collect(),
         };
         let answer = self.0.hello(hello).await.map_err(to_status)?;
-        if let Some(place) = place {
+        if let Some(place) = caller.place {
             place.is_neighbors();
         }
         Ok(Response::new(wire::HelloReply {
@@ -187,6 +187,7 @@ impl Peer for PeerWire {
             incarnation: answer.incarnation,
             newest_incarnation: answer.newest_incarnation,
             nonce: answer.nonce,
+            over_unix_socket: caller.is_over_unix_socket,
         }))
     }
 
@@ -413,6 +414,16 @@ impl Overlay for ClientWire {
 
     async fn get_metrics(&self, _: Request<wire::MetricsRequest>) -> Result<Response<wire::MetricsReply>, Status> {
         Ok(Response::new(metrics_to_wire(self.clients.direct.metrics())))
+    }
+
+    async fn get_data_version(
+        &self,
+        _: Request<wire::DataVersionRequest>,
+    ) -> Result<Response<wire::DataVersionReply>, Status> {
+        let version = self.clients.direct.data_version().map_err(to_status)?;
+        Ok(Response::new(wire::DataVersionReply {
+            version: version.map_or(Vec::new(), |of| of.to_be_bytes().to_vec()),
+        }))
     }
 
     async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardReply>, Status> {

@@ -61,6 +61,8 @@ pub struct HelloAnswer {
     pub nonce: u64,
     /// The highest incarnation ever heard of the caller.
     pub newest_incarnation: u64,
+    /// How the hello came; the wire fills it in.
+    pub is_over_unix_socket: bool,
 }
 
 /// News from a neighbour.
@@ -353,6 +355,9 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Days that the data set has and no node can be given.
     fn left_out(&self) -> Vec<LeftOutDays>;
+
+    /// Which data a query would be answered from now, if that is settled. Only the Leader tells.
+    fn data_version(&self) -> Result<Option<u128>, Failure>;
 
     /// This node's figures.
     fn metrics(&self) -> Metrics;

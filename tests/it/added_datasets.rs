@@ -347,3 +347,45 @@ async fn the_files_come_back_byte_for_byte() {
     }
     assert!(Dataset::open(&fire.root).is_ok());
 }
+
+/// Each version has a day more. No answer is of one before that which was acknowledged when it was asked.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hosts_cache_never_answers_new_data_with_old() {
+    let cluster = crate::host_cache::with_cache().await;
+    let cache = overlay::node::host_cache::open(&crate::cluster::parse(&cluster.text)).expect("the nodes keep one");
+    let (client, spec) = (cluster.client(), sql("SELECT count(utc) FROM fire"));
+    let [acknowledged, asked, hits] = [0; 3].map(AtomicUsize::new);
+    let add_day = async |day: usize| {
+        let more = made(cluster.folder(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);
+        add(&client, &more, addition("fire", &[])).await.expect("added");
+        acknowledged.fetch_add(more.oracle.rows.len(), Ordering::SeqCst);
+    };
+    add_day(0).await;
+    let ask = async |in_place: bool| loop {
+        let at_least = acknowledged.load(Ordering::SeqCst);
+        let (rows, is_hit) = match if in_place { client.cached(&cache, &spec, Duration::ZERO).await } else { None } {
+            Some(found) => (crate::rows::texts(&found.rows[0].to_batch().expect("a row")), true),
+            None => read(&client, spec.clone()).await.map(|read| (read.rows, read.footer.is_cached)).expect("answered"),
+        };
+        assert!(rows[0].parse::<usize>().expect("a count") >= at_least, "{rows:?} after {at_least} were acknowledged");
+        hits.fetch_add(is_hit.into(), Ordering::Relaxed);
+        asked.fetch_add(1, Ordering::Relaxed);
+    };
+    let changing = async {
+        for day in 1..=10 {
+            add_day(day).await;
+            until("a thousand more were asked", async || match asked.load(Ordering::Relaxed) {
+                count if count >= day * 1_000 => Ok(()),
+                count => Err(format!("{count} in all")),
+            })
+            .await;
+        }
+    };
+    tokio::select! {
+        _ = futures::future::join_all([ask(true), ask(true), ask(true), ask(false)]) => {}
+        () = changing => {}
+    }
+    println!("{asked:?} queries, {hits:?} of them hits");
+    assert!(hits.into_inner() > 9_000);
+}

@@ -26,6 +26,8 @@ mod faults;
 mod flight_sql;
 mod generated;
 mod half_read;
+#[cfg(target_os = "linux")]
+mod host_cache;
 #[cfg(feature = "http")]
 mod http;
 mod imports;

@@ -207,7 +207,7 @@ impl Place {
     }
 
     /// As it is now, with its paths as seen from here.
-    fn config(&self) -> Config {
+    pub fn config(&self) -> Config {
         Config { state_dir: self.path(STATE_DIR), ..Config::load(&self.path(CONFIG)).unwrap() }
     }
 }

@@ -404,6 +404,7 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
         entropy: entropy(seed),
         threads: Threads::Callers,
         disk: Disk::default(),
+        is_real_host: false,
     };
     let mut disks = Vec::new();
     let hosts: Vec<String> = config.processes.keys().map(host).collect();

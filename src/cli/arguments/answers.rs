@@ -137,6 +137,10 @@ pub struct AnswerArgs {
     pub no_resume: bool,
     #[arg(long, default_value = encoding::DEFAULT, value_name = "NAME", value_parser = encoding, help = encoding_help())]
     pub encoding: &'static str,
+    /// Take an answer from the host's cache without a word to the Leader, if its data were the current ones so many
+    /// milliseconds ago
+    #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "local")]
+    pub max_age_ms: u64,
     /// Ask the data of this host, without the overlay: a reference
     #[arg(long)]
     pub local: bool,

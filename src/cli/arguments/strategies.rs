@@ -26,6 +26,9 @@ pub struct OverrideArgs {
     /// Seconds that a finished result stays after it was last read
     #[arg(long, value_name = "SECONDS")]
     pub result_ttl: Option<u64>,
+    /// Shared memory in which the processes of this host keep answers and scans, such as 256MiB; 0: none
+    #[arg(long, value_name = "BYTES")]
+    pub host_cache: Option<String>,
     /// The folder of the data set, or of the first of several
     #[arg(long, value_name = "DIR")]
     pub dataset_root: Option<PathBuf>,

@@ -50,6 +50,8 @@ pub enum BenchCommand {
     /// --json the Parquet files stay for whoever reads the figures; the next run removes them. Compare with other
     /// engines by benches/peers.py.
     Engine(BenchEngineArgs),
+    /// Measure what Unix sockets and the host's cache gain, on nodes of its own
+    Host(engine::host::BenchHostArgs),
     /// Count in a cache as a fresh process; a part of `bench engine`
     #[command(hide = true)]
     ColdCount(ColdCountArgs),
@@ -62,6 +64,7 @@ pub fn run(common: &Common, arguments: &BenchArgs) -> Result<Exit, CliError> {
         Some(BenchCommand::Fairness(fairness)) => fairness::run(fairness),
         Some(BenchCommand::Compare(compare)) => load::compare(compare),
         Some(BenchCommand::Engine(arguments)) => engine::run(arguments),
+        Some(BenchCommand::Host(arguments)) => engine::host::run(arguments),
         Some(BenchCommand::ColdCount(arguments)) => engine::cold::child(arguments),
     }
 }

@@ -14,6 +14,7 @@ use super::load::machine;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{Lifetime, tie};
 use crate::cli::status::wait_until_ready;
+use crate::cli::target;
 use crate::client::Client;
 use crate::config::Config;
 use crate::node::{THREADS_VARIABLE, dial_address, os};
@@ -52,8 +53,7 @@ pub struct Nodes {
     pub leader: String,
     /// A client of every node, the Leader's among them.
     pub clients: Vec<Client>,
-    /// Bytes that results may take at one of them.
-    pub result_bytes_max: u64,
+    pub config: Config,
 }
 
 impl Nodes {
@@ -68,12 +68,8 @@ impl Nodes {
         fs::write(&file, &text).map_err(|error| failed(&error))?;
         let program = std::env::current_exe().map_err(|error| failed(&error))?;
         let threads = (machine::cores() / config.processes.len()).max(1).to_string();
-        let mut nodes = Nodes {
-            children: Vec::new(),
-            leader: String::new(),
-            clients: Vec::new(),
-            result_bytes_max: config.limits.result_bytes_max,
-        };
+        let mut nodes =
+            Nodes { children: Vec::new(), leader: String::new(), clients: Vec::new(), config: config.clone() };
         for id in config.processes.keys() {
             let errors = File::create(folder.join(format!("{id}.err"))).map_err(|error| failed(&error))?;
             let mut command = Command::new(&program);
@@ -102,6 +98,11 @@ impl Nodes {
         }
         wait_until_ready(&Client::new(&nodes.leader), START_MAX).await?;
         Ok(nodes)
+    }
+
+    /// A new client of the Leader, connected as `overlay query` would be. To be called within its runtime.
+    pub fn client(&self) -> Client {
+        Client::over(target::connector(&self.config), &self.leader)
     }
 
     /// The process ids.

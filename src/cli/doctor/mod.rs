@@ -15,6 +15,7 @@ mod links;
 mod nodes;
 mod probe;
 mod shared_disks;
+mod sharing;
 
 use std::sync::Arc;
 
@@ -86,6 +87,7 @@ fn examine(common: &Common, report: &mut DoctorReport) -> Result<(), CliError> {
     let on_purpose = lessons::broken(&target.config)
         .map(|broken| Finding::warning(format!("on purpose: {broken}"), format!("mend it with `overlay{flag} heal`")));
     report.add("links", on_purpose.into_iter().chain(links::links(&target.config, &probes)).collect());
+    report.add("this host", sharing::sharing(&target.config, &local, &probes));
     report.add("clocks", clocks::clocks(&probes));
     let interrupted = |error: tokio::task::JoinError| {
         vec![Finding::problem(format!("the data could not be looked at: {error}"), "try again")]

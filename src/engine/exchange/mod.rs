@@ -10,5 +10,6 @@
 pub mod acceptance;
 pub mod coverage;
 pub mod leaf_reader;
+pub mod scan_cache;
 pub mod scan_relay;
 mod state_merge;

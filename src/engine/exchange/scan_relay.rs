@@ -15,6 +15,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
 use overlay_ingest::PartitionId;
 
+use super::scan_cache::{self, ScanCache};
 use super::state_merge::{self, StateMerge};
 use crate::api::answer::NodeWork;
 use crate::api::reason::FailureKind;
@@ -66,6 +67,7 @@ pub struct ScanRelay {
     pub schema: SchemaRef,
     /// The functions that a predicate may name.
     pub functions: Arc<TaskContext>,
+    pub cache: Option<Arc<dyn ScanCache>>,
 }
 
 impl ScanRelay {
@@ -213,6 +215,18 @@ impl ScanRun {
 
     /// This node's own partitions.
     fn own(self: &Arc<Self>, partitions: Vec<PartitionId>) -> ScanStream {
+        let ScanRequest { scan, limit, attempt, .. } = &self.request;
+        // Who asks again wants some zones only, or found fault with what came.
+        let is_whole =
+            self.output == Output::ForPeer && limit.is_none() && *attempt == 0 && self.request.zones.is_empty();
+        let Some(cache) = self.relay.cache.clone().filter(|_| is_whole) else { return self.scan(partitions) };
+        match cache.get(&partitions, scan) {
+            Some(recording) => scan_cache::replay(recording, self.no_work()),
+            None => scan_cache::record(self.scan(partitions.clone()), cache, partitions, Arc::clone(scan)),
+        }
+    }
+
+    fn scan(self: &Arc<Self>, partitions: Vec<PartitionId>) -> ScanStream {
         let (filter, stage) = match self.filter().and_then(|filter| Ok((filter, self.stage()?))) {
             Ok((filter, stage)) => (Arc::new(filter), stage),
             Err(error) => {

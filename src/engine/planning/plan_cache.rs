@@ -89,8 +89,7 @@ impl PlanCache {
 
     /// Keeps a plan that was optimised, if it may be kept; `before` is the same before that.
     pub fn keep(&self, asked: PlanKey, before: &LogicalPlan, optimised: &LogicalPlan, schema: &SchemaRef) {
-        let may_be_kept = is_timeless(before) && reads_only_observations(before);
-        if asked.sql.len() > SQL_KEPT_MAX || matches!(optimised, LogicalPlan::Explain(_)) || !may_be_kept {
+        if asked.sql.len() > SQL_KEPT_MAX || !is_repeatable(before) {
             return;
         }
         // A table without data: nothing of the query that the plan was made for stays behind.
@@ -161,6 +160,13 @@ fn reads_only_observations(plan: &LogicalPlan) -> bool {
         Ok(if only { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     });
     walk.is_ok() && only
+}
+
+/// Whether the answer of a plan that is not optimised yet depends on the data alone.
+pub fn is_repeatable(plan: &LogicalPlan) -> bool {
+    is_timeless(plan)
+        && reads_only_observations(plan)
+        && !matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_))
 }
 
 /// Whether every function gives the same for the same arguments whenever it is asked.

@@ -32,6 +32,8 @@ pub struct QueryPlan {
     pub(super) is_short: bool,
     /// It tells of another plan, which it carries out.
     pub(super) is_analysis: bool,
+    /// Whether its answer is right for as long as the data are the same: not with `now()`, `random()` or EXPLAIN.
+    pub is_repeatable: bool,
     /// Rows of the unpruned partitions, cut at the limit, where that is the size of the answer; else `None`.
     pub rows_estimate: Option<u64>,
     /// The partitions that some leaf reads, after pruning.

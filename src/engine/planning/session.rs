@@ -37,7 +37,7 @@ use super::aggregate_pushdown::AggregatePushdown;
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
 use super::memoised_functions::{ExtractByDistinct, by_distinct};
-use super::plan_cache::{PlanCache, PlanKey, RowSelection};
+use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
 use super::sql;
@@ -120,7 +120,12 @@ enum Spelling {
 }
 
 /// A physical plan, and what it runs with.
-type PhysicalPlan = (Arc<dyn ExecutionPlan>, Arc<TaskContext>);
+struct PhysicalPlan {
+    plan: Arc<dyn ExecutionPlan>,
+    task: Arc<TaskContext>,
+    /// See [`QueryPlan::is_repeatable`].
+    is_repeatable: bool,
+}
 
 /// Schemas whose tables describe those of these names.
 struct DescribedTables {
@@ -211,8 +216,9 @@ impl Engine {
         };
         let short = self.plan_short(context, ask, statement.as_ref(), limit).filter(|_| !wanted.fixed_order);
         let is_short = short.is_some();
-        let (plan, task) = match short {
-            Some(plan) => (plan, Arc::clone(&self.task)),
+        let PhysicalPlan { plan, task, is_repeatable } = match short {
+            // The short way takes columns and literals, and no function.
+            Some(plan) => PhysicalPlan { plan, task: Arc::clone(&self.task), is_repeatable: true },
             None => self.plan_long(context, ask, statement, wanted).await?,
         };
         let (mut rows_estimate, mut partitions) = (None, Vec::new());
@@ -226,7 +232,7 @@ impl Engine {
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
         let is_analysis = plan.is::<AnalyzeExec>();
         let schema = column_names::readable(&plan.schema());
-        Ok(QueryPlan { schema, plan, task, is_short, is_analysis, rows_estimate, partitions })
+        Ok(QueryPlan { schema, plan, task, is_short, is_analysis, is_repeatable, rows_estimate, partitions })
     }
 
     /// See [`ShortPlanner`].
@@ -336,10 +342,12 @@ impl Engine {
         state.execution_props_mut().config_options = Some(Arc::clone(state.config().options()));
         // The session's own way would optimise it once more.
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
+        // Only such plans are kept.
+        let is_repeatable = planned_from.as_ref().is_none_or(is_repeatable);
         if let (Some(asked), Some(logical)) = (asked, planned_from) {
             self.plans.keep(asked, &logical, &optimised, &context.relay.schema);
         }
-        Ok((plan, Arc::new(TaskContext::from(&session).with_runtime(runtime))))
+        Ok(PhysicalPlan { plan, task: Arc::new(TaskContext::from(&session).with_runtime(runtime)), is_repeatable })
     }
 
     /// What tells of the tables that a query can name. Made anew only when these are others.

@@ -124,7 +124,18 @@ fn what_was_read_to_its_end_is_let_go() {
     let (state, work, adopted) = (QueryState::Ready, Vec::new(), Vec::new());
     registry.end(
         id,
-        Ok(Footer { id, state, rows: 0, elapsed: none, queued: none, planned: none, work, adopted, coverage }),
+        Ok(Footer {
+            id,
+            state,
+            rows: 0,
+            elapsed: none,
+            queued: none,
+            planned: none,
+            is_cached: false,
+            work,
+            adopted,
+            coverage,
+        }),
         at(2),
     );
     assert!(matches!(registry.next_chunks(id, 0, None, at(3)), ChunkLookup::Ready(ready) if ready.footer.is_some()));

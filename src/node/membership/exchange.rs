@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::{Membership, MembershipState};
 use crate::moment::Moment;
 use crate::routing::{Announcement, Announcements, NodeId};
-use crate::transport::services::{News, NewsAnswer};
+use crate::transport::services::{HelloAnswer, News, NewsAnswer};
 
 /// A link counts as live this long after its last good exchange.
 const LINK_LIVE: Duration = Duration::from_secs(4);
@@ -27,6 +27,7 @@ pub(super) struct Neighbor {
     round_trip: Option<Duration>,
     /// The process that answered last, by its nonce.
     process: Option<u64>,
+    pub(super) is_over_unix_socket: bool,
     /// Since when its digest of all announcements is another than this node's.
     differs_since: Option<Moment>,
     /// Origins whose newest announcement it has not been sent.
@@ -112,12 +113,13 @@ impl Membership {
     }
 
     /// The neighbour said hello back: everything alive is news to it.
-    pub fn greeted(&self, neighbor: &NodeId, nonce: u64) {
+    pub fn greeted(&self, neighbor: &NodeId, answer: &HelloAnswer) {
         let mut state = self.lock();
         state.refusal = None;
         let origins: BTreeSet<NodeId> = state.announcements.iter().map(|a| a.origin.clone()).collect();
         if let Some(entry) = state.neighbors.get_mut(neighbor) {
-            entry.process = Some(nonce);
+            entry.process = Some(answer.nonce);
+            entry.is_over_unix_socket = answer.is_over_unix_socket;
             entry.sent_known.clear();
             entry.unsent = origins;
         }

@@ -29,6 +29,7 @@ impl Membership {
                 state: state.node_state,
                 address: Arc::clone(&self.address),
                 gossip_port: self.gossip_port,
+                socket_links: links.iter().filter(|id| state.neighbors[*id].is_over_unix_socket).cloned().collect(),
                 links,
                 known_digest: state.known_digest,
                 known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),

@@ -17,6 +17,8 @@ mod lessons;
 mod lifecycle;
 mod load;
 mod logs;
+#[cfg(target_os = "linux")]
+mod one_host;
 mod refusals;
 mod unconfigured;
 mod unread;

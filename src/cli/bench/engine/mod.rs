@@ -11,6 +11,7 @@
 mod arguments;
 pub mod cold;
 mod configuration;
+pub mod host;
 mod ingest;
 mod memory;
 mod remote;

@@ -1,5 +1,5 @@
 //! The workloads over the overlay: a real Leader, team leaders and workers in processes of their own, and the client
-//! that users have, over TCP.
+//! that users have.
 //!
 //! The client is connected and the nodes have answered queries with other bounds before: what is measured is asking and
 //! receiving, to the footer, which says that the answer is whole. The rows are then what users of the client get: every
@@ -43,7 +43,7 @@ impl Remote {
         let configuration = configuration(days, folder, EngineNodes::OneHost);
         let nodes = runtime.block_on(Nodes::start(&configuration, folder.path()))?;
         // It connects on the runtime that it is made in.
-        let client = runtime.block_on(async { Client::new(&nodes.leader) });
+        let client = runtime.block_on(async { nodes.client() });
         Ok(Remote { nodes, client, runtime })
     }
 
@@ -99,20 +99,22 @@ impl Remote {
     }
 
     fn ask(&self, ask: Ask) -> Result<Vec<RecordBatch>, CliError> {
-        let client = &self.client;
-        let spec = QuerySpec { time_left: Some(DEADLINE), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
-        self.runtime.block_on(async {
-            let shown = |failure| CliError::from_failure(&failure, client.address());
-            let mut answer = client.open(spec).await.map_err(shown)?;
-            let mut batches = Vec::new();
-            while let Some(batch) = answer.next().await {
-                batches.push(batch.map_err(shown)?);
-            }
-            match answer.footer() {
-                Some(_) => Ok(batches),
-                None => Err(CliError::new(Exit::FAILED, "an answer came without its footer")),
-            }
-        })
+        self.runtime.block_on(fetch(&self.client, ask))
+    }
+}
+
+/// The whole answer, decoded.
+pub async fn fetch(client: &Client, ask: Ask) -> Result<Vec<RecordBatch>, CliError> {
+    let spec = QuerySpec { time_left: Some(DEADLINE), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
+    let shown = |failure| CliError::from_failure(&failure, client.address());
+    let mut answer = client.open(spec).await.map_err(shown)?;
+    let mut batches = Vec::new();
+    while let Some(batch) = answer.next().await {
+        batches.push(batch.map_err(shown)?);
+    }
+    match answer.footer() {
+        Some(_) => Ok(batches),
+        None => Err(CliError::new(Exit::FAILED, "an answer came without its footer")),
     }
 }
 

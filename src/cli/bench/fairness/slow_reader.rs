@@ -53,8 +53,9 @@ pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Resu
         why = reading => return Err(why),
         () = sampling => unreachable!("sampling has no end"),
     };
-    let memory = before
-        .zip(most)
-        .map(|(before, rss_bytes_max)| Memory { rss_bytes_max, budget_bytes: before + nodes.result_bytes_max });
+    let memory = before.zip(most).map(|(before, rss_bytes_max)| Memory {
+        rss_bytes_max,
+        budget_bytes: before + nodes.config.limits.result_bytes_max,
+    });
     Ok((found, memory))
 }

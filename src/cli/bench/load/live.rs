@@ -237,6 +237,7 @@ mod tests {
             liveness: String::new(),
             liveness_reason: String::new(),
             liveness_ms: 0,
+            socket_links: Vec::new(),
             incarnation: 1,
             announcements: 1,
         }

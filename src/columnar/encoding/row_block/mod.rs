@@ -129,6 +129,12 @@ impl RowBlock {
         Ok(RowBlock { bytes, schema: Arc::clone(schema), rows })
     }
 
+    /// The bytes of a block of this schema and so many rows that was proven or made before, unchanged since by their
+    /// checksum.
+    pub fn reopen(bytes: Bytes, schema: &SchemaRef, rows: usize) -> RowBlock {
+        RowBlock { bytes, schema: Arc::clone(schema), rows }
+    }
+
     /// How many rows it has.
     pub fn rows(&self) -> usize {
         self.rows

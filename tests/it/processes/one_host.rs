@@ -1,0 +1,43 @@
+//! What the programs of one host hand each other, as a person sees it.
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::program::{Place, eventually};
+
+#[test]
+fn a_repeated_query_is_answered_from_shared_memory_even_while_the_leader_stands_still() {
+    let place = Place::with_data("one_host.json");
+    place.check(&["host-cache"], 4, &["no host cache", "--host-cache 256MiB"]);
+    place.check(&["up", "--host-cache", "much"], 2, &["--host-cache", "512MiB"]);
+    let up = place.up(&["--host-cache", "32MiB"]);
+    eventually("all links take sockets", || {
+        (place.check(&["peers"], 0, &[]).matches("Unix socket").count() == 6).then_some(())
+    });
+    assert!(place.run(&["doctor"]).text().contains("host cache: 0 B of 32.0 MiB"));
+    let query = ["query", "PM2.5", "5", "35"];
+    let first = place.check(&query, 0, &["scanned"]);
+    assert_eq!(place.check(&query, 0, &["; cached"]), first);
+    place.signal("A", Signal::STOP);
+    assert_eq!(
+        place.check(&[&query[..], &["--max-age-ms", "60000", "--timeout", "1"]].concat(), 0, &["; cached"]),
+        first
+    );
+    place.signal("A", Signal::CONT);
+    let nothing = ["sql", "SELECT utc FROM observations WHERE aqi < -5"];
+    assert_eq!([place.check(&nothing, 0, &["scanned"]), place.check(&nothing, 0, &["cached"])], ["utc\n", "utc\n"]);
+    assert!(place.check(&["host-cache"], 0, &[]).contains("answer"));
+    place.check(&["host-cache", "clear"], 0, &[]);
+    place.check(&query, 0, &["scanned"]);
+    up.terminate();
+    assert_eq!(std::fs::read_dir(place.config().state_dir.join("host")).unwrap().count(), 0);
+}
+
+#[test]
+fn without_sockets_everything_goes_over_tcp() {
+    let place = Place::with_data_and("one_host.json", |config| config["unix_sockets"] = json!(false));
+    let _up = place.up(&[]);
+    let peers = place.check(&["peers"], 0, &[]);
+    assert!(peers.contains("TCP: no socket") && !peers.contains("Unix"), "{peers}");
+    place.check(&["query", "PM2.5", "5", "35"], 0, &["scanned"]);
+}
