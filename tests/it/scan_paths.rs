@@ -16,13 +16,14 @@ use overlay::api::request::Ask;
 use overlay::api::request::RangeFilter;
 use overlay::engine::exchange::coverage::{CoverageSink, LeafReport};
 use overlay::engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTable, QueryContext};
-use overlay::engine::exchange::scan_relay::ScanRelay;
+use overlay::engine::exchange::scan_relay::{RemoteScan, ScanRelay};
 use overlay::engine::message::{NodeInstance, ScanPath};
 use overlay::engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
 use overlay::engine::planning::session::Engine;
 use overlay::engine::scan::cache_count::count_in_cache;
 use overlay::engine::storage::on_disk::PartitionOnDisk;
 use overlay::engine::storage::store::{HeldPartition, Store};
+use overlay::leader::coverage::judge;
 use overlay::moment::Moment;
 use overlay::routing::assignment::{NodeView, Snapshot};
 use overlay::routing::{Graph, Load, NodeId, Role, forwarding};
@@ -37,34 +38,41 @@ use overlay_ingest::{
 };
 use serde_json::Value;
 
+use crate::world::Fixed;
+
 const LAYOUT: Layout = Layout { zone_rows: 64 };
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// One node that holds a small generated data set in zones of 64 rows.
 pub(super) struct Alone {
-    relay: Arc<ScanRelay>,
-    engine: Engine,
+    pub relay: Arc<ScanRelay>,
+    pub overview: Arc<dyn Overview>,
+    pub engine: Engine,
     partitions: Arc<Vec<PinnedPartition>>,
 }
 
-struct OnlyHere(Arc<ScanRelay>);
+/// A node that computes in its caller's thread, and in no time.
+pub(super) fn relay(me: NodeId, store: Arc<Store>, remote: Arc<dyn RemoteScan>, engine: &Engine) -> Arc<ScanRelay> {
+    Arc::new(ScanRelay {
+        me,
+        store,
+        remote,
+        pool: Arc::new(InlinePool),
+        clock: Arc::new(|| Moment::START),
+        work_clock: Arc::new(|| Moment::START),
+        schema: observations(),
+        functions: engine.functions(),
+        cache: None,
+    })
+}
 
-impl Overview for OnlyHere {
-    fn snapshot(&self) -> Snapshot {
-        let view = NodeView {
-            team: None,
-            role: Role::Leader,
-            holds: Arc::new(self.0.store.ids().into_iter().collect()),
-            load: Load::default(),
-            alive: true,
-        };
-        let nodes = BTreeMap::from([(self.0.me.clone(), view)]);
-        Snapshot { reader: self.0.me.clone(), graph: Graph::default(), nodes }
-    }
-
-    fn last_holder(&self, _: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
-        None
-    }
+/// These nodes as the first of them sees them.
+pub(super) fn overview(relays: &[Arc<ScanRelay>], graph: Graph) -> Arc<dyn Overview> {
+    let view = |relay: &Arc<ScanRelay>| {
+        let holds = Arc::new(relay.store.ids().into_iter().collect());
+        (relay.me.clone(), NodeView { team: None, role: Role::Worker, holds, load: Load::default(), alive: true })
+    };
+    Arc::new(Fixed(Snapshot { reader: relays[0].me.clone(), graph, nodes: relays.iter().map(view).collect() }))
 }
 
 /// The partition with some concentrations replaced by values on which ways to compare could differ. With `many`, most
@@ -144,22 +152,23 @@ impl Alone {
 
     pub(super) fn over(store: Arc<Store>, partitions: Vec<PinnedPartition>) -> Alone {
         let engine = engine();
-        let relay = Arc::new(ScanRelay {
-            me: NodeId::from("alone"),
-            store,
-            remote: Arc::new(PeerLinks::default()),
-            pool: Arc::new(InlinePool),
-            clock: Arc::new(|| Moment::START),
-            work_clock: Arc::new(|| Moment::START),
-            schema: observations(),
-            functions: engine.functions(),
-        });
-        Alone { relay, engine, partitions: Arc::new(partitions) }
+        let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &engine);
+        Alone {
+            overview: overview(std::slice::from_ref(&relay), Graph::default()),
+            relay,
+            engine,
+            partitions: Arc::new(partitions),
+        }
     }
 
     /// The same rows, asked through another planner.
     pub(super) fn with_engine(&self, engine: Engine) -> Alone {
-        Alone { relay: Arc::clone(&self.relay), engine, partitions: Arc::clone(&self.partitions) }
+        Alone {
+            relay: Arc::clone(&self.relay),
+            overview: Arc::clone(&self.overview),
+            engine,
+            partitions: Arc::clone(&self.partitions),
+        }
     }
 
     /// The rows as text, sorted; or that it was refused.
@@ -202,7 +211,7 @@ impl Alone {
             weight: 1,
             leader: NodeInstance { id: self.relay.me.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relay),
-            overview: Arc::new(OnlyHere(Arc::clone(&self.relay))),
+            overview: Arc::clone(&self.overview),
             tables: vec![PinnedTable::new("observations", self.partitions.to_vec(), [])].into(),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
@@ -223,6 +232,9 @@ impl Alone {
             batches.push(batch.map_err(|error| error.to_string())?.to_batch().map_err(|error| error.to_string())?);
         }
         drop((stream, plan));
+        let (coverage, _) =
+            judge(&context.sink, &context.tables, 0, Vec::new()).map_err(|failure| failure.to_string())?;
+        assert!(coverage.is_complete(), "{coverage:?}");
         Ok((batches, context.sink.leaves().into_values().collect()))
     }
 

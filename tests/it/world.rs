@@ -189,6 +189,7 @@ pub fn make(seed: u64, engine: &Engine, trouble: Trouble) -> (World, Hops) {
             work_clock: Arc::new(|| Moment::START),
             schema: Arc::clone(&schema),
             functions: engine.functions(),
+            cache: None,
         })
     };
     let hops: BTreeMap<NodeId, Arc<ScanRelay>> = ids.iter().map(|id| (id.clone(), relay(id, &mut random))).collect();
@@ -284,7 +285,8 @@ fn held(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &SchemaRef) -> 
     }
 }
 
-struct Fixed(Snapshot);
+/// An overlay in which nothing changes.
+pub struct Fixed(pub Snapshot);
 
 impl Overview for Fixed {
     fn snapshot(&self) -> Snapshot {

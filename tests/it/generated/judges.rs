@@ -111,6 +111,22 @@ impl Rules {
     }
 }
 
+/// Holders give what one node gives; unless some day `is_whole` no more, and that is said.
+pub fn by_holders(choices: &mut Choices, alone: &Ours, spread: &Ours, is_whole: bool) -> Verdict {
+    let Statement { sql, in_order } = statement(choices);
+    match (alone.answer(&sql), spread.answer(&sql)) {
+        (Ok(right), Ok(given)) => match right.difference(&given, in_order) {
+            Some(difference) => wrong(&sql, "other rows than from one node", difference),
+            None => Verdict::Right,
+        },
+        (Err(error), _) => Verdict::Open(error),
+        (_, Err(error)) if !is_whole && error.contains(" missing") => {
+            Verdict::Open("a lost holder's days are named".to_owned())
+        }
+        (_, Err(error)) => refused(&sql, error),
+    }
+}
+
 pub fn by_sum(choices: &mut Choices, ours: &Ours) -> Verdict {
     let sum = sum(choices);
     let mut counts = Vec::new();

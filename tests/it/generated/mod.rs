@@ -1,9 +1,10 @@
-//! A machine that looks for wrong answers. From a seed it writes statements of every form, and three judges say what is
+//! A machine that looks for wrong answers. From a seed it writes statements of every form, and four judges say what is
 //! wrong with their answers:
 //!
 //! - [`judges::Rules`]: the same statement planned with and without the optimizer rules that can be left out;
 //! - [`judges::by_duckdb`]: DuckDB, which sees what is wrong however it is planned;
-//! - [`judges::by_sum`]: a condition, its opposite and its NULLs add up, and so do days.
+//! - [`judges::by_sum`]: a condition, its opposite and its NULLs add up, and so do days;
+//! - [`judges::by_holders`]: the same rows on one to six holders, with replicas, and again while one of them dies.
 //!
 //! A statement that fails is made small ([`shrink`]) before it is told.
 //!
@@ -27,6 +28,7 @@ mod report;
 mod selects;
 mod shrink;
 mod sources;
+mod spread;
 mod stored;
 mod subqueries;
 mod sums;
@@ -37,7 +39,7 @@ use std::rc::Rc;
 
 use answers::Answer;
 use duckdb::DuckDb;
-use judges::{Rules, by_duckdb, by_sum};
+use judges::{Rules, by_duckdb, by_holders, by_sum};
 use ours::Ours;
 use report::Report;
 
@@ -53,7 +55,7 @@ fn examine(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
     let engine = engine();
     let rules = Rules::new(Rc::clone(&ours), &engine.rules());
     let mut duckdb = with_duckdb.then(|| DuckDb::start(&days));
-    let mut report = Report::default();
+    let (mut report, mut spread) = (Report::default(), Ours::new(&days));
     for seed in seeds {
         if let Some(duckdb) = &mut duckdb {
             report.take(seed, &mut |choices| by_duckdb(choices, &ours, duckdb));
@@ -61,16 +63,22 @@ fn examine(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
         let alone = 1 + seed as usize % (rules.count() - 1);
         report.take(seed, &mut |choices| rules.judge(choices, 0));
         report.take(seed, &mut |choices| rules.judge(choices, alone));
+        for loses_one in [false, true] {
+            report.take(seed, &mut |choices| {
+                let is_whole = spread.spread(&days, seed, loses_one);
+                by_holders(choices, &ours, &spread, is_whole)
+            });
+        }
         report.take(seed, &mut |choices| by_sum(choices, &ours));
     }
     report
 }
 
 #[test]
-fn no_optimizer_rule_changes_an_answer_and_parts_add_up() {
+fn no_optimizer_rule_and_no_holder_changes_an_answer_and_parts_add_up() {
     let report = examine(0..150, false);
     report.check();
-    assert!(report.right > 400, "of 450 only {} could be judged", report.right);
+    assert!(report.right > 620, "of 750 only {} could be judged", report.right);
 }
 
 /// `OVERLAY_SEED` is the seed of the run, 1 if not given. `OVERLAY_STATEMENTS`, such as `37` or `0..500`, are those of

@@ -12,6 +12,7 @@ use overlay_ingest::Partition;
 use tokio::runtime::Runtime;
 
 use super::answers::Answer;
+use super::spread::spread;
 use crate::scan_paths::{Alone, engine, pinned};
 
 /// An answer takes milliseconds; what takes so long does not end.
@@ -42,6 +43,12 @@ impl Ours {
     /// The same rows, asked through a planner without these optimizer rules.
     pub fn without_rules(&self, rules: &[String]) -> Ours {
         Ours::over(self.alone.with_engine(engine().without_rules(rules)))
+    }
+
+    /// From now on others hold the rows: see [`spread`].
+    pub fn spread(&mut self, days: &[Partition], seed: u64, loses_one: bool) -> bool {
+        self.last.take();
+        spread(&mut self.alone, days, seed, loses_one)
     }
 
     pub fn answer(&self, sql: &str) -> Answered {

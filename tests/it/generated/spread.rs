@@ -1,0 +1,71 @@
+//! The generated rows on one to six holders, in a tree below a reader that holds none. One of them may die while it
+//! answers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicIsize;
+
+use fastrand::Rng;
+use futures::future::{BoxFuture, ready};
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use overlay::engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
+use overlay::engine::message::{ScanMessage, ScanRequest};
+use overlay::engine::scan::Output;
+use overlay::engine::storage::store::{HeldPartition, Store};
+use overlay::engine::wire_predicate::WirePredicate;
+use overlay::routing::{Graph, Link, NodeId};
+use overlay::scheduling::stop::Stop;
+use overlay_ingest::Partition;
+
+use crate::faults::{Cut, cut_off};
+use crate::scan_paths::{Alone, overview, relay};
+
+/// The nodes next below one, each with when it dies.
+#[derive(Default)]
+struct Below(BTreeMap<NodeId, (Arc<ScanRelay>, Arc<Cut>)>);
+
+impl RemoteScan for Below {
+    fn scan(
+        &self,
+        next: &NodeId,
+        mut request: ScanRequest,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError>> {
+        let (relay, death) = &self.0[next];
+        let predicate = &mut Arc::make_mut(&mut request.scan).predicate;
+        *predicate = WirePredicate::received(predicate.encoded().expect("it can be sent").to_vec());
+        let messages = relay.run(request, Stop::default(), Output::ForPeer);
+        ready(Ok(cut_off(messages.map(Ok).boxed(), Arc::clone(death)))).boxed()
+    }
+}
+
+/// Has the reader ask holders of these days from now on. Gives whether every day is within reach to the end.
+pub fn spread(reader: &mut Alone, days: &[Partition], seed: u64, loses_one: bool) -> bool {
+    let mut random = Rng::with_seed(seed);
+    let (holders, replicas) = (random.usize(1..=6), random.usize(1..=3));
+    let above: Vec<usize> = (0..=holders).map(|node| random.usize(..node.max(1))).collect();
+    let lost = loses_one.then(|| random.usize(1..=holders));
+    let stays = |node: &usize| {
+        std::iter::successors(Some(*node), |node| (*node > 0).then(|| above[*node]))
+            .all(|on_the_way| Some(on_the_way) != lost)
+    };
+    let stores: Vec<Arc<Store>> = above.iter().map(|_| Arc::default()).collect();
+    let mut is_whole = true;
+    for day in days {
+        let chosen = random.choose_multiple(1..=holders, replicas);
+        chosen.iter().for_each(|node| stores[*node].insert(HeldPartition::new(day)));
+        is_whole &= chosen.iter().any(stays);
+    }
+    let id = |node: usize| NodeId::from(format!("n{node}").as_str());
+    let (mut below, mut relays) = (BTreeMap::<usize, Below>::new(), Vec::new());
+    for node in (0..=holders).rev() {
+        let remote = Arc::new(below.remove(&node).unwrap_or_default());
+        let made = relay(id(node), Arc::clone(&stores[node]), remote, &reader.engine);
+        let left = AtomicIsize::new(if lost == Some(node) { random.isize(0..4) } else { isize::MAX });
+        below.entry(above[node]).or_default().0.insert(id(node), (Arc::clone(&made), Arc::new(Cut { left })));
+        relays.insert(0, made);
+    }
+    let graph: Graph = (1..=holders).map(|node| Link::between(&id(node), &id(above[node]))).collect();
+    (reader.overview, reader.relay) = (overview(&relays, graph), Arc::clone(&relays[0]));
+    is_whole
+}
