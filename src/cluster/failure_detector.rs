@@ -125,11 +125,18 @@ impl FailureDetector {
         self.conclude(done, now);
     }
 
-    /// Speaks to a member that seems to be there although it counts as down. If it is, both are alive to each other
-    /// after a few datagrams.
-    pub fn recall(&mut self, member: &NodeId, now: Moment) {
+    /// Speaks to a member that seems to be there, in this start, although it counts as down. If it is, both are alive to
+    /// each other after a few datagrams.
+    pub fn recall(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
+        // A newcomer may have the name of one that has left, and counts its starts anew.
+        let is_namesake = |known: &&MemberIdentity| known.id == *member && known.incarnation > incarnation;
+        let namesake = self.swim.iter_membership_state().map(Member::id).find(is_namesake).cloned();
+        if let Some(namesake) = namesake {
+            let done = self.swim.handle_timer(Timer::RemoveDown(namesake), &mut self.output);
+            self.conclude(done, now);
+        }
         // This kind of message is taken by whichever life of the member.
-        let done = self.swim.announce(MemberIdentity::at_start(member, 0), &mut self.output);
+        let done = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
         self.conclude(done, now);
     }
 

@@ -151,11 +151,21 @@ fn sides_of_a_split_find_each_other_again() {
         for member in network.members.values_mut() {
             let down = member.verdicts().filter(|(_, verdict)| *verdict == ProbeVerdict::Down);
             let down: Vec<NodeId> = down.map(|(id, _)| id.clone()).collect();
-            down.iter().for_each(|id| member.recall(id, network.now));
+            down.iter().for_each(|id| member.recall(id, 1, network.now));
         }
         let took = network.seconds_to_agree();
         assert!(took <= 10, "{took} s, seed {seed}");
     }
+}
+
+#[test]
+fn a_newcomer_may_have_the_name_of_one_that_is_down() {
+    let mut network = Network::of(4, 1);
+    network.members.values_mut().for_each(|member| member.introduce(&id(9), 5, Moment::START));
+    network.run(20);
+    network.members.values_mut().for_each(|member| member.recall(&id(9), 1, network.now));
+    network.members.insert(id(9), FailureDetector::new(&id(9), 1, &SETTINGS, 1));
+    assert!(network.seconds_to_agree() <= 2);
 }
 
 #[test]

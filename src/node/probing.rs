@@ -141,7 +141,7 @@ impl Prober {
                         recall_at = now + RECALL_INTERVAL;
                         let missed = missed(&roster, &verdicts.borrow(), self.node.me());
                         let fanout = self.node.membership.config().membership.gossip_fanout;
-                        random.choose_multiple(missed, fanout).into_iter().for_each(|id| detector.recall(id, now));
+                        random.choose_multiple(missed, fanout).into_iter().for_each(|id| detector.recall(id, roster[id].0.incarnation, now));
                     }
                 }
             }
@@ -183,10 +183,7 @@ async fn mediate(
             let address = match before {
                 // A name may mean another host after a start, or after the network was away.
                 Some((known, address)) if known == target || !target.is_reachable => address,
-                _ => {
-                    let name = membership.gossip_address(&id, target.port)?;
-                    tokio::time::timeout(RESOLVE_MAX, socket.resolve(&name)).await.ok()?.ok()?
-                }
+                _ => tokio::time::timeout(RESOLVE_MAX, socket.resolve(&target.address)).await.ok()?.ok()?,
             };
             Some((id, (target, address)))
         };

@@ -98,6 +98,8 @@ pub struct Announcement {
     pub incarnation: u64,
     /// Counts the announcements of this incarnation.
     pub sequence: u64,
+    /// A random number of the process: a node that has lost its disk gives the same numbers again.
+    pub nonce: u64,
     pub state: NodeState,
     /// Where it listens; for people to see, since nodes go by the configuration.
     pub address: Arc<str>,
@@ -216,7 +218,10 @@ impl Announcements {
         }
         let newest = self.newest(&announcement.origin);
         if announcement.origin == self.me {
-            let is_mine = newest.is_some_and(|mine| announcement.number() <= mine);
+            let is_mine = self.get(&self.me).is_some_and(|mine| {
+                announcement.incarnation < mine.incarnation
+                    || (announcement.nonce == mine.nonce && announcement.number() <= mine.number())
+            });
             return if is_mine { Novelty::Stale } else { Novelty::Impostor { incarnation: announcement.incarnation } };
         }
         let before = self.last.get_mut(&announcement.origin).map(|heard| &mut heard.announcement);
@@ -299,7 +304,7 @@ impl Announcements {
         let mut digest = Xxh3::new();
         for said in self.iter() {
             let id = said.origin.as_str();
-            for number in [id.len() as u64, said.incarnation, said.sequence, said.lacks_known().into()] {
+            for number in [id.len() as u64, said.incarnation, said.sequence, said.nonce, said.lacks_known().into()] {
                 digest.update(&number.to_le_bytes());
             }
             digest.update(id.as_bytes());

@@ -25,6 +25,7 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         copies: Arc::default(),
         quarantined: Arc::default(),
         shared_digest: 0,
+        nonce: 0,
         socket_links: Vec::new(),
         gossip_port: None,
         load: Load::default(),
@@ -72,6 +73,8 @@ fn a_node_knows_its_own_voice() {
     assert_eq!(heard.announce(full("A", 10, 2, list(2)), Moment::after(SECOND)).known, Some(list(2)));
     assert_eq!(heard.receive(full("A", 10, 1, list(1)), Moment::after(SECOND)), Novelty::Stale);
     assert_eq!(heard.receive(full("A", 10, 3, list(1)), Moment::after(SECOND)), Novelty::Impostor { incarnation: 10 });
+    let of_another_process = Announcement { nonce: 1, ..full("A", 10, 2, list(1)) };
+    assert_eq!(heard.receive(of_another_process, Moment::after(SECOND)), Novelty::Impostor { incarnation: 10 });
     assert!(heard.expire(Moment::after(100 * SECOND), |_| false).is_empty(), "a node never forgets itself");
     assert_eq!(heard.get(&"A".into()).unwrap().known, Some(list(2)));
 }

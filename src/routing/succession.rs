@@ -65,7 +65,7 @@ pub fn leader(
         let incarnation = match heard.get(node) {
             _ if node == me => own,
             Some(_) if gone.contains(node) => None,
-            Some(said) if said.state == NodeState::Draining => None,
+            _ if heard.last_of(node).is_some_and(|said| said.state == NodeState::Draining) => None,
             Some(said) => Some(said.incarnation),
             None => is_young.then(|| heard.newest(node).map_or(0, |(incarnation, _)| incarnation)),
         };
@@ -104,6 +104,7 @@ mod tests {
             copies: Arc::default(),
             quarantined: Arc::default(),
             shared_digest: 0,
+            nonce: 0,
             socket_links: Vec::new(),
             gossip_port: None,
             load: Load::default(),

@@ -337,6 +337,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         origin: announcement.origin.to_string(),
         incarnation: announcement.incarnation,
         sequence: announcement.sequence,
+        nonce: announcement.nonce,
         state: position(&STATES, &announcement.state),
         address: announcement.address.to_string(),
         gossip_port: announcement.gossip_port.map_or(0, u32::from),
@@ -406,6 +407,7 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         origin: NodeId::from(announcement.origin.as_str()),
         incarnation,
         sequence: announcement.sequence,
+        nonce: announcement.nonce,
         state: *state.ok_or_else(|| malformed(format!("{} is no state of a node", announcement.state)))?,
         // Nobody dials it, so what can be none is left out.
         address: Some(announcement.address).filter(|said| is_address(said)).unwrap_or_default().into(),

@@ -183,6 +183,11 @@ impl CopyExchange {
         if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team != team) {
             return Err(self.node.fail(Reason::NoCopy, format!("{id} is no partition of team {team}")));
         }
+        if self.node.membership.is_held_elsewhere(&id) {
+            return Err(self
+                .node
+                .fail(Reason::NoCopy, format!("{id} has all its copies, on other nodes; see replicas")));
+        }
         if self.verify(id).await > 0 {
             return Ok(false);
         }
@@ -193,19 +198,19 @@ impl CopyExchange {
         }
     }
 
-    /// On somebody's word: removes this node's copy, once another node has sent a whole one; where the placement wants
-    /// one, that takes its place in the same step. Gives whether there was one.
+    /// On somebody's word: removes this node's copy, once another node has sent a whole one; where one is still needed
+    /// here, that takes its place in the same step. Gives whether there was one.
     pub async fn delete(&self, id: PartitionId) -> Result<bool, Failure> {
         let Some(data) = self.data.clone().filter(|data| data.copies().get(&id).is_some()) else { return Ok(false) };
         let _permit = self.permit(&self.downloaded)?;
         let last = |why| self.node.fail(Reason::NoCopy, format!("this copy of {id} may be the last, and stays: {why}"));
         let theirs = self.fetch(id).await.map_err(last)?;
         // Two holders that are told at the same time have each seen the other's.
-        let placed = self.node.membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
-        let done = self.threads.blocking({
-            let is_wanted = placed.is_none_or(|holders| holders.contains(self.node.me()));
-            move || if is_wanted { data.copies().keep(&theirs) } else { data.copies().remove(&id) }
-        });
+        let membership = &self.node.membership;
+        let is_spare = membership.is_held_elsewhere(&id) && !membership.holders(&id).contains(self.node.me());
+        let done = self
+            .threads
+            .blocking(move || if is_spare { data.copies().remove(&id) } else { data.copies().keep(&theirs) });
         let failed = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
         done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         Ok(true)

@@ -173,8 +173,8 @@ impl Keeper {
     /// Whether all hold it that should, and this node is none of them; of a day that was ingested again, its newer
     /// partition.
     fn is_elsewhere(&self, placement: &Placement, id: &PartitionId) -> bool {
-        if let Some(holders) = placement.holders.get(id) {
-            return !holders.contains(self.membership.me()) && self.membership.is_held_by_all(id, holders);
+        if placement.holders.contains_key(id) {
+            return self.membership.is_held_elsewhere(id);
         }
         let (catalog, dataset) = (self.membership.catalog(), self.data.dataset_of_copy(id));
         let manifest = dataset.and_then(|dataset| dataset.of(catalog.manifests()));

@@ -23,6 +23,8 @@ pub(super) struct Neighbor {
     pub(super) news: Arc<Notify>,
     /// The last good exchange.
     heard: Option<Moment>,
+    /// When it last called with news of its own.
+    called: Option<Moment>,
     /// From news to the answer, over about the last four.
     round_trip: Option<Duration>,
     /// The process that answered last, by its nonce.
@@ -121,7 +123,7 @@ impl Membership {
             entry.process = Some(answer.nonce);
             entry.is_over_unix_socket = answer.is_over_unix_socket;
             entry.sent_known.clear();
-            entry.unsent = origins;
+            entry.unsent.extend(origins);
         }
     }
 
@@ -138,7 +140,9 @@ impl Membership {
             if gone || !entry.is_live(now) {
                 entry.heard = None;
             }
-            was_live && entry.heard.is_none()
+            let went_down = was_live && entry.heard.is_none();
+            entry.called.take_if(|_| went_down);
+            went_down
         };
         if went_down {
             tracing::warn!(%neighbor, "link down");
@@ -177,14 +181,32 @@ impl Neighbor {
         }
     }
 
+    /// It calls; gives whether that is the first time in a while.
+    pub(super) fn calls(&mut self, now: Moment) -> bool {
+        let is_back = !self.has_called(now);
+        self.called = Some(now);
+        is_back
+    }
+
+    fn has_called(&self, now: Moment) -> bool {
+        self.called.is_some_and(|called| now.since(called) <= LINK_LIVE)
+    }
+
     fn is_live(&self, now: Moment) -> bool {
         self.heard.is_some_and(|heard| now.since(heard) <= LINK_LIVE)
     }
 }
 
 impl MembershipState {
-    pub(super) fn live_links(&self, now: Moment) -> Vec<NodeId> {
-        self.neighbors.iter().filter(|(_, entry)| entry.is_live(now)).map(|(id, _)| id.clone()).collect()
+    /// The neighbours that answer. Not one whose last word is that it reaches this node, while it does not: the link would
+    /// count, and with it all that the neighbour and those behind it said long ago.
+    pub(super) fn live_links(&self, me: &NodeId, now: Moment) -> Vec<NodeId> {
+        let claims_link = |id: &NodeId| self.announcements.last_of(id).is_some_and(|said| said.links.contains(me));
+        let live = self
+            .neighbors
+            .iter()
+            .filter(|(id, entry)| entry.is_live(now) && (entry.has_called(now) || !claims_link(id)));
+        live.map(|(id, _)| id.clone()).collect()
     }
 
     /// When a neighbour answered last from which links lead on to that node.

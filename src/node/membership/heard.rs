@@ -34,7 +34,7 @@ impl Membership {
         let up: Graph = state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
         let now = (self.clock)();
         LeaderContact {
-            is_isolated: state.live_links(now).is_empty(),
+            is_isolated: state.live_links(&self.me, now).is_empty(),
             leader_at: match leader == self.me {
                 true => Some(now).filter(|_| !is_stand_in),
                 false => state.last_answer_towards(&self.me, &leader),
@@ -102,6 +102,12 @@ impl Membership {
     pub fn is_held_by_all(&self, id: &PartitionId, nodes: &[NodeId]) -> bool {
         let holders = self.holders(id);
         !nodes.is_empty() && nodes.iter().all(|node| holders.contains(node))
+    }
+
+    /// Whether all hold the partition that should, and this node is none of them.
+    pub fn is_held_elsewhere(&self, id: &PartitionId) -> bool {
+        let holders = self.placement().and_then(|placement| placement.holders.get(id).cloned());
+        holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
     }
 
     /// Whether a node is alive, as far as this one heard.

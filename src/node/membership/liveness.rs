@@ -10,28 +10,28 @@ use crate::moment::Moment;
 use crate::routing::{NodeId, NodeState};
 
 /// What the failure detector needs to know of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeTarget {
     pub incarnation: u64,
-    /// See [`crate::routing::Announcement::gossip_port`].
-    pub port: Option<u16>,
+    /// `HOST:PORT`.
+    pub address: String,
     pub is_reachable: bool,
 }
 
 impl Membership {
     /// All who have ever announced themselves, this node too.
     pub fn probe_targets(&self) -> Vec<(NodeId, ProbeTarget)> {
-        let (topology, state) = (self.topology(), self.lock());
         let target = |id: &NodeId| {
-            let said = state.announcements.last_of(id)?;
-            let is_reachable = state.announcements.is_reachable(id);
-            Some((id.clone(), ProbeTarget { incarnation: said.incarnation, port: said.gossip_port, is_reachable }))
+            let (incarnation, port, is_reachable) = self.with_announcements(|all| {
+                all.last_of(id).map(|said| (said.incarnation, said.gossip_port, all.is_reachable(id)))
+            })?;
+            Some((id.clone(), ProbeTarget { incarnation, address: self.gossip_address(id, port)?, is_reachable }))
         };
-        topology.members.keys().filter_map(target).collect()
+        self.topology().members.keys().filter_map(target).collect()
     }
 
     /// Where a member is probed: where it is dialled, at the port that it has announced for that.
-    pub fn gossip_address(&self, id: &NodeId, port: Option<u16>) -> Option<String> {
+    fn gossip_address(&self, id: &NodeId, port: Option<u16>) -> Option<String> {
         let dialled = self.dial_address(id)?;
         let Some(port) = port else { return Some(dialled) };
         dialled.rsplit_once(':').map(|(host, _)| format!("{host}:{port}"))

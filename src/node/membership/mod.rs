@@ -109,6 +109,8 @@ struct MembershipState {
     placement: Option<Arc<Placement>>,
     /// Since when the members that hold data are away that are. Whoever leads next has to know it too.
     away_since: BTreeMap<NodeId, Moment>,
+    /// Those of them that were waited for long enough: others shall take their place.
+    gone: BTreeSet<NodeId>,
     /// The last refusal of a neighbour, in words; for `status`.
     refusal: Option<String>,
 }
@@ -178,6 +180,7 @@ impl Membership {
             neighbors: neighbors.into_iter().map(|id| (id, Neighbor::default())).collect(),
             placement: placement.clone(),
             away_since: BTreeMap::new(),
+            gone: BTreeSet::new(),
             refusal: None,
         };
         let membership = Membership {
@@ -309,12 +312,12 @@ impl Membership {
         let now = (self.clock)();
         let mut wanted = Vec::new();
         let (mut fresh, mut raised) = (false, false);
-        let incarnation = {
+        let (incarnation, is_back) = {
             let mut state = self.lock();
-            if !state.neighbors.contains_key(&news.from) {
+            let Some(is_back) = state.neighbors.get_mut(&news.from).map(|entry| entry.calls(now)) else {
                 let message = format!("{} has no link to {}", self.me, news.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).at(&self.me));
-            }
+            };
             let mut remembered = false;
             for announcement in news.announcements {
                 let (origin, number) = (announcement.origin.clone(), announcement.number());
@@ -348,15 +351,14 @@ impl Membership {
             if remembered {
                 self.store_manifest(&state);
             }
-            state.incarnation
+            (state.incarnation, is_back)
         };
         if raised {
             self.raise_incarnation(incarnation);
         }
-        if fresh {
-            if self.is_leader() && self.replace_placement() {
-                self.announce_self();
-            }
+        if is_back || (fresh && self.is_leader() && self.replace_placement()) {
+            self.announce_self();
+        } else if fresh {
             self.bump();
         }
         Ok(NewsAnswer { wanted, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })

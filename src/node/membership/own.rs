@@ -21,11 +21,12 @@ impl Membership {
                 true => self.place(&mut state, now),
                 false => self.note_absence(&mut state, now),
             }
-            let links = state.live_links(now);
+            let links = state.live_links(&self.me, now);
             let own = Announcement {
                 origin: self.me.clone(),
                 incarnation: state.incarnation,
                 sequence: state.sequence,
+                nonce: self.nonce,
                 state: state.node_state,
                 address: Arc::clone(&self.address),
                 gossip_port: self.gossip_port,

@@ -57,7 +57,7 @@ impl Membership {
         }
         let topology = self.topology();
         self.note_absence(state, now);
-        let mut gone = self.gone(state, now);
+        let mut gone = state.gone.clone();
         gone.extend(leaving(&state.joined).cloned());
         let within_reach: BTreeSet<PartitionId> = (state.announcements.iter())
             .flat_map(|said| {
@@ -95,7 +95,7 @@ impl Membership {
         self.adopt_placement(state, Arc::new(placement));
     }
 
-    /// Keeps since when members that hold data are away.
+    /// Keeps since when members that hold data are away, and who is gone.
     pub(super) fn note_absence(&self, state: &mut MembershipState, now: Moment) {
         let MembershipState { announcements, away_since, started, .. } = state;
         // Those who live may not have spoken yet.
@@ -105,16 +105,15 @@ impl Membership {
         for member in members.filter(|member| announcements.get(member).is_none()) {
             away_since.entry(member).or_insert(now.max(earliest));
         }
-    }
-
-    /// Those that have been away for so long that others shall take their place.
-    fn gone(&self, state: &MembershipState, now: Moment) -> BTreeSet<NodeId> {
         let patience = |member: &NodeId| {
             let is_alive = state.liveness.get(member).is_some_and(|(liveness, _)| !liveness.state.has_ended());
             Duration::from_secs(self.config.repair_after_s) + if is_alive { UNREACHABLE_GRACE } else { Duration::ZERO }
         };
-        let away = state.away_since.iter().filter(|(member, since)| now >= **since + patience(member));
-        away.map(|(member, _)| member.clone()).collect()
+        let away = state
+            .away_since
+            .iter()
+            .filter(|(member, since)| state.gone.contains(*member) || now >= **since + patience(member));
+        state.gone = away.map(|(member, _)| member.clone()).collect();
     }
 
     pub(super) fn adopt_placement(&self, state: &mut MembershipState, placement: Arc<Placement>) {
