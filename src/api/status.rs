@@ -52,7 +52,7 @@ pub struct MemberStatus {
     pub address: String,
     /// Where it says that it listens; empty if it is not heard.
     pub announced_address: String,
-    /// As announced; `unreachable` while no path of live links leads to it, `dead` once it is down or has left.
+    /// As announced; `unreachable` while no path of live links leads to it, `dead` once probes miss it too.
     pub state: String,
     pub rows: u64,
     pub partitions: u64,
@@ -72,6 +72,10 @@ pub struct MemberStatus {
     pub incarnation: u64,
     /// How often it has announced a change since then.
     pub announcements: u64,
+    /// For scans; 0 if it is not heard.
+    pub cores: u32,
+    /// For copies, to within a fifth; 0 if unknown.
+    pub disk_bytes_free: u64,
 }
 
 impl MemberStatus {

@@ -61,7 +61,7 @@ pub fn range_ask(arguments: RangeArgs) -> Result<Ask, CliError> {
         return Err(CliError::new(Exit::USAGE, format!("--from {} is after --to {}", dates.from, dates.to)));
     }
     let filter = RangeFilter {
-        table: arguments.table,
+        table: arguments.table.map(|name| arguments.version.map_or(name.clone(), |number| format!("{name}@{number}"))),
         parameter: arguments.parameter,
         min: arguments.min,
         max: arguments.max,

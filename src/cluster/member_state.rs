@@ -56,6 +56,8 @@ pub struct Liveness {
 impl Liveness {
     /// What a node thinks of itself.
     pub const OWN: Liveness = Liveness { state: MemberState::Alive, reason: "it is this node" };
+    /// And of one that has only just become a member.
+    pub const UNHEARD: Liveness = Liveness { state: MemberState::Joining, reason: "it was not heard yet" };
 
     /// What follows from the evidence.
     pub fn of(evidence: Evidence) -> Liveness {
@@ -68,7 +70,7 @@ impl Liveness {
             (Some(ProbeVerdict::Down), true) => (Suspect, "links lead to it, but it answers no probes over UDP"),
             (Some(ProbeVerdict::Down), false) => (Down, "it answers no probes, and no link leads to it"),
             (None, true) => (Joining, "it has announced itself, and was not probed yet"),
-            (None, false) if evidence.is_new => (Joining, "it was not heard yet"),
+            (None, false) if evidence.is_new => return Liveness::UNHEARD,
             (None, false) => (Down, "nothing is heard of it"),
         };
         Liveness { state, reason }

@@ -18,7 +18,7 @@ const DATASETS_MAX: usize = 1000;
 /// Traces of removed ones; then those go that were removed longest ago. A node that was away since, and knows such a
 /// data set, would bring it back.
 const TOMBSTONES_MAX: usize = 10_000;
-/// Days of all data sets and versions: nodes tell each other once a second which they hold.
+/// Days of all data sets and versions: nodes tell each other which they hold.
 const DAYS_MAX: usize = 10_000;
 /// As it is written to disk.
 const ENTRY_BYTES_MAX: usize = 4 << 20;

@@ -295,3 +295,22 @@ fn what_was_removed_longest_ago_is_forgotten_first() {
     assert_eq!(catalog.iter().count(), TOMBSTONES_MAX);
     assert!(!catalog.0.contains_key("d5") && catalog.0.contains_key("d6") && catalog.0.contains_key("newest"));
 }
+
+/// A week of days, of which the last is sent anew every hour, and a data set for trying that comes and goes; by Leaders
+/// in turn.
+#[test]
+fn a_month_of_hourly_changes_leaves_the_catalog_as_large_as_it_was() {
+    let (mut catalog, leaders) = (DatasetCatalog::default(), ["A", "B", "E"].map(NodeId::from));
+    let mut bytes = Vec::new();
+    for hour in 0..30 * 24 {
+        let by = at(&leaders[hour as usize % 3], 1_600_000_000_000 + hour * 3_600_000);
+        let week = (0..7).map(|past| day(hour / 24 + past, if past == 6 { hour.into() } else { 0 }));
+        catalog.add("live", week.collect(), &tags("smoke"), true, KEPT, by).unwrap();
+        catalog.add("trial", vec![day(0, 1)], &tags(""), false, KEPT, by).unwrap();
+        catalog.remove("trial", by).unwrap();
+        bytes.push(serde_json::to_vec(&catalog).unwrap().len());
+    }
+    let (after_a_day, most) = (bytes[24], bytes.iter().max().unwrap());
+    println!("{after_a_day} bytes after a day, at most {most}");
+    assert!(*most <= after_a_day + 16, "{after_a_day} and {most}");
+}

@@ -36,6 +36,7 @@ impl Catalog {
         let build = |(dataset, _)| Manifest::build(expected, dataset, alive.iter().copied(), stored);
         let mut manifests: Vec<Manifest> = of_each.map(build).collect();
         let mut names = expected.tables.clone();
+        let mut numbers = vec![None; names.len()];
         let added = added.tables();
         let holders = if added.is_empty() { Default::default() } else { stored.last_held() };
         for (name, version) in added {
@@ -45,13 +46,15 @@ impl Catalog {
             }
             let dataset = DatasetId(u32::try_from(names.len()).unwrap_or(u32::MAX));
             names.push(name);
+            numbers.push(Some(version.number));
             manifests.push(Manifest::of_added(expected, dataset, &names, version, &holders));
         }
         let pinned = |entry: &ManifestEntry| PinnedPartition { id: entry.known.id, stats: entry.known.stats.clone() };
         let table = |(name, manifest): (&String, &Manifest)| {
             PinnedTable::new(name, manifest.partitions.values().map(pinned).collect(), manifest.left_out.dates())
         };
-        let tables = Arc::new(names.iter().zip(&manifests).map(table).collect());
+        let tables = names.iter().zip(&manifests).map(table).zip(numbers);
+        let tables = Arc::new(tables.map(|(table, version)| PinnedTable { version, ..table }).collect());
         Catalog { manifests, tables }
     }
 
@@ -91,7 +94,8 @@ impl Catalog {
         }
         let mut hash = Xxh3::new();
         hash.update(&self.version().to_be_bytes());
-        hash.update(&serde_json::to_vec(&self.left_out(|_, _| true)).ok()?);
+        let numbers: Vec<Option<u32>> = self.tables.iter().map(|table| table.version).collect();
+        hash.update(&serde_json::to_vec(&(numbers, self.left_out(|_, _| true))).ok()?);
         Some(hash.digest128())
     }
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::context::NodeContext;
 use super::lessons::LessonsInForce;
 use super::membership::Membership;
+use super::os;
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
 use crate::routing::{JoinedNodes, NodeId};
@@ -201,6 +202,9 @@ pub async fn keep_announcing(membership: Arc<Membership>) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        if let Ok(Some(space)) = os::disk_space(membership.state_dir().path()) {
+            membership.set_disk_bytes_free(space.free);
+        }
         membership.announce_self();
     }
 }

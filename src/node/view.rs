@@ -12,9 +12,10 @@ use super::os;
 use super::query_runner::QueryRunner;
 use crate::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use crate::api::status::{MemberStatus, NodeStatus, PartitionStatus};
-use crate::cluster::MemberState;
-use crate::routing::NodeId;
+use crate::cluster::{Liveness, MemberState};
+use crate::leader::catalog::Catalog;
 use crate::routing::announcements::NodeState;
+use crate::routing::{MemberRole, NodeId, Topology};
 use crate::scheduling::admission::FlowCounters;
 use crate::scheduling::fairness::Flow;
 use crate::transport::micros;
@@ -37,48 +38,8 @@ impl StatusView {
         let (state, waiting_for) = membership.node_state();
         let (topology, own) = (membership.topology(), membership.member());
 
-        // A link counts when both ends report it, which may take longer than hearing of a node.
-        let reachable = membership.with_announcements(|said| said.graph().reachable(&me));
-
-        let members = topology
-            .members
-            .iter()
-            .map(|(id, member)| {
-                let liveness = membership.liveness(id);
-                let is_alive = liveness.is_some_and(|(liveness, _)| liveness.state == MemberState::Alive);
-                let (incarnation, announcements) =
-                    membership.with_announcements(|said| said.newest(id)).unwrap_or_default();
-                let announced = membership.with_announcements(|said| said.get(id).map(|said| said.address.to_string()));
-                let (state, holds, links) = membership.with_announcements(|said| match said.get(id) {
-                    Some(said) if !reachable.contains(id) => {
-                        ("unreachable".to_owned(), said.holds.to_vec(), said.links.clone())
-                    }
-                    Some(said) => (said.state.name().to_owned(), said.holds.to_vec(), said.links.clone()),
-                    None if is_alive => ("unreachable".to_owned(), Vec::new(), Vec::new()),
-                    None => ("dead".to_owned(), Vec::new(), Vec::new()),
-                });
-                MemberStatus {
-                    process_id: id.clone(),
-                    role: member.role,
-                    team: member.team.clone(),
-                    address: if *id == me { node.address.clone() } else { node.address_of(id) },
-                    announced_address: announced.unwrap_or_default(),
-                    state,
-                    rows: catalog.rows_of(&holds),
-                    partitions: holds.len() as u64,
-                    links,
-                    socket_links: membership
-                        .with_announcements(|said| said.get(id).map(|said| said.socket_links.clone()))
-                        .unwrap_or_default(),
-                    neighbors: topology.links.neighbors(id).cloned().collect(),
-                    liveness: liveness.map_or(MemberState::Joining, |(liveness, _)| liveness.state).name().to_owned(),
-                    liveness_reason: liveness.map_or("", |(liveness, _)| liveness.reason).to_owned(),
-                    liveness_ms: liveness.map_or(0, |(_, since)| since.as_millis() as u64),
-                    incarnation,
-                    announcements,
-                }
-            })
-            .collect();
+        let members =
+            topology.members.iter().map(|(id, member)| self.member(id, member, &topology, &catalog)).collect();
 
         // A day that versions or data sets have in common is held once.
         let mut listed = BTreeSet::new();
@@ -138,6 +99,40 @@ impl StatusView {
             members,
             partitions,
             process_id: me,
+        }
+    }
+
+    fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &Catalog) -> MemberStatus {
+        let (node, membership) = (&self.runner.node, &self.runner.node.membership);
+        let (said, is_reachable, newest) =
+            membership.with_announcements(|all| (all.get(id).cloned(), all.is_reachable(id), all.newest(id)));
+        let (said, (incarnation, announcements)) = (said.as_ref(), newest.unwrap_or_default());
+        let (liveness, since) = membership.liveness(id).unwrap_or((Liveness::UNHEARD, Duration::ZERO));
+        let state = match said {
+            Some(said) if is_reachable => said.state.name(),
+            None if liveness.state != MemberState::Alive => "dead",
+            _ => "unreachable",
+        };
+        let holds = said.map_or(&[][..], |said| &said.holds);
+        MemberStatus {
+            process_id: id.clone(),
+            role: member.role,
+            team: member.team.clone(),
+            address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
+            announced_address: said.map(|said| said.address.to_string()).unwrap_or_default(),
+            state: state.to_owned(),
+            rows: catalog.rows_of(holds),
+            partitions: holds.len() as u64,
+            links: said.map(|said| said.links.clone()).unwrap_or_default(),
+            socket_links: said.map(|said| said.socket_links.clone()).unwrap_or_default(),
+            neighbors: topology.links.neighbors(id).cloned().collect(),
+            liveness: liveness.state.name().to_owned(),
+            liveness_reason: liveness.reason.to_owned(),
+            liveness_ms: since.as_millis() as u64,
+            incarnation,
+            announcements,
+            cores: said.map_or(0, |said| said.load.capacity),
+            disk_bytes_free: said.map_or(0, |said| said.disk_bytes_free),
         }
     }
 

@@ -126,6 +126,8 @@ pub struct Announcement {
     pub shared_digest: u64,
     /// Its load at rest. How busy it is travels with replies, see [`super::live_load`].
     pub load: Load,
+    /// Below its state folder, to within a fifth; 0 if unknown. For people to see.
+    pub disk_bytes_free: u64,
     /// Where partitions should be; only the Leader says so.
     pub placement: Option<Arc<Placement>>,
 }

@@ -25,6 +25,7 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         copies: Arc::default(),
         quarantined: Arc::default(),
         shared_digest: 0,
+        disk_bytes_free: 0,
         nonce: 0,
         socket_links: Vec::new(),
         gossip_port: None,

@@ -104,6 +104,7 @@ mod tests {
             copies: Arc::default(),
             quarantined: Arc::default(),
             shared_digest: 0,
+            disk_bytes_free: 0,
             nonce: 0,
             socket_links: Vec::new(),
             gossip_port: None,

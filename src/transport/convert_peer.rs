@@ -351,6 +351,7 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         quarantined: announcement.quarantined.iter().map(partition_ref).collect(),
         copies: announcement.copies.iter().map(partition_ref).collect(),
         shared_digest: announcement.shared_digest,
+        disk_bytes_free: announcement.disk_bytes_free,
         load: Some(load_to_wire(announcement.load)),
         placement: announcement.placement.as_ref().map(|placement| placement_to_wire(placement)),
     }
@@ -421,6 +422,7 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         quarantined: Arc::new(partition_ids(announcement.quarantined)?),
         copies: Arc::new(partition_ids(announcement.copies)?),
         shared_digest: announcement.shared_digest,
+        disk_bytes_free: announcement.disk_bytes_free,
         load,
         placement: announcement.placement.map(placement_from_wire).transpose()?.map(Arc::new),
     })

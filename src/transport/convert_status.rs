@@ -47,6 +47,8 @@ pub(super) fn node_status_to_wire(status: NodeStatus) -> wire::NodeStatus {
                 liveness_ms: member.liveness_ms,
                 incarnation: member.incarnation,
                 announcements: member.announcements,
+                cores: member.cores,
+                disk_bytes_free: member.disk_bytes_free,
             })
             .collect(),
         partitions: status
@@ -100,6 +102,8 @@ pub(super) fn node_status_from_wire(status: wire::NodeStatus) -> Result<NodeStat
                 liveness_ms: member.liveness_ms,
                 incarnation: member.incarnation,
                 announcements: member.announcements,
+                cores: member.cores,
+                disk_bytes_free: member.disk_bytes_free,
             })
         })
         .collect::<Result<_, Failure>>()?;

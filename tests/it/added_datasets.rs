@@ -90,6 +90,8 @@ async fn a_data_set_is_added_changed_and_taken_back_while_the_overlay_runs() {
     assert_eq!((outcome.summary.days, outcome.summary.version), (12, 2));
     check_rows(&asking, "fire", &[&first.oracle, &more.oracle], "with more days").await;
     check_rows(&asking, "fire@1", &[&first.oracle], "the version before").await;
+    let by_name = async |name| read(&asking, of_table(name, &Question::default())).await.map(|answer| answer.rows).ok();
+    assert!(by_name("fire@2").await == by_name("fire").await && by_name("fire@3").await.is_none());
     let both = "SELECT count(*) FROM (SELECT utc FROM fire UNION ALL SELECT utc FROM observations)";
     let all = first.oracle.rows.len() + more.oracle.rows.len() + cluster.oracle.rows.len();
     assert_eq!(read(&asking, sql(both)).await.expect("answered").rows, [all.to_string()]);

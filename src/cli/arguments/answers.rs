@@ -41,6 +41,9 @@ pub struct RangeArgs {
     /// The table of a data set, as in SQL [default: that of the first]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
+    /// Of a data set that was added: this version, as long as it is kept
+    #[arg(long, value_name = "NUMBER", requires = "table")]
+    pub version: Option<u32>,
     /// First day, YYYYMMDD, UTC
     #[arg(long, value_name = "DATE")]
     pub from: Option<Date>,

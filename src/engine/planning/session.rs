@@ -406,7 +406,7 @@ async fn plan_sql(
 /// The data set that is asked.
 fn dataset_of(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
     let Some(name) = &filter.table else { return Ok(DatasetId::default()) };
-    let found = DatasetId::each(tables).find(|(_, table)| *table.name == **name).map(|(dataset, _)| dataset);
+    let found = DatasetId::each(tables).find(|(_, table)| table.is_called(name)).map(|(dataset, _)| dataset);
     found.ok_or_else(|| {
         let known: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
         PlanError::Invalid(no_table(name, &known))

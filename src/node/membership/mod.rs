@@ -104,6 +104,7 @@ struct MembershipState {
     shared_digest: u64,
     /// What the data sets will be once partitions on their way have arrived where they are placed.
     preparing: Option<Arc<DatasetCatalog>>,
+    disk_bytes_free: u64,
     live: LiveLoads,
     neighbors: BTreeMap<NodeId, Neighbor>,
     placement: Option<Arc<Placement>>,
@@ -176,6 +177,7 @@ impl Membership {
             datasets: Arc::new(datasets),
             joined,
             preparing: None,
+            disk_bytes_free: 0,
             live: LiveLoads::default(),
             neighbors: neighbors.into_iter().map(|id| (id, Neighbor::default())).collect(),
             placement: placement.clone(),

@@ -40,6 +40,7 @@ impl Membership {
                 copies: Arc::clone(&state.copies),
                 shared_digest: state.shared_digest,
                 load: Load { capacity: self.cores, ..Load::default() },
+                disk_bytes_free: state.disk_bytes_free,
                 placement: if self.is_leader() { state.placement.clone() } else { None },
             };
             if state.announcements.get(&self.me) != Some(&own) {
@@ -111,6 +112,14 @@ impl Membership {
     /// Copies of these partitions are set aside as damaged; told within a second.
     pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
         self.lock().quarantined = Arc::new(partitions);
+    }
+
+    /// So much is free for copies. It is news once it differs by a fifth from what was told: disks change all the time.
+    pub fn set_disk_bytes_free(&self, free: u64) {
+        let told = &mut self.lock().disk_bytes_free;
+        if told.abs_diff(free) > *told / 5 {
+            *told = free;
+        }
     }
 
     /// This node takes no new work.

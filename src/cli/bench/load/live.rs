@@ -240,6 +240,8 @@ mod tests {
             socket_links: Vec::new(),
             incarnation: 1,
             announcements: 1,
+            cores: 1,
+            disk_bytes_free: 0,
         }
     }
 

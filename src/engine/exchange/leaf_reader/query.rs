@@ -33,6 +33,8 @@ pub struct PinnedPartition {
 pub struct PinnedTable {
     /// What it is called where it is asked.
     pub name: Arc<str>,
+    /// Of a data set that was added: the number of this version.
+    pub version: Option<u32>,
     /// The pinned manifest.
     pub partitions: Arc<Vec<PinnedPartition>>,
     /// Days that the data set has and of which there are no partitions, to be pruned as if there were.
@@ -48,7 +50,12 @@ impl PinnedTable {
             stats: Some(PartitionStats::of_day(date)),
         };
         let left_out = Arc::new(left_out.into_iter().map(unread).collect());
-        PinnedTable { name: name.into(), partitions: Arc::new(partitions), left_out }
+        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), left_out }
+    }
+
+    /// Whether a range query means it. `NAME@2` is that version, also while it is the current one.
+    pub fn is_called(&self, name: &str) -> bool {
+        *self.name == *name || self.version.is_some_and(|version| format!("{}@{version}", self.name) == name)
     }
 }
 
