@@ -252,3 +252,17 @@ async fn an_analysis_says_what_each_node_did() {
     let (planned, analysed) = (operators(&planned), operators(&analysed));
     assert_eq!(planned[1..], analysed[1..], "{analysed:?}");
 }
+
+#[tokio::test]
+async fn explain_says_why_rows_travel() {
+    let alone = Alone::new(1);
+    for (columns, keys, why) in [
+        ("parameter, stddev(aqi)", "1", "holders do not compute stddev"),
+        ("upper(agency), max(aqi)", "1", "holders do not group by upper"),
+        ("parameter, max(aqi)", "ROLLUP (parameter)", "holders group in one way only"),
+        ("utc, count(DISTINCT aqi), count(DISTINCT agency)", "1", "there could be nearly as many groups as rows"),
+    ] {
+        let plan = explained(&alone, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
+        assert!(plan.contains(&format!("sends rows because {why}")), "{plan}");
+    }
+}

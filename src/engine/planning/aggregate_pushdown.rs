@@ -3,7 +3,7 @@
 //! Where an aggregate stands directly above a leaf, and is of a kind that holders compute ([`PartialAggregate`]), the
 //! leaf gives partial states and an [`AggregateMergeExec`] makes the groups of them. All else of a plan stays as it
 //! was: HAVING, ORDER BY and LIMIT see the rows that they saw before. An aggregate that is not of that kind is
-//! DataFusion's, over rows.
+//! DataFusion's, over rows, and its leaf tells EXPLAIN why.
 
 use std::sync::Arc;
 
@@ -64,15 +64,26 @@ fn pushed_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Execution
     };
     let Some(source) = Source::of(first.input()) else { return Ok(None) };
     let leaf = source.leaf;
-    if !leaf.takes_stage() || !first.group_expr().is_single() {
+    if !leaf.takes_stage() {
         return Ok(None);
     }
-    let Some((aggregate, totals)) = partial_aggregate(first, &source)? else { return Ok(None) };
+    let (aggregate, totals) = match partial_aggregate(first, &source)? {
+        Ok(for_holders) => for_holders,
+        Err(why) => return Ok(over_rows(leaf, why)),
+    };
     let keys = first.group_expr().expr().len();
     let further_keys = aggregate.keys.len() - keys;
     // What holders would refuse, as what is too much or too deep for the wire, is done over rows.
-    let Ok(leaf) = leaf.with_stage(PartialStage::Aggregate(aggregate)) else { return Ok(None) };
+    let Ok(leaf) = leaf.with_stage(PartialStage::Aggregate(aggregate)) else {
+        return Ok(over_rows(leaf, "the aggregate is too large for holders".to_owned()));
+    };
     Ok(Some(Arc::new(AggregateMergeExec::new(Arc::new(leaf), keys, further_keys, totals, plan.schema()))))
+}
+
+/// The plan stays as it is.
+fn over_rows(leaf: &OverlayScanExec, why: String) -> Option<Arc<dyn ExecutionPlan>> {
+    leaf.sends_rows_because(why);
+    None
 }
 
 /// What an aggregate stands above: a leaf, and perhaps what is computed of its rows for several parts of the aggregate.
@@ -108,16 +119,19 @@ impl<'a> Source<'a> {
     }
 }
 
-fn partial_aggregate(
-    aggregate: &AggregateExec,
-    source: &Source<'_>,
-) -> Result<Option<(PartialAggregate, Vec<ResultColumn>)>> {
+/// What holders compute and what it comes to, or why they do not.
+type HoldersPart = std::result::Result<(PartialAggregate, Vec<ResultColumn>), String>;
+
+fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<HoldersPart> {
+    if !aggregate.group_expr().is_single() {
+        return Ok(Err("holders group in one way only".to_owned()));
+    }
     let table = source.leaf.table_schema();
     let mut grouped_by = Vec::new();
-    for (key, _) in aggregate.group_expr().expr() {
+    for (key, name) in aggregate.group_expr().expr() {
         let key = source.over_table(key)?;
         if !is_key(&key, table) {
-            return Ok(None);
+            return Ok(Err(format!("holders do not group by {name}")));
         }
         grouped_by.push(key);
     }
@@ -125,9 +139,10 @@ fn partial_aggregate(
     // Keys that only aggregates ask about.
     let mut further: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {
+        let not_for_holders = || Ok(Err(format!("holders do not compute {}", function.name())));
         if let Some((total, values)) = of_values(function, source)? {
             if filter.is_some() || !is_key(&values, table) {
-                return Ok(None);
+                return not_for_holders();
             }
             let known = further.iter().position(|key| key == &values);
             let place = known.unwrap_or_else(|| {
@@ -137,13 +152,13 @@ fn partial_aggregate(
             totals.push(ResultColumn::Values(place, total));
             continue;
         }
-        let Some((total, argument)) = total_of(function, source)? else { return Ok(None) };
+        let Some((total, argument)) = total_of(function, source)? else { return not_for_holders() };
         let argument = match filter {
             Some(filter) => Some(only_where(source.over_table(filter)?, argument)?),
             None => argument,
         };
         if argument.as_ref().is_some_and(|argument| !is_argument(argument, table)) {
-            return Ok(None);
+            return not_for_holders();
         }
         let argument = argument.as_ref().map(WireExpression::of).transpose()?;
         states.push(PartialState { kind: total.state(), argument });
@@ -154,10 +169,10 @@ fn partial_aggregate(
     let is_text = |key: &Arc<dyn PhysicalExpr>| matches!(key.data_type(table), Ok(DataType::Dictionary(..)));
     let is_alone = grouped_by.is_empty() && further.len() == 1;
     if !further.is_empty() && !is_alone && !grouped_by.iter().chain(&further).all(is_text) {
-        return Ok(None);
+        return Ok(Err("there could be nearly as many groups as rows".to_owned()));
     }
     let keys = grouped_by.iter().chain(&further).map(WireExpression::of).collect::<Result<Vec<_>>>()?;
-    Ok(Some((PartialAggregate { keys, states }, totals)))
+    Ok(Ok((PartialAggregate { keys, states }, totals)))
 }
 
 /// What an aggregate asks about the values that a group has, if it needs no state: how many different ones there are, or

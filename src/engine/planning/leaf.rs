@@ -42,6 +42,8 @@ pub struct OverlayScanExec {
     properties: Arc<PlanProperties>,
     /// Made when the planner first asks.
     statistics: OnceLock<Arc<Statistics>>,
+    /// Why the aggregate above it is not computed by the holders; for EXPLAIN.
+    why_rows: OnceLock<String>,
     metrics: ExecutionPlanMetricsSet,
 }
 
@@ -61,7 +63,7 @@ impl OverlayScanExec {
         );
         let metrics = ExecutionPlanMetricsSet::new();
         let (properties, statistics) = (Arc::new(properties), OnceLock::new());
-        OverlayScanExec { context, spec, predicate, pruned, properties, statistics, metrics }
+        OverlayScanExec { context, spec, predicate, pruned, properties, statistics, why_rows: OnceLock::new(), metrics }
     }
 
     /// The rows with the bytes that they came in; for a plan that is nothing but this leaf. `packed`: those of this
@@ -92,6 +94,11 @@ impl OverlayScanExec {
         let gives_all =
             self.spec.limit.is_none() && self.spec.scan.stage.is_none() && !self.spec.scan.projection.is_empty();
         gives_all && self.context.scan_path != ScanPath::Reference
+    }
+
+    /// Notes why it has no stage although an aggregate stands above it. The first reason stays.
+    pub fn sends_rows_because(&self, why: String) {
+        self.why_rows.get_or_init(|| why);
     }
 
     /// The columns of the table that are read, by position.
@@ -186,7 +193,7 @@ impl DisplayAs for OverlayScanExec {
             columns.join(", ")
         )?;
         match self.spec.scan.stage.as_deref() {
-            None => {}
+            None => self.why_rows.get().map_or(Ok(()), |why| write!(f, ", sends rows because {why}"))?,
             Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
             Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
         }
