@@ -16,6 +16,9 @@ use crate::columnar::RowSlice;
 use crate::columnar::encoding::row_block::RowBlock;
 use crate::columnar::encoding::schema::{decode_schema, encode_schema};
 
+/// Rows of a block that is made of a batch. A client may decode all of a block for each chunk that it has rows of.
+const BLOCK_ROWS: usize = 1_000;
+
 /// An answer that has ended, and lacks nothing.
 #[derive(Debug, Clone)]
 pub struct CachedAnswer {
@@ -75,8 +78,8 @@ impl CachedAnswer {
         };
         put(&[], encode_schema(&self.schema).ok()?.into());
         put(&[], serde_json::to_vec(&self.coverage).ok()?.into());
-        for slice in &self.rows {
-            let (block, from) = match slice {
+        for slice in self.rows.iter().flat_map(by_block) {
+            let (block, from) = match &slice {
                 RowSlice::Packed { block, from, .. } => (block.clone(), *from),
                 RowSlice::Batch(batch) => (RowBlock::of_batch(batch).ok()?, 0),
             };
@@ -102,4 +105,9 @@ impl CachedAnswer {
         }
         Some(CachedAnswer { schema, coverage, rows: slices })
     }
+}
+
+fn by_block(slice: &RowSlice) -> impl Iterator<Item = RowSlice> {
+    let step = if matches!(slice, RowSlice::Batch(_)) { BLOCK_ROWS } else { usize::MAX };
+    (0..slice.rows()).step_by(step).map(move |from| slice.slice(from, step.min(slice.rows() - from)))
 }

@@ -14,15 +14,17 @@ use crate::api::answer::CoverageSummary;
 use crate::api::request::QuerySpec;
 use crate::columnar::RowSlice;
 use crate::delivery::cached_answer::CachedAnswer;
+use crate::engine::exchange::scan_cache::{RecordingRoom, ScanCache};
 
-/// The longest that a query waits for another one's answer: that one may wait for a node, or for its team's share. At
-/// most half of its time.
-const FLIGHT_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The longest that a query waits for another one's answer, and which part of its own time at most: that one may wait
+/// for a node, and this one holds a place of its team meanwhile.
+const FLIGHT_WAIT_MAX: Duration = Duration::from_secs(5);
+const FLIGHT_WAIT_PART: u32 = 10;
 
 /// What the cache says to a query.
 pub(super) enum AnswerLookup {
     Hit(CachedAnswer),
-    /// It has to run; with a recorder unless another one is at it.
+    /// It has to run; with a recorder where there is a cache.
     Miss(Option<AnswerRecorder>),
 }
 
@@ -34,16 +36,16 @@ pub(super) async fn look_up(
     time_left: Duration,
 ) -> AnswerLookup {
     let key = CachedAnswer::key(spec, data_version);
-    let flight = cache.fly(key, FLIGHT_WAIT_MAX.min(time_left / 2)).await;
+    let flight = cache.fly((key, spec.team.clone()), FLIGHT_WAIT_MAX.min(time_left / FLIGHT_WAIT_PART)).await;
     match cache.look_up(&key).and_then(CachedAnswer::decode) {
         Some(answer) => AnswerLookup::Hit(answer),
-        None => AnswerLookup::Miss(flight.map(|flight| AnswerRecorder {
+        None => AnswerLookup::Miss(Some(AnswerRecorder {
             cache: Arc::clone(cache),
             key,
             data_version,
             flight,
             rows: Vec::new(),
-            bytes: 0,
+            room: cache.room(),
         })),
     }
 }
@@ -54,27 +56,27 @@ pub(super) struct AnswerRecorder {
     key: CacheKey,
     /// That of the key. A plan that is pinned to another is not recorded.
     pub data_version: u128,
-    flight: FlightGuard,
+    flight: Option<FlightGuard>,
     rows: Vec<RowSlice>,
-    bytes: u64,
+    room: RecordingRoom,
 }
 
 impl AnswerRecorder {
     /// `None` once they are too many.
     pub fn with(mut self, rows: &RowSlice) -> Option<AnswerRecorder> {
-        self.bytes += match rows {
+        let bytes = match rows {
             RowSlice::Packed { block, .. } => block.bytes().len(),
             RowSlice::Batch(batch) => batch.get_array_memory_size(),
-        } as u64;
+        };
         self.rows.push(rows.clone());
-        (self.bytes <= self.cache.writer.entry_bytes_max()).then_some(self)
+        self.room.take(bytes).then_some(self)
     }
 
     /// These were all.
     pub fn finish(self, schema: SchemaRef, coverage: &CoverageSummary) {
         if coverage.is_complete() {
             let answer = CachedAnswer { schema, coverage: coverage.clone(), rows: self.rows };
-            self.cache.insert(self.key, Some(self.flight), move || answer.encode());
+            self.cache.insert(self.key, self.flight, move || answer.encode());
         }
     }
 }

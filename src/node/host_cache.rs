@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use overlay_host::{CacheKey, CacheLimits, CacheReader, CacheWriter, HostFolder};
@@ -18,8 +18,9 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{fingerprint, os};
 use crate::config::Config;
-use crate::engine::exchange::scan_cache::{ScanCache, ScanRecording};
+use crate::engine::exchange::scan_cache::{RecordingRoom, ScanCache, ScanRecording};
 use crate::engine::message::ZoneScan;
+use crate::routing::Team;
 use crate::transport::cached_scan;
 
 /// Entries that are being written; further ones are not kept. Writing takes no turn, and holds their rows.
@@ -27,10 +28,20 @@ const INSERTS_MAX: usize = 4;
 /// The cache takes at most one in so many bytes of what the machine or its container has.
 const MEMORY_SHARE: u64 = 4;
 
-/// Another program, or another cluster, may answer otherwise.
+/// Another build, or another cluster, may answer otherwise.
 fn name(config: &Config) -> String {
-    format!("{}-{}", env!("CARGO_PKG_VERSION"), fingerprint(config))
+    let built = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());
+    let built = built.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    format!("{}-{}-{}", env!("CARGO_PKG_VERSION"), built.as_secs(), fingerprint(config))
 }
+
+/// What the cache of this host may take.
+pub(super) fn bytes_max(config: &Config) -> u64 {
+    os::memory_available().map_or(u64::MAX, |available| available / MEMORY_SHARE).min(config.host_cache.bytes_max)
+}
+
+/// What is asked, and for which team: no team waits for another one's share.
+type FlightKey = (CacheKey, Option<Team>);
 
 /// The cache of the nodes of this configuration that run here; see [`CacheReader::open`].
 pub fn open(config: &Config) -> io::Result<CacheReader> {
@@ -41,8 +52,10 @@ pub fn open(config: &Config) -> io::Result<CacheReader> {
 pub(super) struct HostCache {
     pub writer: CacheWriter,
     inserts: Arc<Semaphore>,
+    /// Bytes of rows that are held for entries to come: as many as can be written at once.
+    recorded: Arc<Semaphore>,
     /// At most one for each query that runs, or entry that is written.
-    flights: Mutex<BTreeMap<CacheKey, watch::Sender<()>>>,
+    flights: Mutex<BTreeMap<FlightKey, watch::Sender<()>>>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -50,7 +63,7 @@ pub(super) struct HostCache {
 /// Single flight: while it lives, others who want this key wait instead of computing the same.
 pub(super) struct FlightGuard {
     cache: Arc<HostCache>,
-    key: CacheKey,
+    key: FlightKey,
 }
 
 impl Drop for FlightGuard {
@@ -62,14 +75,21 @@ impl Drop for FlightGuard {
 impl HostCache {
     /// `None` if it is turned off, or cannot be had; a node answers the same without.
     pub fn join(config: &Config) -> Option<Arc<HostCache>> {
-        let wanted = Some(config.host_cache.bytes_max).filter(|bytes| *bytes > 0)?;
-        let bytes_max = os::memory_available().map_or(wanted, |available| wanted.min(available / MEMORY_SHARE));
+        let bytes_max = Some(bytes_max(config)).filter(|bytes| *bytes > 0)?;
         let limits = CacheLimits { bytes_max, ttl: Duration::from_millis(config.host_cache.ttl_ms) };
         let joined =
             HostFolder::create(&config.state_dir).and_then(|folder| CacheWriter::join(folder, &name(config), limits));
         let writer = joined.inspect_err(|error| tracing::warn!(%error, "going on without the host's cache")).ok()?;
+        let recorded = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
         let (flights, hits, misses) = Default::default();
-        Some(Arc::new(HostCache { writer, inserts: Arc::new(Semaphore::new(INSERTS_MAX)), flights, hits, misses }))
+        Some(Arc::new(HostCache {
+            writer,
+            inserts: Arc::new(Semaphore::new(INSERTS_MAX)),
+            recorded,
+            flights,
+            hits,
+            misses,
+        }))
     }
 
     /// This node's hits and misses.
@@ -86,8 +106,8 @@ impl HostCache {
 
     /// To be asked before a lookup: the guard, if nobody is at this key; else `None`, once that one is done or the
     /// patience is over.
-    pub async fn fly(self: &Arc<Self>, key: CacheKey, patience: Duration) -> Option<FlightGuard> {
-        let mut landed = match self.flights.lock().entry(key) {
+    pub async fn fly(self: &Arc<Self>, key: FlightKey, patience: Duration) -> Option<FlightGuard> {
+        let mut landed = match self.flights.lock().entry(key.clone()) {
             Entry::Occupied(flight) => flight.get().subscribe(),
             Entry::Vacant(place) => {
                 place.insert(watch::Sender::new(()));
@@ -127,7 +147,7 @@ impl ScanCache for HostCache {
         }
     }
 
-    fn entry_bytes_max(&self) -> u64 {
-        self.writer.entry_bytes_max()
+    fn room(&self) -> RecordingRoom {
+        RecordingRoom::new(Arc::clone(&self.recorded), self.writer.entry_bytes_max() as usize)
     }
 }

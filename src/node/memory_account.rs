@@ -63,6 +63,11 @@ impl MemoryAccount {
         }
     }
 
+    /// The same where so much of what there is may be shared memory, which does not show in what the process takes.
+    pub fn beside(self, shared_bytes: u64) -> MemoryAccount {
+        MemoryAccount { available: self.available.saturating_sub(shared_bytes), ..self }
+    }
+
     /// What the process may take while it holds rows of so many bytes.
     fn budget(&self, data_bytes: u64) -> u64 {
         self.parts_max.saturating_add(data_bytes).min(self.available)

@@ -132,8 +132,8 @@ impl Node {
 
     /// The process has no other node: from now on all of its memory is held against what this node's limits add up to.
     pub fn has_process(&self) {
-        let limits = &self.node.membership.config().limits;
-        self.runner.memory.get_or_init(|| MemoryAccount::new(limits));
+        let config = self.node.membership.config();
+        self.runner.memory.get_or_init(|| MemoryAccount::new(&config.limits).beside(host_cache::bytes_max(config)));
     }
 
     /// Who takes turns on it. Tests take all turns to keep queries where they are.

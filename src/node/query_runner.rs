@@ -367,10 +367,17 @@ impl QueryRunner {
         let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
         self.registry().planned(id, 0, Arc::clone(&meter));
         let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
-        let _room = self.reservations.wait_for(Some(rows), &cached.schema, &flow, left).await;
+        // As without the cache: SQL reserves nothing, and does not wait behind those who do.
+        let reserved = matches!(spec.ask, Ask::Range(_)).then_some(rows);
+        let _room = self.reservations.wait_for(reserved, &cached.schema, &flow, left).await;
         let encoding = self.open_result(id, spec, cached.schema, Some(rows), &meter).await?;
         let mut writer = self.spool_writer(id);
+        let share = self.turn_share(id);
         for slice in cached.rows {
+            let _turn = match encoding.sends_blocks() {
+                true => None,
+                false => Some(self.pool.turn(&share).await),
+            };
             self.keep_rows(slice, false, &*encoding, &mut writer, &meter).await?;
         }
         Ok(Footer::cached(id, cached.coverage))

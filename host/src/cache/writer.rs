@@ -88,12 +88,15 @@ impl CacheWriter {
         })
     }
 
-    /// Keeps a copy of these pieces as one; about a millisecond for each megabyte. Gives whether there was room now.
+    /// Keeps a copy of these pieces as one; about a millisecond for each megabyte. Gives whether it is there now.
     /// Fails if the system has no memory or no descriptor; nothing is lost by going on without.
     pub fn insert(&self, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
         let bytes = Entry::bytes_for(content);
         if bytes > self.entry_bytes_max() {
             return Ok(false);
+        }
+        if self.reader.directory.listings().any(|(_, listing)| listing.tag == key.tag()) {
+            return Ok(true);
         }
         let inserted = self.claim(bytes).map_or(Ok(false), |claimed| self.fill(claimed, key, content));
         self.make_room();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use overlay_ingest::PartitionId;
+use tokio::sync::Semaphore;
 
 use crate::api::answer::NodeWork;
 use crate::engine::message::{How, ScanMessage, ZoneAnswer, ZoneScan};
@@ -24,8 +25,38 @@ pub trait ScanCache: Send + Sync {
     /// Keeps it, soon, if there is room.
     fn keep(self: Arc<Self>, partitions: &[PartitionId], scan: &ZoneScan, recording: ScanRecording);
 
-    /// More is not kept of one scan.
-    fn entry_bytes_max(&self) -> u64;
+    /// For one more recording.
+    fn room(&self) -> RecordingRoom;
+}
+
+/// Memory for rows that are held until it is known whether they are all. It is given back when this is dropped.
+pub struct RecordingRoom {
+    /// Bytes, of all recordings of a node.
+    shared: Arc<Semaphore>,
+    taken: usize,
+    bytes_max: usize,
+}
+
+impl RecordingRoom {
+    /// Nothing is taken yet.
+    pub fn new(shared: Arc<Semaphore>, bytes_max: usize) -> RecordingRoom {
+        RecordingRoom { shared, taken: 0, bytes_max }
+    }
+
+    /// Whether there are so many bytes more; if not, the recording is to be given up.
+    pub fn take(&mut self, bytes: usize) -> bool {
+        let wanted = u32::try_from(bytes).ok().filter(|_| self.taken + bytes <= self.bytes_max);
+        let Some(permit) = wanted.and_then(|wanted| self.shared.try_acquire_many(wanted).ok()) else { return false };
+        permit.forget();
+        self.taken += bytes;
+        true
+    }
+}
+
+impl Drop for RecordingRoom {
+    fn drop(&mut self) {
+        self.shared.add_permits(self.taken);
+    }
 }
 
 /// The messages once more, as those of the node whose account `work` is; it is billed for sending them.
@@ -46,14 +77,14 @@ pub fn record(
     partitions: Vec<PartitionId>,
     scan: Arc<ZoneScan>,
 ) -> BoxStream<'static, ScanMessage> {
-    let (mut recording, mut bytes) = (Some(ScanRecording::new()), 0);
+    let mut recording = Some((ScanRecording::new(), cache.room()));
     let note = move |message: &ScanMessage| match (message, recording.take()) {
-        (ScanMessage::Zones(zones), Some(mut so_far)) => {
-            bytes += zones.iter().map(|zone| zone.payload.bytes_sent() + size_of::<ZoneAnswer>() as u64).sum::<u64>();
+        (ScanMessage::Zones(zones), Some((mut so_far, mut room))) => {
+            let bytes = zones.iter().map(|zone| zone.payload.bytes_sent() as usize + size_of::<ZoneAnswer>()).sum();
             so_far.push(zones.clone());
-            recording = (bytes <= cache.entry_bytes_max()).then_some(so_far);
+            recording = room.take(bytes).then_some((so_far, room));
         }
-        (ScanMessage::Done { skipped, .. }, Some(whole)) if skipped.is_empty() => {
+        (ScanMessage::Done { skipped, .. }, Some((whole, _))) if skipped.is_empty() => {
             Arc::clone(&cache).keep(&partitions, &scan, whole);
         }
         _ => {}
