@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foca::{
-    AccumulatingRuntime, Foca, Identity, Member, NoCustomBroadcast, PeriodicParams, PostcardCodec, State, Timer,
+    AccumulatingRuntime, Codec, Header, Message, Foca, Identity, Member, NoCustomBroadcast, PeriodicParams, PostcardCodec, State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -135,7 +135,6 @@ impl FailureDetector {
             let done = self.swim.handle_timer(Timer::RemoveDown(namesake), &mut self.output);
             self.conclude(done, now);
         }
-        // This kind of message is taken by whichever life of the member.
         let done = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
         self.conclude(done, now);
     }
@@ -143,7 +142,8 @@ impl FailureDetector {
     /// Takes a datagram in. One that cannot be read is dropped.
     pub fn receive(&mut self, datagram: &[u8], now: Moment) {
         if self.swim.iter_membership_state().len() < MEMBERS_MAX {
-            let done = self.swim.handle_data(datagram, &mut self.output);
+            let readdressed = self.readdressed(datagram);
+            let done = self.swim.handle_data(readdressed.as_deref().unwrap_or(datagram), &mut self.output);
             self.conclude(done, now);
         }
     }
@@ -189,6 +189,19 @@ impl FailureDetector {
         })
     }
 
+    /// A datagram for an earlier life of this member, as one for this life. foca would drop it, and two members that come
+    /// back at the same time would never hear each other again: `findings/foca-renewed-together.sh`.
+    fn readdressed(&self, mut datagram: &[u8]) -> Option<Vec<u8>> {
+        let header: Header<MemberIdentity> = PostcardCodec.decode_header(&mut datagram).ok()?;
+        let me = Some(self.swim.identity()).filter(|me| me.id == header.dst.id && me.win_addr_conflict(&header.dst))?;
+        // That the earlier one is down is no news; who says so is.
+        let message = if header.message == Message::TurnUndead { Message::Gossip } else { header.message };
+        let mut readdressed = Vec::new();
+        PostcardCodec.encode_header(&Header { dst: me.clone(), message, ..header }, &mut readdressed).ok()?;
+        readdressed.extend_from_slice(datagram);
+        Some(readdressed)
+    }
+
     /// foca would tell a member that it is down although it has refuted in time:
     /// `findings/foca-refuted-and-told-down.sh`.
     fn was_refuted(&self, timer: &Timer<MemberIdentity>) -> bool {
@@ -197,7 +210,9 @@ impl FailureDetector {
     }
 
     fn conclude(&mut self, done: Result<(), foca::Error>, now: Moment) {
-        if let Err(error) = done {
+        // In a new life foca probes nobody until it is given news, which may be none.
+        let woken = self.swim.apply_many(std::iter::empty(), false, &mut self.output);
+        if let Err(error) = done.and(woken) {
             tracing::debug!(%error, "a step of the failure detector was left out");
         }
         while let Some((after, timer)) = self.output.to_schedule() {
