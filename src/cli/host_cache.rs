@@ -55,7 +55,7 @@ fn in_words(mut report: CacheReport) -> String {
     }
     let entries = match report.entries.len() {
         0 => String::new(),
-        ..=SHOWN_MAX => table.render(),
+        1..=SHOWN_MAX => table.render(),
         more => format!("{}and {} more\n", table.render(), more - SHOWN_MAX),
     };
     let [hits, misses, evictions, damaged] =

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foca::{
-    AccumulatingRuntime, Codec, Header, Message, Foca, Identity, Member, NoCustomBroadcast, PeriodicParams, PostcardCodec, State, Timer,
+    AccumulatingRuntime, Codec, Foca, Header, Identity, Member, Message, NoCustomBroadcast, PeriodicParams,
+    PostcardCodec, State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -64,6 +64,7 @@ impl Liveness {
         use MemberState::{Alive, Down, Joining, Left, Suspect};
         let (state, reason) = match (evidence.probes, evidence.is_reachable) {
             (Some(ProbeVerdict::Alive), true) => (Alive, "it answers probes"),
+            (Some(ProbeVerdict::Alive), false) if evidence.is_new => (Joining, "no link leads to it yet"),
             (Some(ProbeVerdict::Alive), false) => (Alive, "it has missed no probe, but no link leads to it"),
             (Some(ProbeVerdict::Suspect), _) => (Suspect, "it has missed a probe"),
             (Some(ProbeVerdict::Down), _) | (None, false) if evidence.is_draining => (Left, "it said that it ends"),

@@ -128,7 +128,7 @@ impl DatasetKeeper {
                 let message = format!("nothing was added: {} of {} days are held{wanted}", held.len(), ids.len());
                 return Err(Failure { dates: missing, ..self.node.fail(Reason::NotHeld, message) });
             }
-            // Nodes speak every second, whatever changes.
+            // It tells of a change every second at least.
             let _ = tokio::time::timeout(HELD_MAX / 30, changes.changed()).await;
         }
     }

@@ -187,7 +187,7 @@ async fn mediate(
             };
             Some((id, (target, address)))
         };
-        let located = join_all(membership.probe_targets().into_iter().map(|target| locate(target))).await;
+        let located = join_all(membership.probe_targets().into_iter().map(locate)).await;
         publish(&roster, located.into_iter().flatten().collect());
         tokio::select! {
             biased;

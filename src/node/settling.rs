@@ -26,7 +26,7 @@ use crate::moment::Moment;
 use crate::routing::{self, NodeId};
 use crate::scheduling::stop::{Stop, StopReason};
 
-/// How long a query waits for things to settle, at most: nodes look for new data and speak every second. Longer rides
+/// How long a query waits for things to settle, at most: nodes look for new data every second. Longer rides
 /// out slower disks; a disagreement that only a person can end is told so much later.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 /// The least pause between two looks: whatever announcements come, a waiting query plans no more often.

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use super::environment::Threads;
-use super::threads::PlanRuntime;
+use super::threads::SideRuntime;
 use crate::moment::Moment;
 use crate::scheduling::executor::Clock;
 
@@ -35,10 +35,10 @@ pub struct SqlThreads {
 }
 
 struct SqlThreadsState {
-    current: PlanRuntime,
+    current: SideRuntime,
     asked: LivenessProbe,
     /// With threads that did not answer, the last one lost at the end.
-    replaced: Vec<PlanRuntime>,
+    replaced: Vec<SideRuntime>,
 }
 
 /// A question to the threads, and whether one has answered.
@@ -48,7 +48,7 @@ struct LivenessProbe {
 }
 
 impl LivenessProbe {
-    fn ask(runtime: &PlanRuntime, now: Moment) -> LivenessProbe {
+    fn ask(runtime: &SideRuntime, now: Moment) -> LivenessProbe {
         let is_answered = Arc::new(AtomicBool::new(false));
         let answer = Arc::clone(&is_answered);
         runtime.handle().spawn(async move { answer.store(true, Ordering::Relaxed) });
@@ -57,7 +57,7 @@ impl LivenessProbe {
 }
 
 impl SqlThreads {
-    /// Starts so many threads, with the minimum of [`PlanRuntime::start`].
+    /// Starts so many threads, with the minimum of [`SideRuntime::for_plans`].
     pub fn start(threads: Threads, width: usize, clock: Clock) -> io::Result<SqlThreads> {
         let current = threads.plans(width)?;
         let asked = LivenessProbe::ask(&current, clock());

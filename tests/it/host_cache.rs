@@ -28,7 +28,7 @@ async fn what_was_asked_before_is_answered_the_same_by_nobody() {
     let pm = Question { parameter: Some("PM2.5"), ..Question::default() };
     // Each differs from the first in one thing.
     let questions = [
-        pm,
+        pm.clone(),
         Question { parameter: Some("OZONE"), ..pm },
         Question { min: Some(20.0), ..pm },
         Question { max: Some(20.0), ..pm },
@@ -69,7 +69,7 @@ async fn what_was_asked_before_is_answered_the_same_by_nobody() {
 async fn what_depends_on_the_moment_or_lacks_a_day_is_not_kept() {
     let mut cluster = with_cache().await;
     for statement in [
-        "SELECT now()",
+        "SELECT to_unixtime(now())",
         "SELECT count(*) FROM observations WHERE utc < current_date",
         "SELECT sum(aqi * random()) FROM observations",
         "SELECT count(*) FROM observations WHERE aqi > (SELECT max(aqi) * random() FROM observations)",

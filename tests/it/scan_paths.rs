@@ -1,7 +1,6 @@
 //! Every way to the rows gives the same rows: the short plan and the long one, counts kept beside the rows, plain
 //! comparisons, and DataFusion's own evaluation, which is the reference.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,9 +32,7 @@ use overlay::transport::peer::PeerLinks;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{
-    Cache, Dataset, DateRange, Partition, PartitionId, PartitionStats, observations, parse_date, progress,
-};
+use overlay_ingest::{Cache, Dataset, DateRange, Partition, PartitionStats, observations, parse_date, progress};
 use serde_json::Value;
 
 use crate::world::Fixed;

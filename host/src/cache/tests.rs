@@ -120,8 +120,7 @@ fn what_is_read_stays_and_the_budget_holds() {
         lost += usize::from(!has(writer.reader(), 0) && insert(&writer, 0));
         assert!(insert(&writer, number) && writer.reader().report().bytes <= LIMITS.bytes_max);
     }
-    // At first, and when the hand first finds all of them new.
-    assert!(lost <= 2, "{lost} times");
+    assert_eq!(lost, 1, "it was not there at first");
     // Another one's entries count until it has let go of them.
     let other = self::writer(state.path(), LIMITS);
     assert!(other.reader().clear() > 10 && !has(other.reader(), 0));

@@ -1,6 +1,6 @@
 //! Inserts, evicts by CLOCK, and lets go of what was evicted or has expired.
 //!
-//! Memory is freed by its writer alone, which nobody waits for. So room is made ahead: after each insert for one more of
+//! Memory is freed by its writer alone, which nobody waits for. So room is made ahead: with each insert for one more of
 //! the largest size.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,8 +98,10 @@ impl CacheWriter {
         if self.reader.directory.listings().any(|(_, listing)| listing.tag == key.tag()) {
             return Ok(true);
         }
-        let inserted = self.claim(bytes).map_or(Ok(false), |claimed| self.fill(claimed, key, content));
-        self.make_room();
+        let claimed = self.claim(bytes);
+        // Before it can be found, or it might be the one that goes.
+        self.make_room(claimed.map_or(0, |_| bytes));
+        let inserted = claimed.map_or(Ok(false), |claimed| self.fill(claimed, key, content));
         self.let_go();
         inserted
     }
@@ -126,10 +128,12 @@ impl CacheWriter {
         Ok(true)
     }
 
-    fn make_room(&self) {
+    fn make_room(&self, coming_bytes: u64) {
         let (count_max, bytes_max) =
-            (SLOTS - SLOTS / HEAD_ROOM as usize, self.limits.bytes_max - self.entry_bytes_max());
-        self.evict_down_to(OWN_ENTRIES_MAX, bytes_max, |slot| slot.phase == Phase::Ready && slot.writer == self.number);
+            (SLOTS - SLOTS / HEAD_ROOM as usize, self.limits.bytes_max - self.entry_bytes_max() - coming_bytes);
+        self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| {
+            slot.phase == Phase::Ready && slot.writer == self.number
+        });
         self.evict_down_to(count_max, bytes_max, |slot| slot.phase == Phase::Ready);
     }
 

@@ -133,7 +133,7 @@ impl<W: Word> Slots<'_, W> {
         for (place, value) in record.iter().enumerate() {
             self.word(claimed.index, RECORD + place).set(*value, Relaxed);
         }
-        self.set_referenced(claimed, true);
+        self.set_referenced(claimed, false);
         self.change(claimed, Slot { phase: Phase::Ready, ..claimed })
     }
 

@@ -68,7 +68,7 @@ fn hosts_with_and_without_a_cache_answer_as_one() {
         figures.iter().map(|one| (text(&one["process_id"]), text(&one["data_source"]))).collect();
     for ((id, _, source, remark), node) in hosts.iter().zip(nodes) {
         assert_eq!(sources[*id], *source, "{id}");
-        let log = place.check(&["logs", id], 0, &[]);
+        let log = place.check(&["logs", id, "--lines", "200"], 0, &[]);
         assert_eq!(log.contains("no cache in") || log.contains("no CSV files in"), !remark.is_empty(), "{id}: {log}");
         assert!(log.contains(remark), "{id}: {log}");
         node.terminate().check(0, &[remark]);

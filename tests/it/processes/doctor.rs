@@ -55,7 +55,7 @@ fn a_cluster_that_is_well_has_no_findings() {
     let json: Value = serde_json::from_str(&place.check(&["doctor", "--json"], 0, &[])).unwrap();
     let sections: Vec<&str> =
         json["sections"].as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect();
-    assert_eq!(sections, ["configuration", "ports", "nodes", "links", "data", "overlay", "disk"]);
+    assert_eq!(sections, ["configuration", "ports", "nodes", "links", "this host", "data", "overlay", "disk"]);
     assert_eq!(json["problems"], 0);
 
     place.kill("F");
