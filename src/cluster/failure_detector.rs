@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use foca::{
     AccumulatingRuntime, Codec, Foca, Header, Identity, Member, Message, NoCustomBroadcast, PeriodicParams,
-    PostcardCodec, State, Timer,
+    PostcardCodec, Runtime, State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -126,8 +126,8 @@ impl FailureDetector {
         self.conclude(done, now);
     }
 
-    /// Speaks to a member that seems to be there, in this start, although it counts as down. If it is, both are alive to
-    /// each other after a few datagrams.
+    /// Speaks to a member that seems to be there, in this start, although it is suspected or down. If it is, both are
+    /// alive to each other after a few datagrams.
     pub fn recall(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
         // A newcomer may have the name of one that has left, and counts its starts anew.
         let is_namesake = |known: &&MemberIdentity| known.id == *member && known.incarnation > incarnation;
@@ -136,6 +136,7 @@ impl FailureDetector {
             let done = self.swim.handle_timer(Timer::RemoveDown(namesake), &mut self.output);
             self.conclude(done, now);
         }
+        self.repeat_suspicion(member);
         let done = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
         self.conclude(done, now);
     }
@@ -188,6 +189,21 @@ impl FailureDetector {
             };
             (&member.id().id, verdict)
         })
+    }
+
+    /// Tells a member that it is suspected here, if so. Only it can refute that, and gossip is passed on so many times
+    /// only: what was said behind its back during a split would stay for ever.
+    fn repeat_suspicion(&mut self, member: &NodeId) -> Option<()> {
+        let suspect =
+            self.swim.iter_members().find(|known| known.id().id == *member && known.state() == State::Suspect)?;
+        let (src, dst) = (self.swim.identity().clone(), suspect.id().clone());
+        // As foca lays it out: the header, the number of updates, the updates.
+        let (header, mut datagram) = (Header { src, src_incarnation: 0, dst, message: Message::Gossip }, Vec::new());
+        PostcardCodec.encode_header(&header, &mut datagram).ok()?;
+        datagram.extend(1_u16.to_be_bytes());
+        PostcardCodec.encode_member(suspect, &mut datagram).ok()?;
+        self.output.send_to(header.dst, &datagram);
+        Some(())
     }
 
     /// A datagram for an earlier life of this member, as one for this life. foca would drop it, and two members that come

@@ -91,6 +91,15 @@ impl Network {
         (1..120).take_while(differ).count() + 1
     }
 
+    /// As a node does every second with those that links lead to.
+    fn recall(&mut self) {
+        for member in self.members.values_mut() {
+            let missed = member.verdicts().filter(|(_, verdict)| *verdict != ProbeVerdict::Alive);
+            let missed: Vec<NodeId> = missed.map(|(id, _)| id.clone()).collect();
+            missed.iter().for_each(|id| member.recall(id, 1, self.now));
+        }
+    }
+
     fn split(&mut self, first_side: usize) {
         let pairs = (0..first_side).flat_map(|a| (first_side..self.members.len()).map(move |b| (a, b)));
         self.cuts = pairs.flat_map(|(a, b)| [(id(a), id(b)), (id(b), id(a))]).collect();
@@ -147,14 +156,28 @@ fn sides_of_a_split_find_each_other_again() {
         network.run(15);
         assert_eq!(network.count(ProbeVerdict::Down), 2 * side * (6 - side), "seed {seed}");
         network.cuts.clear();
-        // As a node does once links lead to them.
-        for member in network.members.values_mut() {
-            let down = member.verdicts().filter(|(_, verdict)| *verdict == ProbeVerdict::Down);
-            let down: Vec<NodeId> = down.map(|(id, _)| id.clone()).collect();
-            down.iter().for_each(|id| member.recall(id, 1, network.now));
-        }
+        network.recall();
         let took = network.seconds_to_agree();
         assert!(took <= 10, "{took} s, seed {seed}");
+    }
+}
+
+#[test]
+fn no_suspicion_outlasts_its_cause() {
+    for seed in 0..300 {
+        let mut network = Network::of(6, seed);
+        for _ in 0..4 {
+            network.split(1 + seed as usize % 3);
+            let is_one_way = network.random.bool();
+            network.cuts.retain(|(from, to)| !is_one_way || from < to);
+            (0..network.random.u32(..400)).for_each(|_| network.step());
+            network.cuts.clear();
+            for _ in 0..10 {
+                network.recall();
+                network.run(1);
+            }
+            assert_eq!(network.count(ProbeVerdict::Alive), 6 * 5, "seed {seed}");
+        }
     }
 }
 
