@@ -68,7 +68,8 @@ fn a_killed_node_is_named_with_its_route_and_dates_and_comes_back() {
 
 #[test]
 fn an_answer_that_breaks_off_cannot_be_taken_for_the_whole() {
-    let place = Place::with_data("one_host.json");
+    // However late the queries start, F is still waited for.
+    let place = Place::with_data_and("one_host.json", |config| config["membership"]["down_after_ms"] = 60_000.into());
     let _up = place.up(&[]);
     let dates = dates_held(&place, "F");
     place.signal("F", Signal::STOP);
