@@ -31,8 +31,8 @@
 //! All of them tell time in [`moment`]s. No two of them import each other; a test holds the whole table of who sees
 //! whom (`tests/it/imports.rs`), and that no more than three files use each other in a circle.
 //!
-//! Two more packages stand below this one and know nothing of it: `ingest`, from CSV to partitions, and `bench`, what
-//! load tests are made of.
+//! Three more packages stand below this one and know nothing of it: `ingest`, from CSV to partitions, `host`, the folder
+//! and the memory that processes of one host share, and `bench`, what load tests are made of.
 //!
 //! # The journey of a query
 //!
@@ -65,6 +65,10 @@
 //! queries; what it all cost, refusals among it, goes to the account of [`scheduling::fairness`]. SQL is planned and
 //! computed on threads of its own (`node::sql_threads`), so that none of it keeps range queries waiting, and the memory
 //! of the process has one account beside those of its parts (`node::memory`).
+//!
+//! Within a host, connections are Unix sockets (`transport::unix_sockets`). Where the configuration has a `host_cache`, a
+//! journey may be shorter: a holder sends what the same scan gave before (`engine::exchange::scan_cache`), the Leader goes
+//! from step 1 to step 5 (`node::answer_cache`), or the client reads the answer where it lies (`client::host_answers`).
 //!
 //! Replies carry how busy their nodes are ([`routing::live_load`]), so that the next assignment may go by it, and how
 //! many queries run at the same time.
@@ -122,7 +126,9 @@
 //! | retry budget | how often a client comes back | `client/retry.rs` |
 //! | run-end encoding | a value, and up to which row it stands | `columnar/zone_rows/mod.rs` |
 //! | scheduler | whose work a node does next: start-time fair queueing | `scheduling/cpu_scheduler/mod.rs` |
+//! | sequence lock | how the directory of the host's cache is read without waiting | `overlay_host::slots` |
 //! | short-circuit evaluation | a condition guards the ones beside it | `engine/scan/guarded.rs` |
+//! | single flight | what many ask at once runs once | `node/host_cache.rs` |
 //! | sliding-window aggregation | what a window that moves comes to | `engine/functions/moving.rs` |
 //! | spill | rows of results that wait on disk | `delivery/spool.rs` |
 //! | succession | who leads while others are away | `routing/succession.rs` |
@@ -139,6 +145,7 @@
 //!
 //! | about | files |
 //! |---|---|
+//! | caches | ingest's is the Parquet files of a data set; `engine/planning/plan_cache.rs` has plans; the host's (`node/host_cache.rs`) has answers and scans, for all its processes |
 //! | catalogs | `datasets/catalog.rs` is what was added, the same on every node; `leader/catalog.rs` is all that can be asked now, with who knows of it |
 //! | data of a host | `node/data_source.rs` finds where rows come from, `node/data.rs` knows which partitions there are of a data set, `node/host_data.rs` has all data sets and the node's own copies, `node/load.rs` reads them, `node/loading.rs` follows the placement, `node/local.rs` answers `--local` |
 //! | what is known of a partition | `routing/known.rs` at the node that has its files, `leader/manifest.rs` for queries, made by `node/membership/placing.rs` whenever what is known changes; ingest's `manifest.rs` is the cache's list of files |
