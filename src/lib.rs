@@ -119,6 +119,7 @@
 //! | partition | the rows of one UTC day | `overlay_ingest::partition` |
 //! | partial aggregate | what a zone gives instead of rows, where only groups are wanted | `engine/aggregation/mod.rs` |
 //! | placement | which node holds which partition | `routing/placement.rs` |
+//! | pre-aggregate | a zone's totals by parameter, kept beside it | `engine/storage/pre_aggregates.rs` |
 //! | predicate pushdown | conditions travel to where the rows are | `engine/wire_predicate.rs` |
 //! | registry of queries | every query from its arrival to its end | `leader/query_registry/mod.rs` |
 //! | repair | a partition gets a new holder in place of one that is gone | `routing/placement.rs` |

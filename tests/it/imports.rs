@@ -73,7 +73,7 @@ const SEES: &[(&str, &[&str])] = &[
             "scheduling",
         ],
     ),
-    ("engine::storage", &["columnar", "engine::range_predicate"]),
+    ("engine::storage", &["columnar", "engine::aggregation", "engine::range_predicate"]),
     ("engine::wire_predicate", &["engine::range_predicate"]),
     ("front", &["api", "columnar", "delivery", "routing", "transport"]),
     ("leader", &["api", "columnar", "datasets", "delivery", "engine::exchange", "routing", "scheduling"]),

@@ -234,6 +234,31 @@ async fn any_number_of_nodes_gives_the_same_bits() {
 }
 
 #[tokio::test]
+async fn totals_by_parameter_need_one_scan_in_all() {
+    let cluster = Cluster::start(Setup::default()).await;
+    let ask = async |totals: &str, condition: &str| {
+        let text = format!("SELECT parameter, {totals} FROM observations WHERE {condition} GROUP BY 1 ORDER BY 1");
+        let answer = cluster.ask(sql(&text)).await.expect("answered");
+        (answer.footer.work.iter().any(|work| work.rows_scanned > 0), answer.rows)
+    };
+    // What some rows come to is not kept for all.
+    ask("avg(concentration), sum(aqi)", "aqi > 30").await;
+    for (totals, is_new) in [
+        ("avg(concentration), sum(aqi)", true),
+        ("avg(aqi)", true),
+        ("avg(raw_concentration), min(aqi), count(*)", true),
+        ("max(aqi), count(aqi)", true),
+        ("max(aqi + 1)", true),
+        ("count(*), max(aqi), sum(concentration), avg(aqi), min(aqi)", false),
+    ] {
+        // No bounds know that this is true of every row.
+        let (was_scanned, expected) = ask(totals, "length(unit) < 99").await;
+        assert!(was_scanned && expected.len() >= 6);
+        assert_eq!(ask(totals, "true").await, (is_new, expected), "{totals}");
+    }
+}
+
+#[tokio::test]
 async fn an_analysis_says_what_each_node_did() {
     let cluster = Cluster::start(Setup::default()).await;
     let text = "SELECT parameter, avg(concentration) FROM observations GROUP BY parameter ORDER BY 1";

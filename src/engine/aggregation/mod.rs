@@ -92,6 +92,13 @@ pub struct OpenState {
     pub is_float: bool,
 }
 
+impl OpenState {
+    /// How many columns it takes.
+    pub fn width(&self) -> usize {
+        state_fields(self).len()
+    }
+}
+
 impl WireExpression {
     /// Fails if it cannot be sent.
     pub fn of(expr: &Arc<dyn PhysicalExpr>) -> Result<WireExpression> {

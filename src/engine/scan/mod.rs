@@ -34,6 +34,7 @@ use crate::columnar::encoding::row_block::RowBlock;
 use crate::columnar::encoding::row_block::message::PackedEncoding;
 use crate::columnar::encoding::{checksum, size};
 use crate::columnar::zone_rows::ZoneRows;
+use crate::engine::storage::pre_aggregates::PreAggregates;
 use crate::engine::storage::store::PartitionStorage;
 use crate::engine::storage::zone::Zone;
 use crate::routing::NodeId;
@@ -270,6 +271,14 @@ impl ScanJobs {
         self.filter.counts_only() && self.remaining.left().is_none()
     }
 
+    /// The states of all rows of a zone, where they need no look.
+    fn pre_aggregated(&self, kept: &PreAggregates) -> Option<RecordBatch> {
+        match &self.stage {
+            Some(ZoneStage::Groups(groups)) if self.filter.may_use_index() => groups.kept_in(kept),
+            _ => None,
+        }
+    }
+
     /// What there is to say of a zone, one of so many of its partition, before its rows are looked at.
     fn answer(&self, asked: PartitionId, zone: &Zone, zone_count: usize, how: How) -> ZoneAnswer {
         ZoneAnswer {
@@ -330,10 +339,13 @@ impl ScanJobs {
 
     fn filter_zone(&self, look: &ZoneLook) -> Result<Option<Vec<ZoneAnswer>>, Error> {
         let entry = look.entry();
-        let matches = self.matches(look)?;
         let mut answer = self.answer(look.asked, entry, look.held.zones.len(), How::Scanned);
         answer.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
-        self.hand_out(answer, &entry.rows, &self.narrowed(&entry.rows, matches)?)
+        if let (Some(ZoneStage::Groups(groups)), RowRange::TakeAll) = (&self.stage, &look.look) {
+            let states = groups.of_all(&entry.rows, look.held.typed.pre_aggregates(look.zone as usize))?;
+            return Ok(Some(vec![Self::hand_out_groups(answer, states)]));
+        }
+        self.hand_out(answer, &entry.rows, &self.narrowed(&entry.rows, self.matches(look)?)?)
     }
 
     /// The answer with the rows that match, as many as the limit leaves; `None` if it leaves none.

@@ -2,11 +2,13 @@
 //!
 //! - [`store`] has them all; [`on_disk`] those that found no room in memory.
 //! - A [`zone`] is what they are scanned by.
-//! - [`statistics`] are the bounds of zones, [`zone_index`] and [`count_index`] an index over them.
+//! - [`statistics`] are the bounds of zones, [`zone_index`] and [`count_index`] an index over them, [`pre_aggregates`]
+//!   their totals.
 
 pub mod cache_figures;
 pub mod count_index;
 pub mod on_disk;
+pub mod pre_aggregates;
 pub mod statistics;
 pub mod store;
 pub mod zone;

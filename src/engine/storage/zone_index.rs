@@ -14,6 +14,7 @@ use arrow::datatypes::{
 };
 
 use super::count_index::{self, CountIndex};
+use super::pre_aggregates::PreAggregates;
 use super::zone::Zone;
 use crate::columnar::dictionary_column::DictionaryColumn;
 use crate::columnar::float_order::order_key;
@@ -21,7 +22,7 @@ use crate::columnar::zone_rows::{ColumnOfZone, ZoneRows};
 use crate::engine::range_predicate::{RangePredicate, Term};
 
 /// The zones of one partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ZoneIndex {
     /// By column, then by zone; `None` for a type that is not looked at.
     bounds: Vec<Option<Vec<Bounds>>>,
@@ -31,6 +32,8 @@ pub struct ZoneIndex {
     counts: Vec<Option<CountIndex>>,
     /// The columns that [`CountIndex`] is about: texts, then numbers.
     counted: Option<(usize, usize)>,
+    /// By zone.
+    pre_aggregates: Vec<PreAggregates>,
     rows: Vec<usize>,
 }
 
@@ -81,7 +84,7 @@ impl ZoneIndex {
     /// Reads the values of the zones once.
     pub fn of(zones: &[Zone]) -> ZoneIndex {
         let Some(first) = zones.first() else {
-            return ZoneIndex { bounds: vec![], texts: vec![], counts: vec![], counted: None, rows: vec![] };
+            return ZoneIndex::default();
         };
         let schema = Arc::clone(first.rows.schema());
         let column = |index: usize| zones.iter().map(move |zone| zone.rows.column(index));
@@ -96,6 +99,7 @@ impl ZoneIndex {
             texts: columns.map(|index| shared_texts(column(index))).collect(),
             counts: counts.collect(),
             counted,
+            pre_aggregates: zones.iter().map(|_| PreAggregates::default()).collect(),
             rows: zones.iter().map(|zone| zone.rows.len()).collect(),
         }
     }
@@ -128,6 +132,11 @@ impl ZoneIndex {
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
         Some(ResolvedTerms { zones: self, terms })
+    }
+
+    /// Those of a zone, which must be one of those described.
+    pub fn pre_aggregates(&self, zone: usize) -> &PreAggregates {
+        &self.pre_aggregates[zone]
     }
 
     /// What the counts take; the rest is small.

@@ -241,7 +241,14 @@ impl ScanJobs {
                         tell(How::ZoneMap, rows);
                         continue;
                     }
-                    Verdict::EveryRow => RowRange::TakeAll,
+                    Verdict::EveryRow => {
+                        if let Some(states) = self.pre_aggregated(held.typed.pre_aggregates(zone as usize)) {
+                            let answer = self.answer(asked, entry, held.zones.len(), How::Index);
+                            told.push(Self::hand_out_groups(answer, states));
+                            continue;
+                        }
+                        RowRange::TakeAll
+                    }
                     Verdict::Open(open) => {
                         let may_count = self.may_tell_counts() && self.filter.may_use_index();
                         if let Some(count) = may_count.then(|| terms.count(zone as usize, &entry.rows, &open)).flatten()

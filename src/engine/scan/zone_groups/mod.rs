@@ -22,6 +22,8 @@ use super::predicate::{EvaluationError, Matches, over_own_columns};
 use crate::columnar::zone_rows::{ColumnOfZone, ZoneRows};
 use crate::engine::aggregation::merge::{Merge, Total};
 use crate::engine::aggregation::{OpenAggregate, OpenState, StateKind, to_numbers};
+use crate::engine::storage::count_index;
+use crate::engine::storage::pre_aggregates::{PreAggregates, StateColumn};
 
 /// As many codes are looked up in a table; more are hashed. The table is made for each zone: 256 KiB are still in the
 /// cache.
@@ -34,6 +36,8 @@ pub struct ZoneGroups {
     table: SchemaRef,
     /// Of what is given.
     schema: SchemaRef,
+    /// What its columns are called among [`PreAggregates`], if they are such.
+    pre_aggregated: Option<Vec<StateColumn>>,
 }
 
 /// An expression over only the columns that it asks about, which are these.
@@ -85,7 +89,8 @@ impl ZoneGroups {
             Ok((state, argument))
         });
         let states = states.collect::<Result<Vec<_>>>()?;
-        Ok(ZoneGroups { keys, states, table: Arc::clone(table), schema })
+        let pre_aggregated = pre_aggregated(&keys, &states, table);
+        Ok(ZoneGroups { keys, states, table: Arc::clone(table), schema, pre_aggregated })
     }
 
     /// Of the states.
@@ -122,6 +127,18 @@ impl ZoneGroups {
         })
     }
 
+    /// The states of all rows of a zone without a look at them, if they were kept.
+    pub fn kept_in(&self, kept: &PreAggregates) -> Option<RecordBatch> {
+        RecordBatch::try_new(Arc::clone(&self.schema), kept.get(self.pre_aggregated.as_ref()?)?).ok()
+    }
+
+    /// The states of all rows of a zone, which are kept if they are pre-aggregates. Fails as [`ZoneGroups::of`] does.
+    pub fn of_all(&self, zone: &ZoneRows, kept: &PreAggregates) -> Result<RecordBatch> {
+        let all = Matches::all(zone);
+        let Some(names) = &self.pre_aggregated else { return self.of(zone, &all) };
+        self.group(zone, &all).inspect(|states| kept.keep(names, states.columns()))
+    }
+
     fn operands(&self) -> impl Iterator<Item = &Operand> {
         self.keys.iter().chain(self.states.iter().filter_map(|(_, argument)| argument.as_ref()))
     }
@@ -144,6 +161,28 @@ impl ZoneGroups {
     }
 }
 
+/// The names of the states' columns, if the key is the parameter and they are of measurements as the table has them.
+fn pre_aggregated(
+    keys: &[Operand],
+    states: &[(OpenState, Option<Operand>)],
+    table: &SchemaRef,
+) -> Option<Vec<StateColumn>> {
+    let (parameter, _) = count_index::columns_of(table)?;
+    if !matches!(keys, [key] if key.column() == Some(parameter)) {
+        return None;
+    }
+    let mut names = vec![StateColumn::Key];
+    for (state, argument) in states {
+        let argument = match argument {
+            Some(argument) => Some(argument.column().filter(|column| table.field(*column).is_nullable())?),
+            None => None,
+        };
+        let name = |part| StateColumn::State { kind: state.kind, argument, is_float: state.is_float, part };
+        names.extend((0..state.width()).map(name));
+    }
+    Some(names)
+}
+
 /// What is turned into a float, if it is a small whole number before.
 fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
     let cast = expr.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &DataType::Float64)?;
@@ -152,6 +191,11 @@ fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<d
 }
 
 impl Operand {
+    /// Which column of the table it is, if it is nothing more.
+    fn column(&self) -> Option<usize> {
+        self.columns.first().copied().filter(|_| self.expr.is::<Column>())
+    }
+
     fn values(&self, zone: &ZoneRows) -> Result<Values> {
         let own = match self.columns.as_slice() {
             [column] => Values::of_column(zone, *column)?,
