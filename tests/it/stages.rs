@@ -249,7 +249,7 @@ async fn totals_by_parameter_need_one_scan_in_all() {
         ("avg(raw_concentration), min(aqi), count(*)", true),
         ("max(aqi), count(aqi)", true),
         ("max(aqi + 1)", true),
-        ("count(*), max(aqi), sum(concentration), avg(aqi), min(aqi)", false),
+        ("count(*), max(aqi), sum(concentration), avg(aqi), sum(aqi), count(aqi), min(aqi)", false),
     ] {
         // No bounds know that this is true of every row.
         let (was_scanned, expected) = ask(totals, "length(unit) < 99").await;

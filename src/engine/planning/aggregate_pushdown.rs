@@ -240,6 +240,7 @@ fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Opt
 fn counted(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     match argument.nullable(table)? {
         false => Ok(None),
+        true if argument.is::<Column>() && is_argument(&argument, table) => Ok(Some(argument)),
         // Of texts as well it only matters whether there is one.
         true => Ok(Some(only_where(Arc::new(IsNotNullExpr::new(argument)), None)?)),
     }

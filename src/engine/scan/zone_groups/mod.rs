@@ -81,7 +81,7 @@ impl ZoneGroups {
         let OpenAggregate { keys, states, schema } = open;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
         let states = states.into_iter().map(|state| {
-            // The mean of whole numbers is asked for as that of floats; they are added up as they are.
+            // Small whole numbers are asked for as floats or as wide ones; they are added up as they are.
             let argument = state.argument.as_ref().filter(|_| state.kind == StateKind::Sum);
             let whole = argument.and_then(|argument| whole_number(argument, table));
             let argument = whole.or_else(|| state.argument.clone());
@@ -183,9 +183,11 @@ fn pre_aggregated(
     Some(names)
 }
 
-/// What is turned into a float, if it is a small whole number before.
+/// What is turned into a float or made wider, if it is a small whole number before.
 fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
-    let cast = expr.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &DataType::Float64)?;
+    let cast = expr
+        .downcast_ref::<CastExpr>()
+        .filter(|cast| matches!(cast.cast_type(), DataType::Float64 | DataType::Int64))?;
     let is_small = matches!(cast.expr().data_type(table), Ok(DataType::Int8 | DataType::Int16));
     is_small.then(|| Arc::clone(cast.expr()))
 }
