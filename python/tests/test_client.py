@@ -197,6 +197,8 @@ class Manners(unittest.TestCase):
     """What a caller expects of any package."""
 
     def interrupted(self, work: Callable[[], Any]) -> None:
+        # What a shell starts in the background ignores this signal.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         timer = threading.Timer(0.5, lambda: os.kill(os.getpid(), signal.SIGINT))
         timer.start()
         begun = time.monotonic()
