@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::measures::{Costs, Equal, NoisyNeighbor, Overload, Protocols, Runs, Strangers, Weights};
+use crate::measures::{Costs, Equal, Grouping, NoisyNeighbor, Overload, Protocols, Runs, Strangers, Weights};
 
 /// What was measured beside the requests of a slow reader.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -18,6 +18,7 @@ pub struct Memory {
 pub struct StrategyFigures {
     pub equal_10x: Option<Equal>,
     pub equal_100x: Option<Equal>,
+    pub grouping: Option<Grouping>,
     pub weights: Option<Weights>,
     pub protocols: Option<Protocols>,
     pub overload: Option<Overload>,
@@ -35,6 +36,7 @@ impl StrategyFigures {
         StrategyFigures {
             equal_10x: runs.equal_10x(costs),
             equal_100x: runs.equal_100x(costs),
+            grouping: runs.grouping(costs),
             weights: runs.weights(costs),
             protocols: runs.protocols(),
             overload: runs.overload(),
@@ -57,6 +59,7 @@ impl StrategyFigures {
         };
         add("equal_10x", json!(self.equal_10x));
         add("equal_100x", json!(self.equal_100x));
+        add("grouping", json!(self.grouping));
         add("weights", json!(self.weights));
         add("protocols", json!(self.protocols));
         add("overload", json!(self.overload));
@@ -92,6 +95,14 @@ impl StrategyFigures {
                     (1.5 * alone).max(alone + 5.0),
                 ),
                 Goal::at_most(scenario, "victim_scan_p99_ratio", equal.victim_scan_p99_ratio, 2.2),
+            ]);
+        }
+        if let Some(grouping) = &self.grouping {
+            let bound = 1.5 * grouping.victim_small_alone_p99_ms + 5.0;
+            goals.extend([
+                Goal::at_least("grouping", "jain_1s", grouping.jain_1s, 0.98),
+                Goal::at_least("grouping", "min_max_share", grouping.min_max_share, 0.95),
+                Goal::at_most("grouping", "victim_small_p99_ms", grouping.victim_small_p99_ms, bound),
             ]);
         }
         if let Some(weights) = &self.weights {

@@ -40,6 +40,10 @@ pub const PEAK_BEFORE_PROTOCOLS: &str = "peak_before_protocols";
 pub const PEAK_HTTP: &str = "peak_http";
 /// A scan that is asked for over HTTP: what it costs is its own.
 pub const HTTP_SCAN: &str = "scan_http";
+/// One team groups everything, the other asks for points; how many groupings can be done; the points alone.
+pub const GROUPING: &str = "grouping";
+pub const PEAK_GROUPING: &str = "peak_grouping";
+pub const GROUPING_WITHOUT: &str = "grouping_without";
 /// Others without strangers, and beside connections that are idle, answers that are not read, requests that mean nothing.
 pub const STRANGERS_WITHOUT: &str = "strangers_without";
 pub const STRANGERS: [&str; 3] = ["strangers_idle", "strangers_unread", "strangers_rubbish"];
@@ -100,6 +104,16 @@ pub struct Protocols {
     pub jain_1s_worst: f64,
     pub min_max_share: f64,
     pub min_max_share_worst: f64,
+}
+
+/// A team that asks for points, beside one that offers ten times its share in groupings of all rows.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Grouping {
+    /// As in [`Equal`].
+    pub jain_1s: f64,
+    pub min_max_share: f64,
+    pub victim_small_p99_ms: f64,
+    pub victim_small_alone_p99_ms: f64,
 }
 
 /// Teams of different weights that all want more than there is.
@@ -182,8 +196,8 @@ impl<'a> Runs<'a> {
     }
 
     /// Received and fair, in each whole second of a run.
-    fn equal(&self, scenario: &str, costs: Costs) -> Option<Equal> {
-        let (run, alone) = (self.run(scenario)?, self.run("alone")?);
+    fn equal(&self, scenario: &str, alone: &str, costs: Costs) -> Option<Equal> {
+        let (run, alone) = (self.run(scenario)?, self.run(alone)?);
         let cost = |record: &Record| costs.of(record);
         let received = received(run, cost, windows(run));
         let even = evenness(&received, &ideal(run, cost, &BTreeMap::new(), &received));
@@ -204,12 +218,20 @@ impl<'a> Runs<'a> {
 
     /// The greedy team offers ten times its share.
     pub fn equal_10x(&self, costs: Costs) -> Option<Equal> {
-        self.equal("equal_10x", costs)
+        self.equal("equal_10x", "alone", costs)
     }
 
     /// The greedy team offers a hundred times its share.
     pub fn equal_100x(&self, costs: Costs) -> Option<Equal> {
-        self.equal("equal_100x", costs)
+        self.equal("equal_100x", "alone", costs)
+    }
+
+    /// The greedy team groups everything.
+    pub fn grouping(&self, costs: Costs) -> Option<Grouping> {
+        let costs = Costs { scan: 1.0 / self.peak(PEAK_GROUPING)?, ..costs };
+        let Equal { jain_1s, min_max_share, victim_small_p99_ms, victim_small_alone_p99_ms, .. } =
+            self.equal(GROUPING, GROUPING_WITHOUT, costs)?;
+        Some(Grouping { jain_1s, min_max_share, victim_small_p99_ms, victim_small_alone_p99_ms })
     }
 
     /// What two teams got that ask over different protocols.

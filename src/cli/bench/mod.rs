@@ -35,7 +35,8 @@ pub enum BenchCommand {
     ///
     /// JSON keys: equal_10x and equal_100x (two equal teams, one offers so many times its share: jain_1s and
     /// min_max_share compare, second by second, what teams received with max-min fairness given what they asked for;
-    /// victim_… are the modest team's), weights (1:2:4, max_share_error), protocols (two teams that want more than
+    /// victim_… are the modest team's), grouping (the same where one team groups all rows and the other asks for
+    /// points), weights (1:2:4, max_share_error), protocols (two teams that want more than
     /// there is, one over HTTP, one over our own protocol: jain_1s and min_max_share again), overload
     /// (goodput_ratio_5x, refuse_p99_ms, recovery_s), slow_reader (others_p99_ratio, rss_bytes_max), strangers (others
     /// beside 1,000 idle connections, HTTP answers that nobody reads, and 10,000 requests that mean nothing:

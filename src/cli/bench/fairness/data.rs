@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use overlay_bench::measures::{SCAN, SMALL};
+use overlay_bench::measures::{GROUPING, SCAN, SMALL};
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
@@ -66,6 +66,12 @@ pub fn scan(parameter: &str) -> MixQuery {
 /// Everything there is.
 pub fn giant() -> MixQuery {
     question("giant", Ask::Range(RangeFilter::default()))
+}
+
+/// A mean for each site. No pre-aggregate has it, so every row is looked at.
+pub fn grouping() -> MixQuery {
+    let sql = "SELECT full_aqs_id, count(*), avg(concentration) FROM observations GROUP BY full_aqs_id";
+    question(GROUPING, Ask::Sql(sql.to_owned()))
 }
 
 /// SQL that takes more than anybody has: pairs of all rows, compared and counted.

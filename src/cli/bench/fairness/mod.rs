@@ -30,7 +30,8 @@ use clap::Args;
 use overlay_bench::board::Board;
 use overlay_bench::goals::{Memory, StrategyFigures};
 use overlay_bench::measures::{
-    CONSERVATION, Conserving, Costs, OVERLOAD_PEAKS, PEAK_BEFORE_PROTOCOLS, PEAK_SCAN, PROTOCOLS, Runs,
+    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_BEFORE_PROTOCOLS, PEAK_GROUPING,
+    PEAK_SCAN, PROTOCOLS, Runs,
 };
 use overlay_bench::record::{self, Record};
 use serde_json::{Map, Value, json};
@@ -52,9 +53,10 @@ use scenarios::{PhaseTimes, Scenarios};
 /// How the run with six processes is told from that with one.
 const SIX: &str = "-six";
 /// What can be asked for by `--only`.
-const SCENARIOS: [&str; 10] = [
+const SCENARIOS: [&str; 11] = [
     "equal_10x",
     "equal_100x",
+    "grouping",
     "weights",
     "protocols",
     "overload",
@@ -273,6 +275,9 @@ async fn one(
         let now = again_at_peak(&nodes, &scenarios, &format!("peak_before_{name}"), costs, &mut records).await;
         records.extend(play(&nodes, scenarios.equal(name, factor, now)).await);
     }
+    if is_wanted(GROUPING) {
+        records.extend(grouping(&nodes, &scenarios, costs).await);
+    }
     if is_wanted("weights") {
         records.extend(play(&nodes, scenarios.weights(costs)).await);
     }
@@ -324,6 +329,15 @@ async fn one(
     let scan_time = Duration::from_secs_f64(costs.scan);
     records.extend(cancel::run(&nodes, &scenarios, lengths.cancels, scan_time).await);
     Ok(StrategyOutcome { label: label.to_owned(), records, memory, cores_used })
+}
+
+/// Points alone, and beside a team that offers ten times its share in groupings.
+async fn grouping(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
+    let scenarios = Scenarios { scan: Arc::new(data::grouping()), ..scenarios.clone() };
+    let mut records = play(nodes, scenarios.points(GROUPING_WITHOUT, None)).await;
+    let costs = again_at_peak(nodes, &scenarios, PEAK_GROUPING, costs, &mut records).await;
+    records.extend(play(nodes, scenarios.points(GROUPING, Some(10.0 * 0.5 / costs.scan))).await);
+    records
 }
 
 /// The strategy and first come, first served in turn on the same nodes: what differs is nothing but the strategy, and

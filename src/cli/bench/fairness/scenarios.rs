@@ -80,6 +80,7 @@ impl PhaseTimes {
 }
 
 /// What the runs of one strategy are made from.
+#[derive(Clone)]
 pub struct Scenarios {
     /// Stands before the scenario in the names of runs.
     pub label: String,
@@ -111,6 +112,13 @@ impl Scenarios {
         let rate = factor * 0.5 / costs.scan;
         sources.push(self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::one(Arc::clone(&self.scan))));
         self.run(name, sources)
+    }
+
+    /// The modest team's small queries, beside a greedy one that offers so many scans a second, if any.
+    pub fn points(&self, name: &str, greedy_rate: Option<f64>) -> LoadRun {
+        let points = self.source(MODEST, Pace::Poisson { rate: 2.0 * SMALL_RATE }, self.small());
+        let greedy = |rate| self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::one(Arc::clone(&self.scan)));
+        self.run(name, std::iter::once(points).chain(greedy_rate.map(greedy)).collect())
     }
 
     /// Three teams of different weights, each of which alone would fill the machine.
