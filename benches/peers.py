@@ -30,6 +30,7 @@ import tempfile
 import time
 
 THREADS = 2
+SIX = "ours, six processes"
 FLOATS = ("latitude", "longitude", "concentration", "raw_concentration")
 SMALL = ("aqi", "category")
 COLUMNS = (
@@ -391,10 +392,12 @@ def measure(arguments, dice, folder, duck, engines, flight):
         said = ours(arguments.overlay, arguments.dataset, question, point, statements, literal)
         sizes["ours, Parquet bytes"] = check_ours(said, duck, all_rows, all_tenths, (rows, tenths))
         sizes["ours, resident bytes per row"] = said.pop("resident_bytes_per_row", None)
-        for (name, expected), answer in zip(of_statement.items(), said.pop("warm_sql")):
-            if answer["rows"] != expected:
-                sys.exit(f"warm_sql {name}: ours answered {answer['rows']} rows, expected {expected}")
-            said[f"warm_sql {name}"] = answer
+        for workload, who in (("warm_sql", "ours"), ("remote_sql", SIX)):
+            for (name, expected), answer in zip(of_statement.items(), said.pop(workload)):
+                if answer["rows"] != expected:
+                    sys.exit(f"{workload} {name}: ours answered {answer['rows']} rows, expected {expected}")
+                if counts:
+                    times.of[f"warm_sql {name}"].setdefault(who, []).append(answer["ms"])
         for workload, answer in said.items():
             if counts:
                 times.of.setdefault(workload, {}).setdefault("ours", []).append(answer["ms"])
@@ -414,10 +417,12 @@ def show(arguments, times, sizes):
     print(f"{platform.machine()}, {os.cpu_count()} cores, {THREADS} threads each; {versions}; seed {arguments.seed}")
     for workload, of in times.of.items():
         print(f"\n{workload}")
-        best = min((statistics.median(ms) for who, ms in of.items() if who != "ours"), default=None)
+        best = min((statistics.median(ms) for who, ms in of.items() if who not in ("ours", SIX)), default=None)
         for who, ms in sorted(of.items(), key=lambda item: statistics.median(item[1])):
             middle = statistics.median(ms)
             ratio = f"   {best / middle:.2f}x the best peer" if who == "ours" and best else ""
+            if who == SIX:
+                ratio = f"   to reach {1.5 * statistics.median(of['ours']) + 5:.2f}, 1.5 times one process and 5 ms"
             print(f"  {who:20s} {middle:10.2f} ms   ({min(ms):.2f} to {max(ms):.2f}){ratio}")
     if arguments.statements:
         names = [f"warm_sql {path.stem}" for path in arguments.statements.glob("*.sql")]

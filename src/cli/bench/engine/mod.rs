@@ -66,7 +66,7 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
                 arguments.sql.iter().map(|sql| loaded.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
     }
-    if wanted("remote_rows") || wanted("remote_point") {
+    if wanted("remote_rows") || wanted("remote_point") || wanted("remote_sql") {
         let point = match &arguments.point {
             Some(point) => point.clone(),
             None => remote::some_point(&config)?,
@@ -77,6 +77,10 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
         }
         if wanted("remote_point") {
             report.add("remote_point", runner.point(&point)?);
+        }
+        if wanted("remote_sql") {
+            report.remote_sql =
+                arguments.sql.iter().map(|sql| runner.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
         runner.end()?;
     }

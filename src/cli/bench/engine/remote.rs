@@ -14,7 +14,7 @@ use super::arguments::BenchPoint;
 use super::configuration::{EngineNodes, configuration};
 use super::ingest::{Days, millis, tenths};
 use super::report::WorkloadFigures;
-use super::warm::others;
+use super::warm::{others, statements};
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::api::request::RangeFilter;
@@ -54,6 +54,15 @@ impl Remote {
         }
         let (measured, batches) = self.measure(Ask::Range(range.clone()))?;
         Ok(WorkloadFigures { tenths: Some(batches.iter().map(tenths).sum()), ..measured })
+    }
+
+    /// A statement to its rows, with this number for `{literal}`.
+    pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadFigures, CliError> {
+        let [others @ .., ask] = statements(sql, literal);
+        for other in others {
+            self.ask(other)?;
+        }
+        Ok(self.measure(ask)?.0)
     }
 
     /// One row by site, parameter and hour.

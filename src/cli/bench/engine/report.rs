@@ -10,7 +10,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::table::{TextTable, grouped};
 
 /// Every workload, in the order in which they run.
-pub const WORKLOADS: [&str; 10] = [
+pub const WORKLOADS: [&str; 11] = [
     "csv_to_memory",
     "csv_to_parquet",
     "cold_count",
@@ -20,6 +20,7 @@ pub const WORKLOADS: [&str; 10] = [
     "warm_sql",
     "remote_rows",
     "remote_point",
+    "remote_sql",
     "resident_bytes_per_row",
 ];
 
@@ -49,6 +50,8 @@ pub struct EngineReport {
     workloads: Vec<(&'static str, WorkloadFigures)>,
     /// One for each statement, in their order.
     pub warm_sql: Vec<WorkloadFigures>,
+    /// The same over six processes.
+    pub remote_sql: Vec<WorkloadFigures>,
     /// `None` where the system does not tell, or nobody asked.
     pub resident_bytes_per_row: Option<f64>,
 }
@@ -83,9 +86,10 @@ impl EngineReport {
                 shown(measured.client_cpu_ms),
             ]);
         }
-        for (place, measured) in self.warm_sql.iter().enumerate() {
-            let name = format!("warm_sql {}", place + 1);
-            table.row(vec![name, format!("{:.3}", measured.ms), grouped(measured.rows)]);
+        for (name, statements) in self.statements() {
+            for (number, measured) in (1..).zip(statements) {
+                table.row(vec![format!("{name} {number}"), format!("{:.3}", measured.ms), grouped(measured.rows)]);
+            }
         }
         print!("{}", table.render());
         if let Some(bytes) = self.resident_bytes_per_row {
@@ -94,14 +98,18 @@ impl EngineReport {
         Ok(())
     }
 
+    fn statements(&self) -> [(&str, &[WorkloadFigures]); 2] {
+        [("warm_sql", &self.warm_sql), ("remote_sql", &self.remote_sql)]
+    }
+
     fn json(&self) -> Result<String, CliError> {
         let failed = |error: serde_json::Error| CliError::caused(Exit::FAILED, "no JSON could be made", &error);
         let mut object = Map::new();
         for (name, measured) in &self.workloads {
             object.insert((*name).to_owned(), serde_json::to_value(measured).map_err(failed)?);
         }
-        if !self.warm_sql.is_empty() {
-            object.insert("warm_sql".to_owned(), serde_json::to_value(&self.warm_sql).map_err(failed)?);
+        for (name, statements) in self.statements().into_iter().filter(|(_, statements)| !statements.is_empty()) {
+            object.insert(name.to_owned(), serde_json::to_value(statements).map_err(failed)?);
         }
         if let Some(bytes) = self.resident_bytes_per_row {
             object.insert("resident_bytes_per_row".to_owned(), Value::from((bytes * 10.0).round() / 10.0));

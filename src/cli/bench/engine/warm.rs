@@ -2,8 +2,7 @@
 //! out.
 //!
 //! Before each measured query one with other bounds runs, so that allocators and code are warm, as the other engines
-//! are after their first round. No answer is kept between queries, so nothing of it is found again; of the statements
-//! of warm_sql that have no number to be changed, the plan is.
+//! are after their first round. No answer is kept between queries, so nothing of it is found again, nor is a plan.
 
 use std::time::{Duration, Instant};
 
@@ -77,14 +76,12 @@ impl WarmData {
         })
     }
 
-    /// A statement to its rows, with this number for `{literal}`. It runs twice before with others; if it has none, that
-    /// is also what it takes to find its plan again.
+    /// A statement to its rows, with this number for `{literal}`, planning included.
     pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadFigures, CliError> {
-        let ask = |literal: f64| Ask::Sql(sql.replace("{literal}", &literal.to_string()));
-        for other in [literal + 0.7, literal + 0.3] {
-            self.ask(&ask(other), Way::default())?;
+        let [others @ .., ask] = statements(sql, literal);
+        for other in others {
+            self.ask(&other, Way::default())?;
         }
-        let ask = ask(literal);
         let start = Instant::now();
         let batches = self.ask(&ask, Way::default())?;
         let (ms, rows) = (millis(start), batches.iter().map(|batch| batch.num_rows() as u64).sum());
@@ -102,6 +99,13 @@ impl WarmData {
             Err(failure) => Err(CliError::from_failure(&failure, "this process")),
         }
     }
+}
+
+/// Two statements to warm up with, then the one with this literal. Plans are kept by their text, so each has another,
+/// also where there is no number to be changed.
+pub fn statements(sql: &str, literal: f64) -> [Ask; 3] {
+    [literal + 0.7, literal + 0.3, literal]
+        .map(|literal| Ask::Sql(format!("{}\n-- {literal}", sql.replace("{literal}", &literal.to_string()))))
 }
 
 /// Ranges of the same parameter with other bounds.
