@@ -136,6 +136,7 @@ fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
     };
     wire::PartialAggregate {
         keys: aggregate.keys.iter().map(|key| key.0.clone()).collect(),
+        further_keys: in_32_bits(aggregate.further_keys),
         states: aggregate.states.iter().map(state).collect(),
     }
 }
@@ -147,6 +148,7 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
     };
     Ok(PartialAggregate {
         keys: aggregate.keys.into_iter().map(WireExpression).collect(),
+        further_keys: aggregate.further_keys as usize,
         states: aggregate.states.into_iter().map(state).collect::<Result<_, Failure>>()?,
     })
 }

@@ -282,7 +282,7 @@ async fn grouped(world: &World, engine: &Engine, allow_partial: bool) -> Result<
         PartialState { kind: StateKind::Count, argument: None },
         PartialState { kind: StateKind::Sum, argument: Some(of(&row)) },
     ];
-    let aggregate = PartialAggregate { keys: vec![of(&digit)], states };
+    let aggregate = PartialAggregate { keys: vec![of(&digit)], further_keys: 0, states };
     let schema = aggregate.open(&engine.functions(), table).expect("holders take it").schema;
     let mut merge = Merge::new(&schema, 1, &[Total::Count, Total::WholeSum]);
     let leaf = world.staged_leaf(PartialStage::Aggregate(aggregate), schema);

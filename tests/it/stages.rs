@@ -3,6 +3,7 @@
 
 use fastrand::Rng;
 use overlay::engine::message::ScanPath;
+use overlay_ingest::generate::{GenerateOptions, generate};
 use serde_json::json;
 
 use crate::asking::sql;
@@ -88,7 +89,7 @@ fn grouped(random: &mut Rng) -> (String, usize) {
     (format!("SELECT {columns} FROM observations WHERE {condition}{groups}"), keys.len())
 }
 
-/// Whether it asks which values a group has. Holders know that only where the keys are texts.
+/// Whether it asks which values a group has.
 fn asks_about_values(sql: &str) -> bool {
     ["DISTINCT", "min(site_name)", "max(agency)"].iter().any(|total| sql.contains(total))
 }
@@ -135,7 +136,9 @@ async fn groups_of_holders_are_those_of_all_rows() {
 async fn several_values_are_counted_at_their_holders() {
     let alone = Alone::new(27);
     let totals = "count(DISTINCT full_aqs_id), count(DISTINCT agency), count(DISTINCT unit), min(site_name), count(*)";
-    for keys in ["parameter, ", "agency, parameter, ", ""] {
+    let of_rows = "count(DISTINCT agency), count(DISTINCT utc), count(DISTINCT category), count(*), min(aqi), avg(aqi)";
+    let keys = ["parameter, ", "agency, parameter, ", "utc::date, ", "utc, ", ""];
+    for (keys, totals) in keys.into_iter().flat_map(|keys| [(keys, totals), (keys, of_rows)]) {
         let groups = keys.trim_end_matches(", ");
         let by = if groups.is_empty() { String::new() } else { format!("GROUP BY {groups}") };
         let sql = format!("SELECT {keys}{totals} FROM observations {by}");
@@ -285,9 +288,31 @@ async fn explain_says_why_rows_travel() {
         ("parameter, stddev(aqi)", "1", "holders do not compute stddev"),
         ("upper(agency), max(aqi)", "1", "holders do not group by upper"),
         ("parameter, max(aqi)", "ROLLUP (parameter)", "holders group in one way only"),
-        ("utc, count(DISTINCT aqi), count(DISTINCT agency)", "1", "there could be nearly as many groups as rows"),
     ] {
         let plan = explained(&alone, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
         assert!(plan.contains(&format!("sends rows because {why}")), "{plan}");
     }
+}
+
+#[tokio::test]
+async fn very_many_groups_travel_as_rows_and_keep_their_digits() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let root = folder.path().join("generated");
+    generate(&root, &GenerateOptions { days: 4, sites: 400, seed: 28, ..GenerateOptions::default() }).expect("written");
+    let alone = Alone::of(&root);
+    let by = |time: &str, condition: &str| {
+        format!(
+            "SELECT full_aqs_id, {time}, sum(concentration), max(aqi) FROM observations WHERE {condition} GROUP BY 1, 2"
+        )
+    };
+    let plan = explained(&alone, &by("utc", "true")).await;
+    assert!(plan.contains("sends rows because there could be nearly as many groups as rows"), "{plan}");
+    for coarser in ["date_trunc('day', utc)", "extract(hour FROM utc)"] {
+        assert!(explained(&alone, &by(coarser, "true")).await.contains("stage=partial aggregate"), "{coarser}");
+    }
+    // Of the same rows a fifth are expected here, whose states are few enough.
+    let at_holders = by("utc", "length(unit) < 99");
+    assert!(explained(&alone, &at_holders).await.contains("stage=partial aggregate"));
+    let answer = alone.ask(&by("utc", "true"), ScanPath::Any).await.expect("answered");
+    assert!(answer.len() > 10_000 && answer == alone.ask(&at_holders, ScanPath::Any).await.expect("answered"));
 }

@@ -71,6 +71,9 @@ pub struct PartialState {
 pub struct PartialAggregate {
     /// What the rows of a group have in common; none: all rows are one group.
     pub keys: Vec<WireExpression>,
+    /// Of so many keys at the end only the values are wanted, as by `count(DISTINCT …)`, and not which of them come
+    /// together. So a holder may give the groups of one after the other, with NULL for the rest and each row in one state.
+    pub further_keys: usize,
     pub states: Vec<PartialState>,
 }
 
@@ -78,6 +81,7 @@ pub struct PartialAggregate {
 #[derive(Debug)]
 pub struct OpenAggregate {
     pub keys: Vec<Arc<dyn PhysicalExpr>>,
+    pub further_keys: usize,
     pub states: Vec<OpenState>,
     /// One row a group: its keys, then the columns of its states.
     pub schema: SchemaRef,
@@ -116,6 +120,9 @@ impl PartialAggregate {
         if self.keys.len() + self.states.len() > PARTS_MAX {
             return Err(refused(format!("it has more than {PARTS_MAX} keys and states")));
         }
+        if self.further_keys > self.keys.len() {
+            return Err(refused(format!("{} of its {} keys are further ones", self.further_keys, self.keys.len())));
+        }
         let read = |expr: &WireExpression| decode(&expr.0, functions, table);
         let keys = self.keys.iter().map(read).collect::<Result<Vec<_>>>()?;
         if let Some(key) = keys.iter().find(|key| !is_key(key, table)) {
@@ -135,7 +142,7 @@ impl PartialAggregate {
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let schema = state_schema(&keys, &states, table)?;
-        Ok(OpenAggregate { keys, states, schema })
+        Ok(OpenAggregate { keys, further_keys: self.further_keys, states, schema })
     }
 }
 

@@ -240,7 +240,9 @@ mod tests {
     async fn whole_partitions_are_merged_once() {
         let table = Arc::new(Schema::new(vec![Field::new("row", DataType::Int64, false)]));
         let states = vec![PartialState { kind: StateKind::Count, argument: None }];
-        let open = PartialAggregate { keys: Vec::new(), states }.open(&TaskContext::default(), &table).unwrap();
+        let open = PartialAggregate { keys: Vec::new(), further_keys: 0, states }
+            .open(&TaskContext::default(), &table)
+            .unwrap();
         let schema = Arc::clone(&open.schema);
         let with = StateMerge {
             groups: Arc::new(ZoneGroups::new(open, &table).unwrap()),

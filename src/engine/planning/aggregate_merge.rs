@@ -21,11 +21,24 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::engine::aggregation::merge::{Merge, ResultColumn, Total};
+use crate::engine::scan::zone_groups::ZoneGroups;
+
+/// What the input gives.
+#[derive(Debug, Clone)]
+pub enum MergeInput {
+    States,
+    /// Rows with these columns of the table, whose states are made here as holders would have made them.
+    Rows {
+        groups: Arc<ZoneGroups>,
+        columns: Vec<usize>,
+    },
+}
 
 /// Merges the states of an input of one partition.
 #[derive(Debug)]
 pub struct AggregateMergeExec {
     input: Arc<dyn ExecutionPlan>,
+    gives: MergeInput,
     keys: usize,
     /// By which the input is grouped as well.
     further_keys: usize,
@@ -40,6 +53,7 @@ impl AggregateMergeExec {
     /// `input` gives the states of `totals` by so many keys and further ones, `schema` is that of the aggregate.
     pub fn new(
         input: Arc<dyn ExecutionPlan>,
+        gives: MergeInput,
         keys: usize,
         further_keys: usize,
         totals: Vec<ResultColumn>,
@@ -52,7 +66,16 @@ impl AggregateMergeExec {
             Boundedness::Bounded,
         );
         let metrics = ExecutionPlanMetricsSet::new();
-        AggregateMergeExec { input, keys, further_keys, totals, schema, properties: Arc::new(properties), metrics }
+        AggregateMergeExec {
+            input,
+            gives,
+            keys,
+            further_keys,
+            totals,
+            schema,
+            properties: Arc::new(properties),
+            metrics,
+        }
     }
 }
 
@@ -98,7 +121,7 @@ impl ExecutionPlan for AggregateMergeExec {
             Ok([input]) => {
                 let AggregateMergeExec { keys, further_keys, totals, schema, .. } = self.as_ref();
                 let (totals, schema) = (totals.clone(), Arc::clone(schema));
-                Ok(Arc::new(AggregateMergeExec::new(input, *keys, *further_keys, totals, schema)))
+                Ok(Arc::new(AggregateMergeExec::new(input, self.gives.clone(), *keys, *further_keys, totals, schema)))
             }
             Err(children) => Err(DataFusionError::Internal(format!("a merge has one child, not {}", children.len()))),
         }
@@ -110,16 +133,24 @@ impl ExecutionPlan for AggregateMergeExec {
             ResultColumn::Values(..) => None,
         });
         let (keys, totals) = (self.keys, self.totals.clone());
-        let mut merge = Merge::new(&self.input.schema(), keys + self.further_keys, &states.collect::<Vec<Total>>());
+        let gives = self.gives.clone();
+        let state_schema = match &gives {
+            MergeInput::States => self.input.schema(),
+            MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
+        };
+        let mut merge = Merge::new(&state_schema, keys + self.further_keys, &states.collect::<Vec<Total>>());
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
         let mut input = self.input.execute(partition, Arc::clone(&context))?;
         let schema = Arc::clone(&self.schema);
         let rows_max = context.session_config().batch_size().max(1);
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let merged = async move {
-            while let Some(states) = input.try_next().await? {
+            while let Some(batch) = input.try_next().await? {
                 let _until_added = metrics.elapsed_compute().timer();
-                merge.add(&states)?;
+                match &gives {
+                    MergeInput::States => merge.add(&batch)?,
+                    MergeInput::Rows { groups, columns } => merge.add(&groups.of_batch(&batch, columns)?)?,
+                }
                 reservation.try_resize(merge.memory_bytes())?;
             }
             let merge = {

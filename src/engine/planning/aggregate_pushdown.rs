@@ -3,7 +3,8 @@
 //! Where an aggregate stands directly above a leaf, and is of a kind that holders compute ([`PartialAggregate`]), the
 //! leaf gives partial states and an [`AggregateMergeExec`] makes the groups of them. All else of a plan stays as it
 //! was: HAVING, ORDER BY and LIMIT see the rows that they saw before. An aggregate that is not of that kind is
-//! DataFusion's, over rows, and its leaf tells EXPLAIN why.
+//! DataFusion's, over rows, and its leaf tells EXPLAIN why. Rows also travel where their states would be more to send; the
+//! reader then makes the states itself, so that the answer has the same digits.
 
 use std::sync::Arc;
 
@@ -20,12 +21,19 @@ use datafusion::physical_plan::projection::ProjectionExec;
 
 use arrow::datatypes::{DataType, Schema};
 
-use super::aggregate_merge::AggregateMergeExec;
+use super::aggregate_merge::{AggregateMergeExec, MergeInput};
+use super::estimate::groups_per_row;
 use super::leaf::OverlayScanExec;
 use crate::engine::aggregation::merge::{ResultColumn, Total, ValuesTotal};
-use crate::engine::aggregation::{PartialAggregate, PartialState, WireExpression, is_argument, is_key};
+use crate::engine::aggregation::{OpenAggregate, PartialAggregate, PartialState, WireExpression, is_argument, is_key};
 use crate::engine::functions::exact_sum::{self, SUMMED_TYPE};
 use crate::engine::message::PartialStage;
+use crate::engine::scan::zone_groups::ZoneGroups;
+
+/// The most bytes of states that a leaf is expected to give where they are nearly as many as its rows: a message.
+const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
+/// From here on they are nearly as many. A mean has four columns as a state, and two bytes as a row.
+const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
 /// To run before DataFusion's rules put anything between an aggregate and its leaf.
 #[derive(Debug)]
@@ -72,12 +80,34 @@ fn pushed_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Execution
         Err(why) => return Ok(over_rows(leaf, why)),
     };
     let keys = first.group_expr().expr().len();
-    let further_keys = aggregate.keys.len() - keys;
+    let further_keys = aggregate.further_keys;
     // What holders would refuse, as what is too much or too deep for the wire, is done over rows.
-    let Ok(leaf) = leaf.with_stage(PartialStage::Aggregate(aggregate)) else {
+    let Ok(open) = leaf.open(&aggregate) else {
         return Ok(over_rows(leaf, "the aggregate is too large for holders".to_owned()));
     };
-    Ok(Some(Arc::new(AggregateMergeExec::new(Arc::new(leaf), keys, further_keys, totals, plan.schema()))))
+    let (input, gives): (Arc<dyn ExecutionPlan>, _) = match too_many_groups(&open, leaf) {
+        None => (Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?), MergeInput::States),
+        Some(why) => {
+            leaf.sends_rows_because(why);
+            let groups = Arc::new(ZoneGroups::new(open, leaf.table_schema())?);
+            let rows = source.projection.map_or(first.input(), ProjectionExec::input);
+            (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
+        }
+    };
+    Ok(Some(Arc::new(AggregateMergeExec::new(input, gives, keys, further_keys, totals, plan.schema()))))
+}
+
+/// Why rows are less to send than states, if they are.
+fn too_many_groups(aggregate: &OpenAggregate, leaf: &OverlayScanExec) -> Option<String> {
+    let share = groups_per_row(aggregate, leaf.pinned(), leaf.table_schema());
+    if share < GROUPS_PER_ROW_MAX {
+        return None;
+    }
+    let groups = share * *leaf.expected().num_rows.get_value()? as f64;
+    let bytes = groups * (aggregate.schema.fields().len() * size_of::<i64>()) as f64;
+    let mebibytes = bytes / f64::from(1 << 20);
+    (bytes > STATE_BYTES_MAX)
+        .then(|| format!("there could be nearly as many groups as rows ({mebibytes:.0} MiB of states)"))
 }
 
 /// The plan stays as it is.
@@ -164,15 +194,8 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<H
         states.push(PartialState { kind: total.state(), argument });
         totals.push(ResultColumn::State(total));
     }
-    // Texts are those of a site and what it measures, so that together they make few groups. With times or measurements
-    // beside them there is soon one for every row.
-    let is_text = |key: &Arc<dyn PhysicalExpr>| matches!(key.data_type(table), Ok(DataType::Dictionary(..)));
-    let is_alone = grouped_by.is_empty() && further.len() == 1;
-    if !further.is_empty() && !is_alone && !grouped_by.iter().chain(&further).all(is_text) {
-        return Ok(Err("there could be nearly as many groups as rows".to_owned()));
-    }
     let keys = grouped_by.iter().chain(&further).map(WireExpression::of).collect::<Result<Vec<_>>>()?;
-    Ok(Ok((PartialAggregate { keys, states }, totals)))
+    Ok(Ok((PartialAggregate { keys, further_keys: further.len(), states }, totals)))
 }
 
 /// What an aggregate asks about the values that a group has, if it needs no state: how many different ones there are, or

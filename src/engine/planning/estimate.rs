@@ -7,14 +7,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::array::{AsArray, Int64Array, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::CaseExpr;
 use overlay_ingest::{Bounds, ColumnStats, PartitionStats};
 
 use crate::columnar::float_order::float_of_key;
+use crate::engine::aggregation::{OpenAggregate, to_numbers};
 use crate::engine::exchange::leaf_reader::PinnedPartition;
 use crate::engine::range_predicate::{RangePredicate, Term};
+use crate::engine::scan::predicate::over_own_columns;
 
 /// The share of rows that a condition of which nothing is known lets through; what DataFusion assumes.
 const UNKNOWN_SHARE: f64 = 0.2;
@@ -25,6 +31,11 @@ const RANGE_SHARE: f64 = 0.33;
 const EQUAL_SHARE: f64 = 0.02;
 /// Of one site's name or number: a day has some hundreds.
 const SITE_SHARE: f64 = 0.002;
+
+/// Values of a key that sorts measurements into classes: the index has six.
+const CLASSES: f64 = 6.0;
+/// Days whose groups a holder is taken to make one.
+const DAYS_MERGED: usize = 8;
 
 /// What a leaf asks.
 pub enum LeafRequest<'a> {
@@ -78,6 +89,56 @@ pub fn leaf_statistics(
         num_rows: if is_exact { Precision::Exact(rows) } else { Precision::Inexact(rows) },
         total_byte_size: Precision::Inexact(bytes),
         column_statistics: projection.iter().map(told).collect(),
+    }
+}
+
+/// The groups that holders give for each row, from 0 to 1. A site has a row an hour, so that is 1 by site and hour, and a
+/// 24th by site and day.
+pub fn groups_per_row(aggregate: &OpenAggregate, partitions: &[PinnedPartition], table: &SchemaRef) -> f64 {
+    let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
+    let hours = 24 * partitions.len().min(DAYS_MERGED);
+    let spreads: Vec<_> = aggregate.keys.iter().map(|key| KeySpread::of(key, stats, hours, table)).collect();
+    let (keys, further) = spreads.split_at(spreads.len() - aggregate.further_keys);
+    let with = |one: &Option<KeySpread>| {
+        let keys = keys.iter().chain([one]).flatten();
+        let sites = if keys.clone().any(|key| key.is_of_site) { 1.0 } else { SITE_SHARE };
+        sites * keys.map(|key| key.values).product::<f64>() / hours as f64
+    };
+    further.iter().map(with).sum::<f64>().max(with(&None)).min(1.0)
+}
+
+/// How finely a key divides rows.
+struct KeySpread {
+    /// Whether it tells sites apart.
+    is_of_site: bool,
+    /// That it has in the rows of one site and parameter.
+    values: f64,
+}
+
+impl KeySpread {
+    /// Over so many hours; `None` if it cannot be told.
+    fn of(key: &Arc<dyn PhysicalExpr>, stats: &PartitionStats, hours: usize, table: &SchemaRef) -> Option<KeySpread> {
+        let is_class = key.is::<CaseExpr>() || matches!(key.data_type(table).ok()?, DataType::Boolean | DataType::Int8);
+        let (key, columns) = over_own_columns(key, table).ok()?;
+        let is_time = |column: &usize| table.field(*column).data_type().is_temporal();
+        let values = match columns.as_slice() {
+            _ if is_class => CLASSES,
+            [time] if is_time(time) => {
+                let seconds = Int64Array::from_iter_values((0..hours as i64).map(|hour| hour * 3600));
+                let times = vec![cast(&seconds, table.field(*time).data_type()).ok()?];
+                let times = RecordBatch::try_new(Arc::new(table.project(&columns).ok()?), times).ok()?;
+                let values = to_numbers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
+                values.as_primitive::<Int64Type>().iter().collect::<BTreeSet<_>>().len() as f64
+            }
+            _ if columns.iter().any(|column| is_time(column) || table.field(*column).is_nullable()) => {
+                1.0 / EQUAL_SHARE
+            }
+            _ => {
+                let is_listed = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
+                return Some(KeySpread { is_of_site: !columns.iter().all(is_listed), values: 1.0 });
+            }
+        };
+        Some(KeySpread { is_of_site: false, values })
     }
 }
 

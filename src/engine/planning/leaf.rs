@@ -24,7 +24,8 @@ use overlay_ingest::PartitionId;
 use super::estimate::{LeafRequest, leaf_statistics};
 use crate::api::answer::NodeWork;
 use crate::columnar::RowSlice;
-use crate::engine::exchange::leaf_reader::{LeafSpec, QueryContext, Reader};
+use crate::engine::aggregation::{OpenAggregate, PartialAggregate};
+use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext, Reader};
 use crate::engine::message::{PartialStage, ScanPath, ZoneScan};
 use crate::engine::range_predicate::RangePredicate;
 use crate::engine::storage::count_index;
@@ -78,14 +79,18 @@ impl OverlayScanExec {
     /// # Errors
     /// For a stage that holders would refuse.
     pub fn with_stage(&self, stage: PartialStage) -> Result<OverlayScanExec> {
-        let relay = &self.context.relay;
         let schema = match &stage {
-            PartialStage::Aggregate(aggregate) => aggregate.open(&relay.functions, &relay.schema)?.schema,
+            PartialStage::Aggregate(aggregate) => self.open(aggregate)?.schema,
             PartialStage::Top(_) => Arc::clone(&self.spec.schema),
         };
         let scan = ZoneScan { stage: Some(Arc::new(stage)), ..self.spec.scan.as_ref().clone() };
         let spec = LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() };
         Ok(OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone()))
+    }
+
+    /// The aggregate as holders would read it; fails if they would refuse it.
+    pub fn open(&self, aggregate: &PartialAggregate) -> Result<OpenAggregate> {
+        aggregate.open(&self.context.relay.functions, self.table_schema())
     }
 
     /// Whether holders may be given a part of the plan: they have none yet, all rows are wanted, and of each some
@@ -124,6 +129,11 @@ impl OverlayScanExec {
     /// The partitions that are read.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.spec.partitions.iter().map(|partition| partition.id)
+    }
+
+    /// The same with what is known of them.
+    pub fn pinned(&self) -> &[PinnedPartition] {
+        &self.spec.partitions
     }
 
     /// The partitions that the statistics ruled out.
@@ -165,6 +175,28 @@ impl OverlayScanExec {
             format!("{node}: {rows_scanned} rows, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent")
         };
         work.iter().map(of_node).collect()
+    }
+
+    /// What it will give, at a guess.
+    pub fn expected(&self) -> &Arc<Statistics> {
+        self.statistics.get_or_init(|| {
+            let schema = &self.context.relay.schema;
+            let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::of(predicate, schema));
+            let asked = match &conjunction {
+                None => LeafRequest::Everything,
+                Some(Some(conjunction)) => LeafRequest::Rows(conjunction),
+                Some(None) => LeafRequest::SomeRows,
+            };
+            let LeafSpec { partitions, scan, limit, .. } = &self.spec;
+            let of_rows = leaf_statistics(partitions, &asked, schema, &scan.projection, *limit);
+            Arc::new(match scan.stage {
+                None => of_rows,
+                // There are no more than there were.
+                Some(_) => {
+                    Statistics { num_rows: of_rows.num_rows.to_inexact(), ..Statistics::new_unknown(&self.spec.schema) }
+                }
+            })
+        })
     }
 
     /// Rows of the partitions that are read, where all are known.
@@ -253,25 +285,7 @@ impl ExecutionPlan for OverlayScanExec {
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        let told = self.statistics.get_or_init(|| {
-            let schema = &self.context.relay.schema;
-            let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::of(predicate, schema));
-            let asked = match &conjunction {
-                None => LeafRequest::Everything,
-                Some(Some(conjunction)) => LeafRequest::Rows(conjunction),
-                Some(None) => LeafRequest::SomeRows,
-            };
-            let LeafSpec { partitions, scan, limit, .. } = &self.spec;
-            let of_rows = leaf_statistics(partitions, &asked, schema, &scan.projection, *limit);
-            Arc::new(match scan.stage {
-                None => of_rows,
-                // There are no more than there were.
-                Some(_) => {
-                    Statistics { num_rows: of_rows.num_rows.to_inexact(), ..Statistics::new_unknown(&self.spec.schema) }
-                }
-            })
-        });
-        Ok(Arc::clone(told))
+        Ok(Arc::clone(self.expected()))
     }
 
     fn fetch(&self) -> Option<usize> {

@@ -246,7 +246,7 @@ impl Matches {
 }
 
 /// A predicate over the table as one over only the columns that it asks about, with their places in the table.
-pub(super) fn over_own_columns(
+pub(crate) fn over_own_columns(
     predicate: &Arc<dyn PhysicalExpr>,
     schema: &SchemaRef,
 ) -> Result<(Arc<dyn PhysicalExpr>, Vec<usize>)> {

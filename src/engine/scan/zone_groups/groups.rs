@@ -60,8 +60,8 @@ struct RowSpan {
 }
 
 impl Groups {
-    pub fn of(zone: &ZoneRows, matches: &Matches, keys: &[Values]) -> Result<Groups> {
-        let keys = keys.iter().map(Values::codes).collect::<Result<Vec<_>>>()?;
+    pub fn of<'a>(zone: &ZoneRows, matches: &Matches, keys: impl Iterator<Item = &'a Values>) -> Result<Groups> {
+        let keys = keys.map(Values::codes).collect::<Result<Vec<_>>>()?;
         // A day has one date: what is the same in all rows tells no groups apart.
         let keys: Vec<KeyCodes<'_>> = keys.into_iter().filter(|key| key.count > 1).collect();
         // What is looked at one by one: all rows together, runs, or rows.

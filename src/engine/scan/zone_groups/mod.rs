@@ -8,8 +8,8 @@ mod groups;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
-use arrow::compute::take;
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
+use arrow::compute::{cast, concat, take};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use datafusion::common::HashMap;
 use datafusion::error::{DataFusionError, Result};
@@ -30,8 +30,10 @@ use crate::engine::storage::pre_aggregates::{PreAggregates, StateColumn};
 const TABLE_MAX: usize = 1 << 16;
 
 /// A partial aggregate, ready to be applied to zones.
+#[derive(Debug)]
 pub struct ZoneGroups {
     keys: Vec<Operand>,
+    further_keys: usize,
     states: Vec<(OpenState, Option<Operand>)>,
     table: SchemaRef,
     /// Of what is given.
@@ -41,6 +43,7 @@ pub struct ZoneGroups {
 }
 
 /// An expression over only the columns that it asks about, which are these.
+#[derive(Debug)]
 struct Operand {
     expr: Arc<dyn PhysicalExpr>,
     columns: Vec<usize>,
@@ -78,7 +81,7 @@ impl ZoneGroups {
             let (expr, columns) = over_own_columns(expr, table)?;
             Ok(Operand { expr, schema: Arc::new(table.project(&columns)?), columns })
         };
-        let OpenAggregate { keys, states, schema } = open;
+        let OpenAggregate { keys, further_keys, states, schema } = open;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
         let states = states.into_iter().map(|state| {
             // Small whole numbers are asked for as floats or as wide ones; they are added up as they are.
@@ -90,7 +93,7 @@ impl ZoneGroups {
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let pre_aggregated = pre_aggregated(&keys, &states, table);
-        Ok(ZoneGroups { keys, states, table: Arc::clone(table), schema, pre_aggregated })
+        Ok(ZoneGroups { keys, further_keys, states, table: Arc::clone(table), schema, pre_aggregated })
     }
 
     /// Of the states.
@@ -117,14 +120,18 @@ impl ZoneGroups {
             let mut columns: Vec<usize> = self.operands().flat_map(|operand| &operand.columns).copied().collect();
             columns.sort_unstable();
             columns.dedup();
-            let wanted = zone.select(&columns, matches.kept(), false)?;
-            let mut by_column = vec![None; self.table.fields().len()];
-            for (column, values) in columns.iter().zip(wanted.columns()) {
-                by_column[*column] = Some(Arc::clone(values));
-            }
-            let rows = ZoneRows::of_columns(&self.table, by_column, wanted.num_rows());
-            self.group(&rows, &Matches::all(&rows))
+            self.of_batch(&zone.select(&columns, matches.kept(), false)?, &columns)
         })
+    }
+
+    /// The states of rows that have these columns of the table. Fails as [`ZoneGroups::of`] does.
+    pub fn of_batch(&self, rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
+        let mut by_column = vec![None; self.table.fields().len()];
+        for (column, values) in columns.iter().zip(rows.columns()) {
+            by_column[*column] = Some(Arc::clone(values));
+        }
+        let rows = ZoneRows::of_columns(&self.table, by_column, rows.num_rows());
+        self.group(&rows, &Matches::all(&rows))
     }
 
     /// The states of all rows of a zone without a look at them, if they were kept.
@@ -145,20 +152,67 @@ impl ZoneGroups {
 
     fn group(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
         let keys = self.keys.iter().map(|key| key.values(zone)).collect::<Result<Vec<_>>>()?;
-        let groups = Groups::of(zone, matches, &keys)?;
+        let sets = self.grouping_sets(zone, matches, &keys)?;
+        let count: usize = sets.iter().map(|set| set.groups.rows.len()).sum();
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
         let runs = RunOfRow::new(zone);
-        for key in &keys {
-            let places = groups.rows.iter().map(|row| key.place(*row as usize, &runs) as u32);
-            let values = take(&key.values, &UInt32Array::from_iter_values(places), None)?;
+        for (place, key) in keys.iter().enumerate() {
+            let mut places = UInt32Builder::with_capacity(count);
+            for GroupingSet { keys, groups } in &sets {
+                match keys.contains(&place) {
+                    true => places.append_slice(&key.places_of(&groups.rows, &runs)),
+                    false => places.append_nulls(groups.rows.len()),
+                }
+            }
+            let values = take(&key.values, &places.finish(), None)?;
             columns.push(if values.as_any_dictionary_opt().is_some() { values } else { to_numbers(&values)? });
         }
+        // Rows are added up in the first set alone.
         for (state, argument) in &self.states {
             let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
-            groups.add_up(state, argument.as_ref(), &runs, &mut columns)?;
+            let before = columns.len();
+            sets[0].groups.add_up(state, argument.as_ref(), &runs, &mut columns)?;
+            for column in columns[before..].iter_mut().filter(|column| column.len() < count) {
+                *column = padded(column, state.kind, count)?;
+            }
         }
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
+
+    /// At least one. The sites and the hours of a day are some hundred groups one after the other, and one for every row
+    /// together.
+    fn grouping_sets(&self, zone: &ZoneRows, matches: &Matches, values: &[Values]) -> Result<Vec<GroupingSet>> {
+        let by = |keys: Vec<usize>| {
+            let groups = Groups::of(zone, matches, keys.iter().map(|key| &values[*key]))?;
+            Ok(GroupingSet { keys, groups })
+        };
+        let further = values.len() - self.further_keys..values.len();
+        if further.len() > 1 && values[further.clone()].iter().any(|key| !matches!(key.places, Places::Runs)) {
+            let sets = further.clone().map(|key| by((0..further.start).chain([key]).collect()));
+            let sets = sets.collect::<Result<Vec<_>>>()?;
+            // No reader believes that a zone has more groups than rows.
+            if sets.iter().map(|set| set.groups.rows.len()).sum::<usize>() <= matches.rows {
+                return Ok(sets);
+            }
+        }
+        Ok(vec![by((0..values.len()).collect())?])
+    }
+}
+
+/// The groups by some of the keys, which are named by their places.
+struct GroupingSet {
+    keys: Vec<usize>,
+    groups: Groups,
+}
+
+/// A column of a state for so many groups, the last of which have no rows.
+fn padded(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef> {
+    let missing = groups - column.len();
+    let nothing = match kind {
+        StateKind::Count | StateKind::Sum => cast(&Int64Array::from_value(0, missing), column.data_type())?,
+        StateKind::Min | StateKind::Max => new_null_array(column.data_type(), missing),
+    };
+    Ok(concat(&[column, &nothing])?)
 }
 
 /// The names of the states' columns, if the key is the parameter and they are of measurements as the table has them.
@@ -238,11 +292,11 @@ impl Values {
         })
     }
 
-    fn place(&self, row: usize, runs: &RunOfRow) -> usize {
+    fn places_of(&self, rows: &[u32], runs: &RunOfRow) -> Vec<u32> {
         match &self.places {
-            Places::Rows => row,
-            Places::Runs => runs.of(row),
-            Places::Codes(codes) => usize::from(codes[row]),
+            Places::Rows => rows.to_vec(),
+            Places::Runs => runs.of(rows),
+            Places::Codes(codes) => rows.iter().map(|row| u32::from(codes[*row as usize])).collect(),
         }
     }
 
@@ -285,8 +339,17 @@ impl RunOfRow {
         RunOfRow { starts: zone.rows_of_runs().skip(1).map(|rows| rows.start as u32).collect(), rows: zone.len() }
     }
 
-    fn of(&self, row: usize) -> usize {
-        self.starts.partition_point(|start| *start as usize <= row)
+    fn of(&self, rows: &[u32]) -> Vec<u32> {
+        let mut run = 0;
+        let runs = rows.iter().map(|row| {
+            // Where each run is a group it is the next one.
+            run = match self.starts.get(run..run + 2) {
+                Some([start, end]) if (start..end).contains(&row) => run + 1,
+                _ => self.starts.partition_point(|start| start <= row),
+            };
+            run as u32
+        });
+        runs.collect()
     }
 
     fn of_each_row(&self) -> Vec<u32> {
