@@ -16,7 +16,7 @@ use arrow::datatypes::{DataType, Schema, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, Literal};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, Literal};
 use overlay_ingest::{ColumnStats, PartitionStats};
 
 use crate::columnar::float_order::order_key;
@@ -75,6 +75,12 @@ impl RangePredicate {
             }
             let constant = binary.left().downcast_ref::<Literal>()?;
             return self.compare(binary.right(), binary.op().swap()?, constant.value(), schema);
+        }
+        if let Some(present) = predicate.downcast_ref::<IsNotNullExpr>() {
+            let column = present.arg().downcast_ref::<Column>()?.index();
+            let data_type = schema.fields().get(column)?.data_type();
+            let is_number = matches!(data_type, DataType::Float64 | DataType::Int16 | DataType::Int8);
+            return is_number.then(|| self.insert_number(column, i64::MIN, i64::MAX));
         }
         let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
         let column = text_column(list.expr(), schema)?;

@@ -57,12 +57,15 @@ const TOTALS: [&str; 28] = [
     "max(agency)",
 ];
 
-const CONDITIONS: [&str; 10] = [
+const CONDITIONS: [&str; 13] = [
     "true",
     "parameter = 'OZONE'",
     "parameter = 'OZONE' AND concentration > 20",
     "concentration BETWEEN 3 AND 17.5",
     "concentration IS NULL",
+    "concentration IS NOT NULL AND category IS NOT NULL",
+    "full_aqs_id LIKE '%3%' AND nullif(parameter, 'CO') <> 'NO2'",
+    "aqi <> 7 AND site_name > 'H' AND 100 / (aqi - 7) > 2",
     "length(unit) = 3 AND aqi < 44",
     "utc >= TIMESTAMP '2020-08-16 07:00:00'",
     "aqi IN (3, 5, 8, 13, 21, 34, 55) OR latitude > 40",

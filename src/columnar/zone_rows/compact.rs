@@ -14,7 +14,7 @@ use crate::columnar::dictionary_column::DictionaryColumn;
 
 /// Whether a column describes what is measured where: it is never missing, and no time. Such columns stay the same over
 /// a site's day; where one of them changes, a new run begins.
-fn is_by_run(field: &Field) -> bool {
+pub fn is_by_run(field: &Field) -> bool {
     !field.is_nullable() && !matches!(field.data_type(), DataType::Timestamp(..))
 }
 

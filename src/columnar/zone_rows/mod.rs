@@ -28,6 +28,7 @@ use crate::columnar::encoding::row_block;
 use crate::columnar::encoding::row_block::{RowBlock, RowsByRun};
 
 use compact::compact;
+pub use compact::is_by_run;
 use picked::Selection;
 
 /// Some rows of a partition, without copying them.

@@ -153,6 +153,7 @@ fn share(term: &Term, stats: &PartitionStats, schema: &Schema) -> f64 {
             any_of.iter().filter(|text| texts.contains(text)).count() as f64 / texts.len().max(1) as f64
         }
         (Term::Text { any_of, .. }, _) => (any_of.len() as f64 * SITE_SHARE).min(1.0),
+        (Term::Number { low: i64::MIN, high: i64::MAX, .. }, _) => 1.0,
         (Term::Number { low, high, .. }, _) if field.is_nullable() => {
             if low == high {
                 EQUAL_SHARE

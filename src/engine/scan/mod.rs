@@ -5,6 +5,7 @@
 //! results are taken in the order of the zones. A job that is lost or panics is an error, never the end of the stream.
 //! Cancel is noticed between two zones. A zone that its bounds or its index decide is told without a job.
 
+mod by_run;
 pub mod cache_count;
 pub mod evaluation;
 mod from_file;

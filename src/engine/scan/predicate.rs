@@ -16,6 +16,7 @@ use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 
+use super::by_run::RunPredicate;
 use super::guarded;
 use crate::columnar::encoding::EncodeError;
 use crate::columnar::encoding::row_block::RowBlock;
@@ -66,6 +67,8 @@ pub struct ZoneFilter {
     predicate_of_columns: Option<(Arc<dyn PhysicalExpr>, Vec<usize>)>,
     /// The predicate as plain comparisons, where it is of that form and the path allows it.
     conjunction: Option<RangePredicate>,
+    /// Of one that is not, where the path allows it.
+    by_run: Option<RunPredicate>,
     /// Made when it is first asked for: plain comparisons do without.
     pruning: OnceLock<Option<PruningPredicate>>,
     schema: SchemaRef,
@@ -91,11 +94,14 @@ impl ZoneFilter {
         };
         let predicate_of_columns =
             predicate.as_ref().map(|predicate| over_own_columns(predicate, schema)).transpose()?;
+        let evaluated = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
+        let by_run = evaluated.and_then(|predicate| RunPredicate::of(predicate, schema));
         let pruning = OnceLock::new();
         Ok(ZoneFilter {
             predicate,
             predicate_of_columns,
             conjunction,
+            by_run,
             pruning,
             schema: Arc::clone(schema),
             projection,
@@ -143,6 +149,9 @@ impl ZoneFilter {
     /// The rows of a zone that match, evaluated by DataFusion over the columns that it asks about.
     pub fn apply(&self, zone: &ZoneRows) -> Result<Matches> {
         let Some((predicate, columns)) = &self.predicate_of_columns else { return Ok(Matches::all(zone)) };
+        if let Some(mask) = self.by_run.as_ref().and_then(|predicate| predicate.mask(zone)) {
+            return Ok(Matches::of(mask));
+        }
         let batch = zone.select(columns, None, false)?;
         let mask = guarded::evaluate(predicate, &batch);
         let mask = mask.map_err(|error| EvaluationError::of(predicate, &batch, error))?;
