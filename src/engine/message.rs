@@ -16,6 +16,7 @@ use crate::engine::aggregation::PartialAggregate;
 use crate::engine::wire_predicate::WirePredicate;
 use crate::routing::assignment::Order;
 use crate::routing::{Load, NodeId, Team};
+use crate::scheduling::share::{Flow, Share};
 
 /// One running process: an id and the start of it that is meant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +82,13 @@ pub struct ScanRequest {
     pub scan: Arc<ZoneScan>,
     /// No more rows than this are wanted.
     pub limit: Option<u64>,
+}
+
+impl ScanRequest {
+    /// Whose turns its work takes.
+    pub fn share(&self) -> Share {
+        Share { flow: Flow(self.team.clone()), client: self.client, query: self.query, weight: self.weight }
+    }
 }
 
 /// A part of a plan that each holder carries out on each of its zones, so that fewer rows travel.

@@ -20,6 +20,8 @@ use crate::engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use crate::engine::scan::Output;
 use crate::routing::trace::{TraceHop, TraceRequest};
 use crate::routing::{self, Load, NodeId};
+use crate::scheduling::cpu_pool::CpuPool;
+use crate::scheduling::fairness::{Cost, Share};
 use crate::scheduling::stop::{Stop, StopReason};
 use crate::transport::peer::PeerLinks;
 use crate::transport::services::{
@@ -31,6 +33,9 @@ const SCANS_MAX: usize = 1000;
 /// How long the process that a link was made with may take to show that it is still there.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
+/// Less leaves at once: to wait for a turn would cost more than to send it.
+const IN_TURN_BYTES_MIN: u64 = 16 << 10;
+
 /// Serves neighbours.
 pub struct Peers {
     pub copies: Arc<CopyExchange>,
@@ -39,6 +44,7 @@ pub struct Peers {
     pub links: Arc<PeerLinks>,
     pub adopted: Arc<AdoptedLinks>,
     pub tracer: Tracer,
+    pub pool: CpuPool,
     /// How busy this node is.
     pub load: Arc<dyn Fn() -> Load + Send + Sync>,
 }
@@ -106,7 +112,8 @@ impl PeerService for Peers {
                 stop.set(StopReason::Deadline);
             }
         }));
-        let messages = self.relay.run(request, stop, Output::ForPeer);
+        let share = request.share();
+        let messages = in_turns(self.relay.run(request, stop, Output::ForPeer), self.pool.clone(), share);
         let held_until_dropped = (running, timer);
         let (me, load, node) = (me.clone(), Arc::clone(&self.load), Arc::clone(&self.node));
         Ok(messages
@@ -160,6 +167,23 @@ impl PeerService for Peers {
         let (seen, entries) = (own.lacks_of(&news.seen), own.lacked_by(&news.seen));
         SharedNews { seen, entries, joined: membership.joined() }
     }
+}
+
+/// Rows leave in their team's turn, those that are only passed on as well.
+fn in_turns(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
+    let sent = messages.then(move |message| {
+        let (pool, share) = (pool.clone(), share.clone());
+        async move {
+            if let ScanMessage::Zones(answers) = &message
+                && let bytes @ IN_TURN_BYTES_MIN.. =
+                    answers.iter().map(|answer| answer.payload.bytes_sent()).sum::<u64>()
+            {
+                pool.turn_to_send(&share, Cost::sent(bytes).core_time()).await;
+            }
+            message
+        }
+    });
+    sent.boxed()
 }
 
 /// The load without the scan that ends with the word that carries it.

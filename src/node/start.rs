@@ -141,6 +141,7 @@ impl Node {
             links: Arc::clone(&links),
             adopted: Arc::clone(&adopted),
             tracer: tracer.clone(),
+            pool: runner.pool.clone(),
             load: {
                 let runner = Arc::clone(&runner);
                 Arc::new(move || runner.load())

@@ -193,6 +193,18 @@ impl CpuPool {
         self.0.state().turns.charge(share, cost);
     }
 
+    /// Waits until the share may send what costs so much, and charges it. Sending is done by threads that take no turns,
+    /// on the same cores; so it waits while flows that were served less have work here, and else not at all.
+    pub async fn turn_to_send(&self, share: &Share, cost: Duration) {
+        if self.0.state().turns.is_for_another_flow(share) {
+            // Not a `Turn`, which a reader that stops would hold.
+            let (tell, told) = oneshot::channel::<()>();
+            self.resume(share, Box::new(move || drop(tell)));
+            let _has_come = told.await;
+        }
+        self.charge(share, cost);
+    }
+
     /// What a turn takes on average, the last ones counting most; none before the first.
     pub fn average(&self) -> Option<Duration> {
         self.0.state().average

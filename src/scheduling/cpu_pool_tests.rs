@@ -208,3 +208,23 @@ fn who_was_served_less_gets_a_short_turn_beside_the_others() {
     drop((second, third, long));
     assert_eq!(pool.load(), (0, 0));
 }
+
+#[test]
+fn sending_waits_for_flows_that_were_served_less_and_for_nothing_else() {
+    let (pool, _time_stands_still) = pool_that_is_told_the_time();
+    let release = hold(&pool);
+    let (sender, other) = (share("a", 1), share("b", 2));
+    let (done, order) = mpsc::channel();
+    let spawn = |share: &Share| {
+        let (done, query) = (done.clone(), share.query.0);
+        pool.spawn(share, Box::new(move || done.send(query).expect("the test waits")));
+    };
+    spawn(&sender);
+    pool.turn_to_send(&sender, Duration::from_secs(1)).now_or_never().expect("only its own work waits");
+    (0..3).for_each(|_| spawn(&other));
+    let mut more = Box::pin(pool.turn_to_send(&sender, Duration::ZERO));
+    assert!(more.as_mut().now_or_never().is_none());
+    drop((release, done));
+    assert_eq!(order.iter().collect::<Vec<u128>>(), [2, 2, 2, 1]);
+    more.now_or_never().expect("its turn has come");
+}

@@ -29,7 +29,6 @@ use crate::moment::Moment;
 use crate::routing::NodeId;
 use crate::routing::assignment::{Branch, split};
 use crate::scheduling::executor::{Clock, ScanPool};
-use crate::scheduling::share::{Flow, Share};
 use crate::scheduling::stop::{Stop, StopReason};
 
 /// What each hop keeps for itself of the time left, so that its report arrives before the asker gives up.
@@ -184,7 +183,7 @@ impl ScanRun {
         Some(StateMerge {
             groups: Arc::new(groups),
             pool: Arc::clone(&self.relay.pool),
-            share: self.share(),
+            share: self.request.share(),
             work_clock: Arc::clone(&self.relay.work_clock),
             partitions: self.partitions.clone(),
             time_left: time_left.saturating_sub(HOP_MARGIN),
@@ -206,11 +205,6 @@ impl ScanRun {
     /// Whether the reader is another node.
     fn is_asked_from_afar(&self) -> bool {
         self.request.hops.len() > 1
-    }
-
-    fn share(&self) -> Share {
-        let ScanRequest { team, client, query, weight, .. } = &self.request;
-        Share { flow: Flow(team.clone()), client: *client, query: *query, weight: *weight }
     }
 
     /// This node's own partitions.
@@ -249,7 +243,7 @@ impl ScanRun {
         let jobs = ScanJobs {
             me: self.relay.me.clone(),
             pool: Arc::clone(&self.relay.pool),
-            share: self.share(),
+            share: self.request.share(),
             work_clock: Arc::clone(&self.relay.work_clock),
             filter,
             stage,

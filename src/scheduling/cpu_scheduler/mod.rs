@@ -159,6 +159,11 @@ impl<T> CpuScheduler<T> {
             || queries.and_then(Level::first) != Some(&query)
     }
 
+    /// Whether the next turn goes to another flow than the share's.
+    pub fn is_for_another_flow(&self, share: &Share) -> bool {
+        self.lanes.first().is_some_and(|lane| *lane != members(share).0)
+    }
+
     /// A turn has ended, and took so long.
     pub fn done(&mut self, ticket: Ticket, took: Duration) {
         let Ticket { lane, client, query, charged } = ticket;

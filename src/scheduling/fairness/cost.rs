@@ -32,6 +32,11 @@ impl Cost {
         Cost { cpu, ..Cost::default() }
     }
 
+    /// Bytes sent alone.
+    pub fn sent(bytes_sent: u64) -> Cost {
+        Cost { bytes_sent, ..Cost::default() }
+    }
+
     /// The whole cost as time of a core.
     pub fn core_time(&self) -> Duration {
         let sent = Duration::from_nanos(self.bytes_sent.saturating_mul(NANOS_PER_BYTE_SENT));
