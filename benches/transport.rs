@@ -104,6 +104,8 @@ impl ClientService for Ready {
         not_here()
     }
 
+    fn bill_sent(&self, _: QueryId, _: u64) {}
+
     async fn compute(&self, _: QueryId, _: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
         not_here()
     }

@@ -20,6 +20,10 @@ use crate::columnar::encoding::row_block::message::PackedEncoding;
 use crate::columnar::encoding::{ChunkMeta, Encoding, schema};
 use crate::delivery::message::ChunkMessage;
 
+/// An answer of no more is read by the thread that sends it: that takes less than to hand it to another.
+const READ_HERE_ROWS: u64 = 32;
+const READ_HERE_BYTES: usize = 4 << 10;
+
 /// Reads the answer to a query, which must have been asked for as packed rows. Dropped before the end it gives the
 /// query up, if that is what the query says.
 pub struct AnswerRows {
@@ -70,20 +74,26 @@ impl AnswerRows {
             Some(schema) => Arc::clone(schema),
             None => schema::decode_schema(&message.schema).map_err(|error| broken(&error))?,
         };
-        self.schema = Some(Arc::clone(&schema));
+        let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
         let ChunkMessage { data, chunks, footer, .. } = message;
         if let Some(left) = &mut self.chunks_left {
             *left = left.saturating_sub(chunks.len() as u64);
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
+        // Where a chunk ends is nobody's concern here: rows that come together are one batch.
+        let (rows, bytes) = chunks.iter().fold((0, 0), |sum, chunk| (sum.0 + chunk.rows, sum.1 + chunk.bytes));
+        let is_little = is_first && is_last && rows <= READ_HERE_ROWS && data.len() <= READ_HERE_BYTES;
         let read = move || {
-            // Where a chunk ends is nobody's concern here: rows that come together are one batch.
-            let (rows, bytes) = chunks.iter().fold((0, 0), |sum, chunk| (sum.0 + chunk.rows, sum.1 + chunk.bytes));
             let together = chunks.last().map(|last| ChunkMeta { rows, bytes, ..*last });
             let batches = PackedEncoding.decode(&data.joined(), together.as_slice(), &schema);
             make(AnswerPart { batches: batches.map_err(|error| broken(&error))?, schema, footer, is_last })
         };
-        self.in_turn(read).await?
+        if is_little { read() } else { self.in_turn(read).await? }
+    }
+
+    /// So many bytes were made of the rows, and are sent now.
+    pub fn bill_sent(&self, bytes: usize) {
+        self.service.bill_sent(self.id, bytes as u64);
     }
 
     /// Computes it on the node's CPU pool, in turn with its other work, and bills it to the query.

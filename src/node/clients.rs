@@ -72,6 +72,10 @@ impl ClientService for ClientApi {
         let _ = self.queries.cancel(id);
     }
 
+    fn bill_sent(&self, id: QueryId, bytes: u64) {
+        self.queries.bill_sent(id, bytes);
+    }
+
     async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
         self.queries.compute(id, work).await
     }

@@ -169,6 +169,10 @@ impl ClientService for ForwardedQueries {
         }
     }
 
+    fn bill_sent(&self, id: QueryId, bytes: u64) {
+        self.own.bill_sent(id, bytes);
+    }
+
     async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
         self.own.compute(id, work).await
     }

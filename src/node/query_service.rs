@@ -385,6 +385,7 @@ impl QueryService {
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
         let (now, bytes) = (node.now(), data.len() as u64);
         self.runner.registry().encoded(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
+        self.runner.pool.charge(&share, Cost::sent(bytes).core_time());
         node.traffic().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
         Ok(ChunkMessage { chunks: metas, checksum: data.checksum(), data, partial, schema: head, total_chunks, footer })
     }
@@ -421,6 +422,12 @@ impl QueryService {
         let ((), cpu) = self.in_turn(&share, work).await?;
         self.runner.registry().charge(id, Cost::cpu(cpu), 0);
         Ok(())
+    }
+
+    /// Bills a query for what a front end sends.
+    pub fn bill_sent(&self, id: QueryId, bytes: u64) {
+        self.runner.registry().charge(id, Cost::sent(bytes), 0);
+        self.runner.pool.charge(&self.runner.turn_share(id), Cost::sent(bytes).core_time());
     }
 
     fn encode_failure(&self, error: &dyn std::error::Error) -> Failure {

@@ -338,6 +338,9 @@ pub trait ClientService: Send + Sync + 'static {
     /// Computes something for a query, in turn with the node's other work, and bills it.
     async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure>;
 
+    /// Bills a query for bytes that a front end sends: in its format rows take many times what they took to get there.
+    fn bill_sent(&self, id: QueryId, bytes: u64);
+
     /// How far a query is.
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure>;
 

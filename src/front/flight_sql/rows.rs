@@ -206,6 +206,7 @@ pub fn of_query(service: &Service, ticket: QueryTicket) -> FlightStream<RowMessa
         let (mut rows, writer) = state?;
         Some(match next_messages(&mut rows, writer, ticket.dictionaries).await {
             Ok((messages, writer)) => {
+                rows.bill_sent(messages.iter().map(RowMessage::encoded_len).sum());
                 let messages: VecDeque<_> = messages.into_iter().map(Ok).collect();
                 (messages, writer.map(|writer| (rows, Some(writer))))
             }

@@ -423,6 +423,7 @@ impl EncodedAnswer {
         });
         let (encoder, bytes, left) = written.await??;
         self.encoder = Some(encoder);
+        self.rows.bill_sent(bytes.len());
         Ok((bytes, left))
     }
 }
