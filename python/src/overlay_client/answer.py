@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +35,46 @@ class Coverage:
     @property
     def is_complete(self) -> bool:
         return self.status == "ready"
+
+
+class _Reading:
+    """The streams of one answer, which several threads may read at the same time."""
+
+    def __init__(
+        self, open_stream: Callable[[pyarrow.flight.Ticket], pyarrow.flight.FlightStreamReader], progress: Progress
+    ) -> None:
+        self._open = open_stream
+        self._progress = progress
+        self._lock = threading.Lock()
+        self._unfinished: list[pyarrow.flight.FlightStreamReader] = []
+        self._has_ended = False
+        #: As the last part says it.
+        self.coverage: Coverage | None = None
+
+    def rows(self, ticket: pyarrow.flight.Ticket) -> Iterator[pa.RecordBatch]:
+        stream = call(lambda: self._open(ticket))
+        with self._lock:
+            self._unfinished.append(stream)
+            if self._has_ended:
+                stream.cancel()
+        while (message := call(lambda: next(stream, None))) is not None:
+            if message.app_metadata is not None:
+                end = json.loads(message.app_metadata.to_pybytes())
+                self.coverage = Coverage(end["status"], end["rows"], end["coverage"])
+            if message.data is not None and message.data.num_rows > 0:
+                with self._lock:
+                    self._progress.add(message.data.num_rows)
+                yield message.data
+        with self._lock:
+            self._unfinished.remove(stream)
+
+    def end(self) -> None:
+        """Also if left early, or interrupted: what nobody reads is not computed either."""
+        with self._lock:
+            self._has_ended = True
+            self._progress.end()
+            for stream in self._unfinished:
+                stream.cancel()
 
 
 class Answer:
@@ -67,40 +109,28 @@ class Answer:
         return self._coverage
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
+        with self._reading() as reading:
+            for part in self._info.endpoints:
+                yield from reading.rows(part.ticket)
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[_Reading]:
+        """All parts are to be read in it: only then is the answer whole."""
         if self._is_read:
             raise ValueError("an answer can be read once; ask again, or keep the table of to_arrow()")
         self._is_read = True
-        # A long answer that was there at once comes in parts.
-        parts = self._info.endpoints
-        progress = Progress(self._info.total_records)
+        reading = _Reading(self._open, Progress(self._info.total_records))
         try:
-            for part in parts:
-                yield from self._rows(part.ticket, progress)
+            yield reading
         finally:
-            progress.end()
-            if len(parts) > 1:
+            reading.end()
+            if len(self._info.endpoints) > 1:
                 # They would stay for who reads one again.
                 with contextlib.suppress(Exception):
                     self._cancel(self._info)
-        if self._coverage is None:
+        if reading.coverage is None:
             raise IncompleteAnswer("the answer ended without saying that it is whole", reason="NO_FOOTER")
-
-    def _rows(self, ticket: pyarrow.flight.Ticket, progress: Progress) -> Iterator[pa.RecordBatch]:
-        stream = call(lambda: self._open(ticket))
-        is_over = False
-        try:
-            while (message := call(lambda: next(stream, None))) is not None:
-                if message.app_metadata is not None:
-                    end = json.loads(message.app_metadata.to_pybytes())
-                    self._coverage = Coverage(end["status"], end["rows"], end["coverage"])
-                if message.data is not None and message.data.num_rows > 0:
-                    progress.add(message.data.num_rows)
-                    yield message.data
-            is_over = True
-        finally:
-            # Left early, or interrupted: what nobody reads is not computed either.
-            if not is_over:
-                stream.cancel()
+        self._coverage = reading.coverage
 
     def cancel(self) -> None:
         """Ends the query. Reading on raises an error."""
@@ -114,7 +144,19 @@ class Answer:
 
     def to_arrow(self) -> pa.Table:
         """All rows as an Arrow table."""
-        return pa.Table.from_batches(list(self), schema=self.schema)
+        # A long answer that was there at once comes in parts.
+        tickets = [part.ticket for part in self._info.endpoints]
+        with self._reading() as reading:
+
+            def read_all() -> list[pa.RecordBatch]:
+                if len(tickets) == 1:
+                    return list(reading.rows(tickets[0]))
+                with ThreadPoolExecutor(len(tickets), "overlay-part") as threads:
+                    parts = threads.map(lambda ticket: list(reading.rows(ticket)), tickets)
+                    return [batch for part in parts for batch in part]
+
+            batches = call(read_all)
+        return pa.Table.from_batches(batches, schema=self.schema)
 
     def to_pandas(self) -> pandas.DataFrame:
         """All rows as a pandas frame: times with their zone, and whole numbers that may be missing as such."""
