@@ -68,10 +68,10 @@ def clickhouse(parquet):
 
 
 @contextlib.contextmanager
-def overlay(binary, dataset, shipped, folder):
+def overlay(binary, dataset, shipped, folder, changes=None):
     """Starts the nodes of a shipped configuration; gives the Leader's address."""
     project = pathlib.Path(__file__).resolve().parent.parent
-    config = json.loads((project / "configs" / shipped).read_text())
+    config = json.loads((project / "configs" / shipped).read_text()) | (changes or {})
     root = os.path.abspath(dataset)
     config["dataset"] |= {"root": root, "cache": f"{folder}/cache"}
     config["state_dir"] = f"{folder}/state"
