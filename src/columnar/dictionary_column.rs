@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, PrimitiveArray};
+use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, NullBufferBuilder, PrimitiveArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType, Float64Type, Int16Type, Int64Type, TimeUnit, TimestampSecondType};
 
@@ -215,7 +215,15 @@ impl DictionaryColumn {
 
     /// The same with no value after the last, if some row has none: what each code that occurs stands for.
     pub fn table_of_codes(&self) -> ArrayRef {
-        if self.nulls { self.spell_out(self.value_count() + 1, |code| code) } else { self.table() }
+        if !self.nulls {
+            return self.table();
+        }
+        let mut nulls = NullBufferBuilder::new(self.values.len());
+        nulls.append_n_non_nulls(self.value_count());
+        nulls.append_null();
+        with_type!(self.values, typed => spelled_out(typed, typed.values().to_vec(), nulls.finish()), _ => {
+            unreachable!("only the types of `of` are coded")
+        })
     }
 
     /// The codes of these rows.
@@ -314,8 +322,19 @@ fn mark<C: Code>(codes: &[C], wanted: &Range<usize>, first_bit: usize, words: &m
         words[first_bit / 64] |= bits(head, first_bit % 64);
     }
     for (word, codes) in words[first_bit.div_ceil(64)..].iter_mut().zip(rest.chunks(64)) {
-        *word |= bits(codes, 0);
+        // Bytes are compared many at a time, which bits are not.
+        let mut truths = [0_u8; 64];
+        truths.iter_mut().zip(codes).for_each(|(truth, code)| *truth = u8::from(within(*code)));
+        *word |= packed(&truths);
     }
+}
+
+/// A bit for each byte, which is 0 or 1. The factor moves byte n of eight to bit 56 + n, and no two parts of the product
+/// meet.
+fn packed(truths: &[u8; 64]) -> u64 {
+    let (eights, _) = truths.as_chunks::<8>();
+    let byte = |place: usize| (u64::from_le_bytes(eights[place]).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+    u64::from_le_bytes(std::array::from_fn(byte))
 }
 
 /// Distinct values in the order of their first appearance, found by hashing.

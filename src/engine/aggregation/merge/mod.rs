@@ -147,7 +147,13 @@ impl DistinctKeys {
         match self {
             DistinctKeys::Numbers { ids, numbers } => {
                 let column = column.as_primitive::<Int64Type>();
-                Ok(column.iter().map(|number| number_of(ids, numbers, number)).collect())
+                // The day is the same in all groups of a zone.
+                let mut last = None;
+                let ids = column.iter().map(|number| match last {
+                    Some((same, id)) if same == number => id,
+                    _ => last.insert((number, number_of(ids, numbers, number))).1,
+                });
+                Ok(ids.collect())
             }
             DistinctKeys::Texts { ids, texts, null, known, text_bytes, .. } => {
                 let unread = || ArrowError::ComputeError("a key is no dictionary of texts".to_owned());

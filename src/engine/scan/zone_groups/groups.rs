@@ -102,7 +102,7 @@ impl Groups {
     fn by_code(mut codes: Vec<u32>, count: usize, matches: &Matches) -> Groups {
         let others = count as u32;
         if let Some(kept) = matches.kept() {
-            where_valid(&mut codes, kept, |code, is_kept| if is_kept { code } else { others });
+            fill_unset(&mut codes, kept, others);
         }
         let mut of_codes = vec![(0_i64, 0_u32); count + 1];
         for (row, code) in codes.iter().enumerate() {
@@ -168,6 +168,11 @@ impl Groups {
                     true => self.fold(worst, |best, row| numbers[place(row)].min(best)),
                     false => self.fold(worst, |best, row| numbers[place(row)].max(best)),
                 };
+                if !found.contains(&worst) {
+                    // Every group has a value.
+                    columns.push(whole(found));
+                    return Ok(());
+                }
                 let counts = self.counts(nulls, place);
                 let found = found.into_iter().zip(counts).map(|(found, count)| (count > 0).then_some(found));
                 columns.push(Arc::new(found.collect::<Int64Array>()));
@@ -181,8 +186,9 @@ impl Groups {
         match nulls {
             None => self.sizes.clone(),
             Some(nulls) => {
-                let is_valid: Vec<i64> = nulls.iter().map(i64::from).collect();
-                self.fold(0, |count, row| count + is_valid[place(row)])
+                let mut is_valid = vec![1_u8; nulls.len()];
+                fill_nulls(&mut is_valid, Some(nulls), 0);
+                self.fold(0, |count, row| count + i64::from(is_valid[place(row)]))
             }
         }
     }
@@ -201,12 +207,8 @@ impl Groups {
         if self.sizes.iter().any(|size| *size >= 1 << COUNT_BITS) {
             return (self.counts(Some(nulls), place), self.fold(0, |sum, row| sum + values[place(row)]));
         }
-        let mut counted = values.to_vec();
-        where_valid(
-            &mut counted,
-            nulls.inner(),
-            |value, is_valid| if is_valid { (value << COUNT_BITS) + 1 } else { 0 },
-        );
+        let mut counted: Vec<i64> = values.iter().map(|value| (value << COUNT_BITS) + 1).collect();
+        fill_nulls(&mut counted, Some(nulls), 0);
         let both = self.fold(0, |sum, row| sum + counted[place(row)]);
         both.into_iter().map(|both| (both & ((1 << COUNT_BITS) - 1), both >> COUNT_BITS)).unzip()
     }
@@ -221,11 +223,12 @@ impl Groups {
         let tenths: Option<Vec<i64>> = match values.data_type().is_integer() {
             true => Some(numbers(values, 0)?.iter().map(|whole| whole * 10).collect()),
             false => {
-                let values = values.as_primitive::<Float64Type>();
-                match nulls {
-                    None => values.values().iter().map(|value| tenths(*value)).collect(),
-                    Some(_) => values.iter().map(|value| value.map_or(Some(0), tenths)).collect(),
-                }
+                let mut values = values.as_primitive::<Float64Type>().values().to_vec();
+                fill_nulls(&mut values, nulls, 0.0);
+                let mut are_tenths = true;
+                let all = values.into_iter().map(tenths).inspect(|tenths| are_tenths &= tenths.is_some());
+                let all: Vec<i64> = all.map(Option::unwrap_or_default).collect();
+                are_tenths.then_some(all)
             }
         };
         if let Some(tenths) = tenths {
@@ -300,7 +303,7 @@ fn spans(
     units: &[Range<usize>],
     mut group_of: impl FnMut(usize, usize) -> u32,
 ) -> Vec<RowSpan> {
-    let mut spans: Vec<RowSpan> = Vec::new();
+    let mut spans: Vec<RowSpan> = Vec::with_capacity(units.len());
     let mut unit = 0;
     matches.each_span(zone, |span| {
         while let Some(of_unit) = units.get(unit).filter(|rows| rows.start < span.end) {
@@ -328,17 +331,17 @@ fn numbers(values: &ArrayRef, missing: i64) -> Result<Vec<i64>> {
         Some(small) => small.values().iter().map(|value| i64::from(*value)).collect(),
         None => to_numbers(values)?.as_primitive::<Int64Type>().values().to_vec(),
     };
-    if let Some(nulls) = values.nulls().filter(|nulls| nulls.null_count() > 0) {
-        where_valid(&mut numbers, nulls.inner(), |number, is_valid| if is_valid { number } else { missing });
-    }
+    fill_nulls(&mut numbers, values.nulls(), missing);
     Ok(numbers)
 }
 
-/// Changes each value, given whether its bit is set: many at a time, which going through the bits one by one prevents.
-fn where_valid<T: Copy>(values: &mut [T], bits: &BooleanBuffer, change: impl Fn(T, bool) -> T) {
-    for (values, bits) in values.chunks_mut(64).zip(bits.bit_chunks().iter_padded()) {
-        for (bit, value) in values.iter_mut().enumerate() {
-            *value = change(*value, bits >> bit & 1 == 1);
-        }
+fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, with: T) {
+    if let Some(nulls) = nulls {
+        fill_unset(values, nulls.inner(), with);
     }
+}
+
+/// Replaces the values whose bit is not set. They are few as a rule: of a table of codes, one.
+fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, with: T) {
+    (!bits).set_indices().for_each(|place| values[place] = with);
 }

@@ -384,7 +384,7 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>], units: Option<usize>) -> 
                 (before, before_count * count)
             }
             Some((mut before, _)) => {
-                let mut known: HashMap<(u32, u32), u32> = HashMap::default();
+                let mut known: HashMap<(u32, u32), u32> = HashMap::with_capacity(units.unwrap_or(0));
                 for (joint, code) in before.iter_mut().zip(own) {
                     let next = known.len() as u32;
                     *joint = *known.entry((*joint, code)).or_insert(next);
