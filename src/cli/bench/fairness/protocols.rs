@@ -19,6 +19,9 @@ use crate::client::Client;
 
 /// What the last piece of a body ends with, unless it was broken off.
 const BODY_END: &[u8] = b"\r\n0\r\n\r\n";
+/// What is asked for over HTTP: with plain texts these days have as many bytes as all have for the other team. Answers of all
+/// days take a second each and end together, so that no second could be told what it received.
+const DAYS: &str = "from=20200810&to=20200813";
 const READ_BYTES: usize = 256 << 10;
 
 /// A closed loop of the one team alone, to know what its scans cost, then both beside each other.
@@ -84,7 +87,8 @@ impl HttpTeam<'_> {
             Ok((id, bytes)) => {
                 let footer = client.node().query_status(id).await.ok().and_then(|status| status.footer);
                 if let Some(footer) = footer {
-                    record.run_us = footer.elapsed.saturating_sub(footer.queued).as_micros() as u64;
+                    // Most of the work comes after the footer's time, when rows are put into their format.
+                    record.run_us = record.end_us.abs_diff(start).saturating_sub(footer.queued.as_micros() as u64);
                     (record.rows, record.bytes, record.status) = (footer.rows, bytes, Status::Ok);
                 }
             }
@@ -97,7 +101,7 @@ impl HttpTeam<'_> {
     async fn ask(&self) -> io::Result<(QueryId, u64)> {
         let HttpTeam { leader, parameter, .. } = self;
         let mut stream = TcpStream::connect(leader).await?;
-        let path = format!("/api/v1/query?parameter={parameter}&as={GREEDY}&format=arrow");
+        let path = format!("/api/v1/query?parameter={parameter}&{DAYS}&as={GREEDY}&format=arrow");
         let request = format!("GET {path} HTTP/1.1\r\nHost: {leader}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut piece = vec![0; READ_BYTES];

@@ -11,8 +11,8 @@ use overlay_bench::record::Record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::play;
 use super::scenarios::Scenarios;
+use super::{play, settle};
 use crate::cli::bench::nodes::Nodes;
 
 const IDLE: usize = 1_000;
@@ -26,28 +26,33 @@ const AT_ONCE: u32 = 4;
 pub async fn run(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
     let mut records = play(nodes, scenarios.others(STRANGERS_WITHOUT, costs)).await;
     let time = scenarios.lengths.warm_up + scenarios.lengths.run;
-    for (place, name) in STRANGERS.into_iter().enumerate() {
-        let measured = play(nodes, scenarios.others(name, costs));
-        let strangers = async {
-            match place {
-                0 => idle(&nodes.leader).await,
-                1 => unread(&nodes.leader).await,
-                _ => rubbish(&nodes.leader, time).await,
-            }
-        };
+    let others = async |name| play(nodes, scenarios.others(name, costs)).await;
+    // Once they are there: until their answers stand still they are clients like any other.
+    let beside = async |name, held: io::Result<Vec<TcpStream>>| {
+        let _held = held?;
+        settle(nodes).await;
+        io::Result::Ok(others(name).await)
+    };
+    let [of_idle, of_unread, of_rubbish] = STRANGERS;
+    let measured = [
+        beside(of_idle, Ok(idle(&nodes.leader).await)).await,
+        beside(of_unread, unread(&nodes.leader).await).await,
         tokio::select! {
-            found = measured => records.extend(found),
-            ended = strangers => {
-                let why = ended.map_or_else(|error| error.to_string(), |never| match never {});
-                eprintln!("  there were no strangers, so nothing was measured beside them: {why}");
-            }
+            found = others(of_rubbish) => Ok(found),
+            ended = rubbish(&nodes.leader, time) => ended.map(|never| match never {}),
+        },
+    ];
+    for found in measured {
+        match found {
+            Ok(found) => records.extend(found),
+            Err(why) => eprintln!("  there were no strangers, so nothing was measured beside them: {why}"),
         }
     }
     records
 }
 
 /// Connections that are held and say nothing, half of them after the first words of HTTP/2.
-async fn idle(leader: &str) -> io::Result<Infallible> {
+async fn idle(leader: &str) -> Vec<TcpStream> {
     let connect = async |place: usize| {
         let mut stream = TcpStream::connect(leader).await?;
         if place.is_multiple_of(2) {
@@ -60,18 +65,17 @@ async fn idle(leader: &str) -> io::Result<Infallible> {
     if open < IDLE {
         eprintln!("  {open} of {IDLE} connections: this process may not have more descriptors (ulimit -n)");
     }
-    std::future::pending().await
+    held.into_iter().flatten().collect()
 }
 
 /// Asks for everything and reads the beginning of it.
-async fn unread(leader: &str) -> io::Result<Infallible> {
+async fn unread(leader: &str) -> io::Result<Vec<TcpStream>> {
     let ask = async || {
         let mut stream = get(leader, &format!("/api/v1/query?as={GREEDY}")).await?;
         stream.read_exact(&mut [0; 64]).await?;
         io::Result::Ok(stream)
     };
-    let _held = try_join_all((0..UNREAD).map(|_| ask())).await?;
-    std::future::pending().await
+    try_join_all((0..UNREAD).map(|_| ask())).await
 }
 
 /// Asks for what there is not, again and again, spread over the time.
