@@ -41,7 +41,7 @@ const SEES: &[(&str, &[&str])] = &[
     ),
     ("engine::aggregation", &["columnar", "engine::wire_predicate"]),
     ("engine::functions", &[]),
-    ("engine::message", &["api", "columnar", "engine::aggregation", "engine::wire_predicate", "routing"]),
+    ("engine::message", &["api", "columnar", "engine::aggregation", "engine::wire_predicate", "routing", "scheduling"]),
     (
         "engine::planning",
         &[
