@@ -103,10 +103,10 @@ async fn many_who_ask_at_once_have_it_computed_once() {
 
 #[tokio::test]
 async fn another_statement_over_the_same_scan_looks_at_no_row() {
-    let cluster = with_cache().await;
-    let cache = host_cache::open(&parse(&cluster.text)).expect("the nodes keep one");
     for (columns, rest) in [("utc, aqi", ""), ("parameter, avg(aqi)", "GROUP BY 1")] {
-        cache.clear();
+        // One of its own: holders keep a scan after they have answered, which may be after the cache was cleared.
+        let cluster = with_cache().await;
+        let cache = host_cache::open(&parse(&cluster.text)).expect("the nodes keep one");
         let statement =
             |least, order| sql(&format!("SELECT {columns} FROM observations WHERE aqi > {least} {rest} {order}"));
         let first = ask(&cluster, &statement(20, "")).await;
