@@ -50,8 +50,11 @@ fn a_worker_is_killed_while_queries_run_and_comes_back() {
         let ask = || {
             let (mut whole, mut failed) = (0, 0);
             let start = Instant::now();
+            let mut is_last = false;
             // The limit ends the clients of a test that failed in between.
-            while !over.load(Ordering::Relaxed) && start.elapsed() < Duration::from_secs(120) {
+            while !is_last && start.elapsed() < Duration::from_secs(120) {
+                // Once more after the kill, which may come and go while an answer is compared.
+                is_last = over.load(Ordering::Relaxed);
                 let ended = place.run(&CLASSIC);
                 match ended.code {
                     Some(0) => {
