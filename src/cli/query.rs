@@ -113,7 +113,7 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
         return Err(CliError::new(Exit::USAGE, why).hint("use -o FILE"));
     }
     let interrupt = Interrupt::listen(END_MAX)?;
-    let runtime = target::runtime()?;
+    let runtime = if answer.local { target::computing_runtime() } else { target::runtime() }?;
     let mut reading = Reading::default();
     let asked = runtime.block_on(async {
         if answer.local {

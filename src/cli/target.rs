@@ -226,8 +226,17 @@ pub fn mending(error: &overlay_ingest::Error, ingest: &str) -> Option<String> {
 /// The runtime of a command that only talks: one thread beside the one that waits for it. A second one would only be
 /// woken to find that the first has done it.
 pub fn runtime() -> Result<Runtime, CliError> {
+    runtime_of(1)
+}
+
+/// The runtime of a command that carries out plans itself, whose parts are to run on all cores.
+pub fn computing_runtime() -> Result<Runtime, CliError> {
+    runtime_of(std::thread::available_parallelism().map_or(1, usize::from))
+}
+
+fn runtime_of(threads: usize) -> Result<Runtime, CliError> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
+        .worker_threads(threads)
         .enable_all()
         .build()
         .map_err(|error| CliError::caused(Exit::FAILED, "the program cannot start its threads", &error))

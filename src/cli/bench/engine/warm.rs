@@ -33,7 +33,7 @@ pub struct WarmData {
 impl WarmData {
     pub fn open(config: &Config) -> Result<WarmData, CliError> {
         let local = LocalOverlay::open(config).map_err(|error| CliError::of(Exit::FAILED, &error))?;
-        Ok(WarmData { local, table: config.dataset().table.clone(), runtime: target::runtime()? })
+        Ok(WarmData { local, table: config.dataset().table.clone(), runtime: target::computing_runtime()? })
     }
 
     /// SQL to a number; without `index`, every zone that its zone map does not rule out is scanned.
