@@ -27,7 +27,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
-use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::prelude::SessionConfig;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
 use object_store::ObjectStore;
@@ -305,8 +305,7 @@ impl Engine {
         wanted: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
         let tables = QueryTables::try_new(context)?;
-        let session = self.session(&tables, spelling)?;
-        let mut state = session.state();
+        let mut state = self.session(&tables, spelling)?;
         let asked = match ask {
             Ask::Sql(sql) => Some(PlanKey { sql: sql.clone(), wanted }),
             Ask::Range(_) => None,
@@ -317,7 +316,7 @@ impl Engine {
             None => {
                 let logical = match (ask, statement) {
                     (Ask::Range(filter), _) => plan_range(&tables, dataset_of(filter, &context.tables)?, filter)?,
-                    (Ask::Sql(sql), Some(statement)) => plan_sql(&session, &tables, sql, statement).await?,
+                    (Ask::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
                     (Ask::Sql(_), None) => return Err(PlanError::Failed("a statement was not parsed".to_owned())),
                 };
                 let logical = limited(logical, wanted.limit)?;
@@ -327,7 +326,7 @@ impl Engine {
         };
         let threads = state.config().target_partitions();
         let has_window = has_window(&optimised);
-        let runtime = metered(&session.runtime_env(), &context.meter);
+        let runtime = metered(state.runtime_env(), &context.meter);
         let options = state.config_mut().options_mut();
         options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
         options.execution.target_partitions = match tables.rows_expected(&optimised) {
@@ -347,7 +346,10 @@ impl Engine {
         if let (Some(asked), Some(logical)) = (asked, planned_from) {
             self.plans.keep(asked, &logical, &optimised, &context.relay.schema);
         }
-        Ok(PhysicalPlan { plan, task: Arc::new(TaskContext::from(&session).with_runtime(runtime)), is_repeatable })
+        // A plan has its functions in it, so none is looked up while it runs.
+        let (session, config) = (state.session_id().to_owned(), self.state.config().clone());
+        let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
+        Ok(PhysicalPlan { plan, task: Arc::new(task), is_repeatable })
     }
 
     /// What tells of the tables that a query can name. Made anew only when these are others.
@@ -364,7 +366,7 @@ impl Engine {
     }
 
     /// A session of its own for a query, with these tables: only its catalog is new.
-    fn session(&self, tables: &QueryTables, spelling: Spelling) -> Result<SessionContext> {
+    fn session(&self, tables: &QueryTables, spelling: Spelling) -> Result<SessionState> {
         let names = &self.state.config_options().catalog;
         let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
         for named in tables.iter() {
@@ -380,19 +382,21 @@ impl Engine {
         }
         let catalogs = Arc::new(MemoryCatalogProviderList::new());
         catalogs.register_catalog(names.default_catalog.clone(), catalog);
-        let state = SessionStateBuilder::new_from_existing(self.state.clone()).with_catalog_list(catalogs).build();
-        Ok(SessionContext::new_with_state(state))
+        let mut state = self.state.clone();
+        state.register_catalog_list(catalogs);
+        state.mark_start_execution();
+        Ok(state)
     }
 }
 
 /// The statement as it was parsed, and its text for what is wrong with it.
 async fn plan_sql(
-    session: &SessionContext,
+    session: &SessionState,
     tables: &QueryTables,
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
-    let planned = session.state().statement_to_plan(statement).await;
+    let planned = session.statement_to_plan(statement).await;
     let logical = planned.map_err(|error| match StatementFault::of(error.find_root(), &tables.names()) {
         Some(fault) => PlanError::Invalid(fault.in_statement(sql)),
         None => error.into(),

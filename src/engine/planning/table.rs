@@ -19,7 +19,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::estimate::{LeafRequest, rows_expected};
 use super::leaf::OverlayScanExec;
 use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
-use crate::engine::message::ZoneScan;
+use crate::engine::message::{ScanPath, ZoneScan};
 use crate::engine::range_predicate::RangePredicate;
 use crate::engine::scan::predicate;
 use crate::engine::storage::statistics::PartitionBounds;
@@ -120,6 +120,12 @@ impl OverlayTable {
     ) -> (Vec<PinnedPartition>, Vec<PinnedPartition>) {
         let all = partitions.iter();
         let Some(predicate) = predicate else { return (all.cloned().collect(), Vec::new()) };
+        let ranges = RangePredicate::of(predicate, &self.schema);
+        if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
+            return all
+                .cloned()
+                .partition(|partition| partition.stats.as_ref().is_none_or(|stats| ranges.may_match(stats)));
+        }
         let partitions = all.clone().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &self.schema, partitions };
         let pruning = predicate::pruning(predicate, &self.schema);
