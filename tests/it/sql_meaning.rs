@@ -63,6 +63,12 @@ async fn a_part_of_a_second_counts() {
 }
 
 #[tokio::test]
+async fn groups_are_sorted_by_the_place_of_what_is_computed() {
+    let sql = "SELECT 9 - k, min(v) FROM (VALUES (1, 2), (3, 4)) t(k, v) GROUP BY k ORDER BY 1 LIMIT 1";
+    check(&[(sql, "6|4", "refused")]).await;
+}
+
+#[tokio::test]
 async fn integers_are_exact_or_an_error() {
     check(&[
         ("SELECT 200::SMALLINT * 200::SMALLINT", "40000", "-25536"),
