@@ -238,24 +238,24 @@ impl DictionaryColumn {
 
     /// These rows in their own type.
     pub fn slice(&self, rows: Range<usize>) -> ArrayRef {
-        with_codes!(&self.codes, codes => {
-            let codes = &codes[rows];
-            self.spell_out(codes.len(), |row| usize::from(codes[row]))
-        })
+        with_codes!(&self.codes, codes => self.spell_out(&codes[rows]))
     }
 
     /// The rows at these places in their own type.
     pub fn take(&self, rows: &[u32]) -> ArrayRef {
-        with_codes!(&self.codes, codes => self.spell_out(rows.len(), |row| usize::from(codes[rows[row] as usize])))
+        self.spell_out(&self.codes_at(rows))
     }
 
-    fn spell_out(&self, rows: usize, code: impl Fn(usize) -> usize) -> ArrayRef {
-        let none = self.value_count();
-        let nulls = self.nulls.then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows, |row| code(row) != none)));
+    fn spell_out<C: Code>(&self, codes: &[C]) -> ArrayRef {
+        let nulls = self.nulls.then(|| {
+            let mut present = vec![0_u64; codes.len().div_ceil(64)];
+            mark(codes, &(0..self.value_count()), 0, &mut present);
+            NullBuffer::new(BooleanBuffer::new(present.into(), 0, codes.len()))
+        });
         let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
         with_type!(self.values, typed => {
-            let table = typed.values();
-            let values: Vec<_> = (0..rows).map(|row| table[code(row)]).collect();
+            let table = &typed.values()[..];
+            let values: Vec<_> = codes.iter().map(move |code| table[Into::<usize>::into(*code)]).collect();
             spelled_out(typed, values, nulls)
         }, _ => unreachable!("only the types of `of` are coded"))
     }

@@ -25,9 +25,17 @@ pub struct ExactFloatSum {
 
 /// The number of tenths of which the value is the nearest float.
 pub fn tenths(value: f64) -> Option<i64> {
-    // The nearest whole number: `round` is a call on processors that all have.
-    let tenths = (value * 10.0 + 0.5_f64.copysign(value)) as i64;
-    (value.abs() < EXACT_BELOW && tenths as f64 / 10.0 == value).then_some(tenths)
+    all_tenths(&[value])?.next()
+}
+
+/// The same of each value, if all are such. Without a branch or a conversion, so that several are computed at a time.
+pub fn all_tenths(values: &[f64]) -> Option<impl Iterator<Item = i64>> {
+    // Around 1.5 * 2^52 floats are the whole numbers, and count up as their bits do: adding it rounds.
+    const ROUNDS: f64 = (3_u64 << 51) as f64;
+    let rounded = |value: &f64| value * 10.0 + ROUNDS;
+    let is_tenths = |value: &f64| (value.abs() < EXACT_BELOW) & ((rounded(value) - ROUNDS) / 10.0 == *value);
+    let tenths = values.iter().map(move |value| rounded(value).to_bits().wrapping_sub(ROUNDS.to_bits()) as i64);
+    values.iter().fold(true, |all, value| all & is_tenths(value)).then_some(tenths)
 }
 
 impl ExactFloatSum {

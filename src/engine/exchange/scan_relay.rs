@@ -175,10 +175,13 @@ impl ScanRun {
         ZoneStage::new(stage, functions, schema).map(Some)
     }
 
-    /// For partial states that come by, if any do.
+    /// For partial states that come by, if any do that could become fewer.
     fn state_merge(&self) -> Option<StateMerge> {
         // A stage that cannot be is refused where it is carried out.
         let Ok(Some(ZoneStage::Groups(groups))) = self.stage() else { return None };
+        if groups.keeps_days_apart() {
+            return None;
+        }
         let time_left = self.deadline.since((self.relay.clock)());
         Some(StateMerge {
             groups: Arc::new(groups),

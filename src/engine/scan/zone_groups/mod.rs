@@ -6,6 +6,7 @@
 
 mod groups;
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
@@ -14,7 +15,7 @@ use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use datafusion::common::HashMap;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 
 use groups::Groups;
 
@@ -99,6 +100,11 @@ impl ZoneGroups {
     /// Of the states.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
+    }
+
+    /// Whether no two partitions are likely to have a group in common, because a key is the day or a part of it.
+    pub fn keeps_days_apart(&self) -> bool {
+        self.keys[..self.keys.len() - self.further_keys].iter().any(|key| is_day_or_finer(&key.expr, &key.schema))
     }
 
     /// For the states of several zones.
@@ -237,6 +243,21 @@ fn pre_aggregated(
     Some(names)
 }
 
+/// Whether it is the time of a row, its hour or its date.
+fn is_day_or_finer(expr: &Arc<dyn PhysicalExpr>, columns: &SchemaRef) -> bool {
+    let is_fine = |unit: &Arc<dyn PhysicalExpr>| {
+        unit.downcast_ref::<Literal>()
+            .is_some_and(|unit| matches!(unit.value().try_as_str().flatten(), Some("hour" | "day")))
+    };
+    matches!(expr.data_type(columns), Ok(DataType::Timestamp(..) | DataType::Date32))
+        && match expr.children().as_slice() {
+            [] => expr.is::<Column>(),
+            [time] => is_day_or_finer(time, columns),
+            [unit, time] => is_fine(unit) && is_day_or_finer(time, columns),
+            _ => false,
+        }
+}
+
 /// What is turned into a float or made wider, if it is a small whole number before.
 fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
     let cast = expr
@@ -311,9 +332,14 @@ impl Values {
             None => {
                 let numbers = to_numbers(&self.values)?;
                 let mut known: HashMap<i64, u32> = HashMap::default();
-                let codes = numbers.as_primitive::<Int64Type>().values().iter().map(|number| {
-                    let next = known.len() as u32;
-                    *known.entry(*number).or_insert(next)
+                // Equal ones often follow each other: the classes of ascending values, the categories of a site.
+                let mut last = None;
+                let codes = numbers.as_primitive::<Int64Type>().values().iter().map(|number| match last {
+                    Some((same, code)) if same == number => code,
+                    _ => {
+                        let next = known.len() as u32;
+                        last.insert((number, *known.entry(*number).or_insert(next))).1
+                    }
                 });
                 (codes.collect::<Vec<u32>>(), known.len())
             }
@@ -328,24 +354,28 @@ impl Values {
 }
 
 /// Which run a row is of.
-struct RunOfRow {
-    /// The first row of each run after the first.
-    starts: Vec<u32>,
-    rows: usize,
+struct RunOfRow<'a> {
+    zone: &'a ZoneRows,
+    starts: OnceCell<Vec<u32>>,
 }
 
-impl RunOfRow {
-    fn new(zone: &ZoneRows) -> RunOfRow {
-        RunOfRow { starts: zone.rows_of_runs().skip(1).map(|rows| rows.start as u32).collect(), rows: zone.len() }
+impl<'a> RunOfRow<'a> {
+    fn new(zone: &'a ZoneRows) -> RunOfRow<'a> {
+        RunOfRow { zone, starts: OnceCell::new() }
+    }
+
+    /// The first row of each run after the first.
+    fn starts(&self) -> &[u32] {
+        self.starts.get_or_init(|| self.zone.rows_of_runs().skip(1).map(|rows| rows.start as u32).collect())
     }
 
     fn of(&self, rows: &[u32]) -> Vec<u32> {
-        let mut run = 0;
+        let (starts, mut run) = (self.starts(), 0);
         let runs = rows.iter().map(|row| {
             // Where each run is a group it is the next one.
-            run = match self.starts.get(run..run + 2) {
+            run = match starts.get(run..run + 2) {
                 Some([start, end]) if (start..end).contains(&row) => run + 1,
-                _ => self.starts.partition_point(|start| start <= row),
+                _ => starts.partition_point(|start| start <= row),
             };
             run as u32
         });
@@ -353,29 +383,30 @@ impl RunOfRow {
     }
 
     fn of_each_row(&self) -> Vec<u32> {
-        let mut runs = Vec::with_capacity(self.rows);
-        for (run, start) in self.starts.iter().enumerate() {
+        let mut runs = Vec::with_capacity(self.zone.len());
+        for (run, start) in self.starts().iter().enumerate() {
             runs.resize(*start as usize, run as u32);
         }
-        runs.resize(self.rows, self.starts.len() as u32);
+        runs.resize(self.zone.len(), self.starts().len() as u32);
         runs
     }
 }
 
-/// A code for each of so many units, or for each row, the same where all keys are equal; and above all codes the next
-/// number.
-fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>], units: Option<usize>) -> (Vec<u32>, usize) {
+/// A code for each row, the same where all keys are equal; and above all codes the next number.
+fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
     let mut runs = None;
     let mut joint: Option<(Vec<u32>, usize)> = None;
-    for key in keys {
-        let KeyCodes { places, codes, count } = key;
+    for KeyCodes { places, codes, count } in keys {
         let own: Vec<u32> = match places {
+            Places::Codes(places) if codes.iter().copied().eq(0..codes.len() as u32) => {
+                places.iter().map(|place| u32::from(*place)).collect()
+            }
             Places::Codes(places) => places.iter().map(|place| codes[usize::from(*place)]).collect(),
-            Places::Runs if units.is_none() => {
+            Places::Runs => {
                 let runs = runs.get_or_insert_with(|| RunOfRow::new(zone).of_each_row());
                 runs.iter().map(|run| codes[*run as usize]).collect()
             }
-            Places::Runs | Places::Rows => codes.clone(),
+            Places::Rows => codes.clone(),
         };
         joint = Some(match joint {
             None => (own, *count),
@@ -383,15 +414,36 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>], units: Option<usize>) -> 
                 before.iter_mut().zip(&own).for_each(|(joint, code)| *joint = *joint * *count as u32 + code);
                 (before, before_count * count)
             }
-            Some((mut before, _)) => {
-                let mut known: HashMap<(u32, u32), u32> = HashMap::with_capacity(units.unwrap_or(0));
-                for (joint, code) in before.iter_mut().zip(own) {
-                    let next = known.len() as u32;
-                    *joint = *known.entry((*joint, code)).or_insert(next);
-                }
-                (before, known.len())
+            Some((mut before, before_count)) => {
+                let count = refine(&mut before, before_count, own.into_iter(), *count);
+                (before, count)
             }
         });
     }
-    joint.unwrap_or_else(|| (vec![0; units.unwrap_or_else(|| zone.len())], 1))
+    joint.unwrap_or_else(|| (vec![0; zone.len()], 1))
+}
+
+/// Divides so many groups by one more key of so many codes, and says how many they are then. They are numbered as they come.
+fn refine(groups: &mut [u32], group_count: usize, codes: impl Iterator<Item = u32>, code_count: usize) -> usize {
+    const UNSEEN: u32 = u32::MAX;
+    let mut count = 0;
+    let mut number = |known: &mut u32| {
+        if *known == UNSEEN {
+            *known = count;
+            count += 1;
+        }
+        *known
+    };
+    if group_count * code_count <= TABLE_MAX {
+        let mut known = vec![UNSEEN; group_count * code_count];
+        for (group, code) in groups.iter_mut().zip(codes) {
+            *group = number(&mut known[*group as usize * code_count + code as usize]);
+        }
+    } else {
+        let mut known: HashMap<(u32, u32), u32> = HashMap::with_capacity(groups.len());
+        for (group, code) in groups.iter_mut().zip(codes) {
+            *group = number(known.entry((*group, code)).or_insert(UNSEEN));
+        }
+    }
+    count as usize
 }
