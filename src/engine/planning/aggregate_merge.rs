@@ -147,12 +147,13 @@ impl ExecutionPlan for AggregateMergeExec {
         let merged = async move {
             while let Some(batch) = input.try_next().await? {
                 let _until_added = metrics.elapsed_compute().timer();
+                reservation.try_resize(merge.memory_bytes(batch.num_rows()))?;
                 match &gives {
                     MergeInput::States => merge.add(&batch)?,
                     MergeInput::Rows { groups, columns } => merge.add(&groups.of_batch(&batch, columns)?)?,
                 }
-                reservation.try_resize(merge.memory_bytes())?;
             }
+            reservation.try_resize(merge.memory_bytes(0))?;
             let merge = {
                 let _until_merged = metrics.elapsed_compute().timer();
                 merge.by_fewer_keys(keys, &totals)?

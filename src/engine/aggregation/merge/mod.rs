@@ -5,6 +5,7 @@
 //! seen.
 
 mod fewer_keys;
+mod pairs;
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +21,12 @@ use datafusion::common::hash_map::{Entry, EntryRef};
 use super::exact_float_sum::ExactFloatSum;
 use super::{OpenState, StateKind, exact_cast, of_numbers};
 
+use pairs::{Pairs, places_needed};
+
 pub use fewer_keys::{ResultColumn, ValuesTotal};
+
+/// Of a hash table of keys: an entry, its byte of control, and an eighth that stays free.
+const KEY_ENTRY_BYTES: usize = 29;
 
 /// What a state ends as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,13 +73,6 @@ pub struct Merge {
     pairs: Vec<Pairs>,
     totals: Vec<Column>,
     groups: usize,
-}
-
-/// The groups of some keys and one more: each is a group of those before and a number of the next key.
-#[derive(Debug, Default)]
-struct Pairs {
-    ids: HashMap<(u32, u32), u32>,
-    parts: Vec<(u32, u32)>,
 }
 
 /// The values of one key, numbered.
@@ -236,15 +235,20 @@ impl DistinctKeys {
         }
     }
 
-    fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self, more: usize) -> usize {
         match self {
             // Beside the texts a pointer of two words in either place. Asked after each zone, so nothing is gone
             // through here.
             DistinctKeys::Texts { ids, texts, known, text_bytes, .. } => {
                 let met = known.as_ref().map_or(0, |(_, met)| met.capacity() * 8);
-                text_bytes + texts.capacity() * 16 + ids.capacity() * 25 + met
+                text_bytes
+                    + bytes_needed(texts, more)
+                    + places_needed(ids.len(), ids.capacity(), more) * KEY_ENTRY_BYTES
+                    + met
             }
-            DistinctKeys::Numbers { ids, numbers } => numbers.capacity() * 16 + ids.capacity() * 25,
+            DistinctKeys::Numbers { ids, numbers } => {
+                bytes_needed(numbers, more) + places_needed(ids.len(), ids.capacity(), more) * KEY_ENTRY_BYTES
+            }
         }
     }
 }
@@ -357,16 +361,21 @@ impl Column {
         }
     }
 
-    fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self, more: usize) -> usize {
         match self {
-            Column::Counts(counts) => counts.capacity() * 8,
-            Column::Floats { sums, .. } => sums.capacity() * size_of::<(i64, ExactFloatSum)>(),
-            Column::Wholes(sums) => sums.capacity() * size_of::<(i64, i128)>(),
-            Column::Extremes { found, .. } => found.capacity() * 16,
+            Column::Counts(counts) => bytes_needed(counts, more),
+            Column::Floats { sums, .. } => bytes_needed(sums, more),
+            Column::Wholes(sums) => bytes_needed(sums, more),
+            Column::Extremes { found, .. } => bytes_needed(found, more),
             // The texts themselves belong to the keys.
-            Column::Texts(found) => found.capacity() * 16,
+            Column::Texts(found) => bytes_needed(found, more),
         }
     }
+}
+
+/// What a table takes while so many more are added.
+fn bytes_needed<T>(table: &Vec<T>, more: usize) -> usize {
+    places_needed(table.len(), table.capacity(), more) * size_of::<T>()
 }
 
 /// A column of a state without a gap; another node may say anything.
@@ -431,11 +440,11 @@ impl Merge {
                 self.groups = keys.len();
                 continue;
             }
-            let Pairs { ids: known, parts } = &mut self.pairs[place - 1];
+            let pairs = &mut self.pairs[place - 1];
             for (group, id) in groups.iter_mut().zip(ids) {
-                *group = number_of(known, parts, (*group, id));
+                *group = pairs.number(*group, id);
             }
-            self.groups = parts.len();
+            self.groups = pairs.parts.len();
         }
         for total in &mut self.totals {
             total.grow(self.groups);
@@ -492,11 +501,11 @@ impl Merge {
         keys.map(|((keys, ids), field)| keys.values(ids, field.data_type())).collect()
     }
 
-    /// What the groups take in memory, at a good guess.
-    pub fn memory_bytes(&self) -> usize {
-        let pairs = self.pairs.iter().map(|pairs| pairs.ids.capacity() * 13 + pairs.parts.capacity() * 8);
-        let keys = self.keys.iter().map(DistinctKeys::memory_bytes);
-        let totals = self.totals.iter().map(Column::memory_bytes);
+    /// What the groups take in memory while so many states are added, at a good guess: to be reserved before.
+    pub fn memory_bytes(&self, more: usize) -> usize {
+        let pairs = self.pairs.iter().map(|pairs| pairs.memory_bytes(more));
+        let keys = self.keys.iter().map(|keys| keys.memory_bytes(more));
+        let totals = self.totals.iter().map(|total| total.memory_bytes(more));
         keys.chain(pairs).chain(totals).sum()
     }
 }
@@ -519,6 +528,21 @@ mod tests {
         let mut merge = Merge::new(&states[0].schema(), 0, &[Total::Mean]);
         states.iter().try_for_each(|state| merge.add(state))?;
         Ok(merge)
+    }
+
+    #[test]
+    fn memory_is_asked_for_before_tables_double() {
+        let states = |from: i64| {
+            let numbers = Arc::new(Int64Array::from_iter_values(from..from + 100)) as ArrayRef;
+            RecordBatch::try_from_iter([("key", Arc::clone(&numbers)), ("count", numbers)]).unwrap()
+        };
+        let mut merge = Merge::new(&states(0).schema(), 1, &[Total::Count]);
+        merge.add(&states(0)).unwrap();
+        for from in (100..5_000).step_by(100) {
+            let asked = merge.memory_bytes(100);
+            merge.add(&states(from)).unwrap();
+            assert!(merge.memory_bytes(0) <= asked, "after {from} groups");
+        }
     }
 
     #[test]
