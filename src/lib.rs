@@ -49,7 +49,8 @@
 //!    disk, the others by `Scan` to the next hop, which does the same. Zones are decided by their bounds (zone maps),
 //!    counted from an index, compared, or left to DataFusion ([`engine::scan`]). Where the plan groups the rows or
 //!    wants the first of an order, a zone gives that instead ([`engine::message::PartialStage`]), and nodes on the way make
-//!    one of the groups that come by (`engine::exchange::state_merge`).
+//!    one of the groups that come by (`engine::exchange::state_merge`). Where there would be nearly as many groups as
+//!    rows, rows travel ([`engine::planning::aggregate_pushdown`]), as they do for joins and windows.
 //! 4. Zones come back packed ([`columnar::encoding::row_block`]), several in one block, and stay so unless somebody
 //!    looks at rows; each is taken once ([`engine::exchange::acceptance`]); what is missing is asked for again, from
 //!    another holder or over another path (failover); what stays missing is a failure, or with `allow_partial` a named

@@ -6,6 +6,9 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 
+/// The texts that tell sites apart, of which there are thousands.
+pub const SITE_COLUMNS: [&str; 3] = ["full_aqs_id", "aqs_id", "site_name"];
+
 /// Version of parser, order and layout. Raise it when equal bytes of CSV would give other rows or other zones.
 pub const LAYOUT_VERSION: u32 = 3;
 

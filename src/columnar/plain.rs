@@ -22,7 +22,8 @@ pub fn plain_schema(schema: &SchemaRef) -> SchemaRef {
     ))
 }
 
-fn is_text_dictionary(data_type: &DataType) -> bool {
+/// Whether these are texts as the table has them.
+pub fn is_text_dictionary(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Dictionary(_, values) if **values == DataType::Utf8)
 }
 

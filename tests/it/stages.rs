@@ -57,7 +57,8 @@ const TOTALS: [&str; 28] = [
     "max(agency)",
 ];
 
-const CONDITIONS: [&str; 13] = [
+const CONDITIONS: [&str; 14] = [
+    "lower(parameter) = 'pm2.5' AND aqi > 9",
     "true",
     "parameter = 'OZONE'",
     "parameter = 'OZONE' AND concentration > 20",
@@ -318,4 +319,74 @@ async fn very_many_groups_travel_as_rows_and_keep_their_digits() {
     assert!(explained(&alone, &at_holders).await.contains("stage=partial aggregate"));
     let answer = alone.ask(&by("utc", "true"), ScanPath::Any).await.expect("answered");
     assert!(answer.len() > 10_000 && answer == alone.ask(&at_holders, ScanPath::Any).await.expect("answered"));
+}
+
+#[tokio::test]
+async fn texts_as_views_change_no_row_no_order_and_no_type() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let root = folder.path().join("generated");
+    // More rows than a batch has.
+    generate(&root, &GenerateOptions { days: 2, sites: 300, seed: 29, ..GenerateOptions::default() }).expect("written");
+    let alone = Alone::of(&root);
+    let before = "lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)";
+    let pairs = "observations p LEFT JOIN observations o ON o.full_aqs_id = p.full_aqs_id AND o.utc = p.utc AND o.parameter = 'CO'";
+    for sql in [
+        format!("SELECT site_name, {before} FROM observations ORDER BY utc DESC, full_aqs_id, parameter"),
+        format!("SELECT upper(site_name), {before} FROM observations ORDER BY utc, full_aqs_id, parameter"),
+        format!("SELECT o.agency, count(*), max(o.aqi) FROM {pairs} GROUP BY 1 ORDER BY 1 LIMIT 7"),
+        format!("SELECT lower(p.unit) AS u, min(o.aqi) FROM {pairs} GROUP BY p.unit ORDER BY 1"),
+        format!("SELECT rank() OVER (PARTITION BY aqs_id ORDER BY aqi), {before} FROM observations ORDER BY 1, 2"),
+        "SELECT agency, median(aqi) FROM observations GROUP BY 1 ORDER BY 1".to_owned(),
+    ] {
+        assert!(explained(&alone, &sql).await.contains("AS Utf8View) as"), "{sql}");
+        let answer = async |path| {
+            let (batches, _) = alone.batches(&sql, path).await.expect("answered");
+            (batches[0].schema(), arrow::util::pretty::pretty_format_batches(&batches).expect("printable").to_string())
+        };
+        assert!(answer(ScanPath::Any).await == answer(ScanPath::Reference).await, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_parameter_in_any_letter_case_is_found_by_comparisons() {
+    let (alone, cluster) = (Alone::new(30), Cluster::start(Setup::default()).await);
+    let with = |condition: &str| format!("SELECT utc, aqi FROM observations WHERE {condition} ORDER BY 1, 2");
+    for (condition, plainly, is_compared) in [
+        ("upper(parameter) = 'PM2.5'", "parameter = 'PM2.5'", true),
+        ("lower(parameter) = 'ozone' AND aqi > 9", "parameter = 'OZONE' AND aqi > 9", true),
+        ("lower(parameter) = 'OZONE'", "false", false),
+        ("lower(unit) = 'ppb'", "unit = 'PPB'", false),
+    ] {
+        let plan = explained(&alone, &with(condition)).await;
+        assert_eq!(plan.contains("path=comparisons"), is_compared, "{plan}");
+        let rows = async |condition| cluster.ask(sql(&with(condition))).await.expect("answered").rows;
+        assert_eq!(rows(condition).await, rows(plainly).await, "{condition}");
+    }
+}
+
+#[tokio::test]
+async fn windows_by_hashing_are_those_by_sorting() {
+    let alone = Alone::new(31);
+    let rows = "(SELECT o.* EXCLUDE (site_name), c.site_name FROM observations o LEFT JOIN observations c \
+                ON c.full_aqs_id = o.full_aqs_id AND c.utc = o.utc AND c.parameter = 'CO')";
+    let one_by_one = "utc DESC, latitude, longitude, concentration, aqi";
+    for (function, order) in [
+        ("lag(aqi)", one_by_one),
+        ("lead(aqi, 3, -1)", one_by_one),
+        ("lag(aqi, 2) IGNORE NULLS", one_by_one),
+        ("lead(utc, 100000)", one_by_one),
+        ("row_number()", one_by_one),
+        ("rank()", "concentration DESC NULLS LAST"),
+        ("dense_rank()", "category NULLS FIRST, utc"),
+    ] {
+        for (keys, condition) in [("full_aqs_id", "true"), ("site_name, parameter", "true"), ("aqs_id", "aqi % 2 = 2")]
+        {
+            let sql = format!(
+                "SELECT {keys}, utc, aqi, {function} OVER (PARTITION BY {keys} ORDER BY {order}) FROM {rows} WHERE {condition}"
+            );
+            assert!(explained(&alone, &sql).await.contains("HashWindowExec"), "{sql}");
+            let expected = alone.ask(&sql, ScanPath::Reference).await.expect("answered");
+            assert!(alone.ask(&sql, ScanPath::Any).await.expect("answered") == expected, "{sql}");
+        }
+    }
 }

@@ -35,6 +35,9 @@ const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
 /// From here on they are nearly as many. A mean has four columns as a state, and two bytes as a row.
 const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
+/// No aggregate of another name is computed by holders.
+pub const HOLDERS_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", exact_sum::NAME, "min", "max"];
+
 /// To run before DataFusion's rules put anything between an aggregate and its leaf.
 #[derive(Debug)]
 pub struct AggregatePushdown;
@@ -157,14 +160,6 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<H
         return Ok(Err("holders group in one way only".to_owned()));
     }
     let table = source.leaf.table_schema();
-    let mut grouped_by = Vec::new();
-    for (key, name) in aggregate.group_expr().expr() {
-        let key = source.over_table(key)?;
-        if !is_key(&key, table) {
-            return Ok(Err(format!("holders do not group by {name}")));
-        }
-        grouped_by.push(key);
-    }
     let (mut states, mut totals) = (Vec::new(), Vec::new());
     // Keys that only aggregates ask about.
     let mut further: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
@@ -193,6 +188,15 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<H
         let argument = argument.as_ref().map(WireExpression::of).transpose()?;
         states.push(PartialState { kind: total.state(), argument });
         totals.push(ResultColumn::State(total));
+    }
+    // Last: beside a function that is not for holders, texts were spelled out.
+    let mut grouped_by = Vec::new();
+    for (key, name) in aggregate.group_expr().expr() {
+        let key = source.over_table(key)?;
+        if !is_key(&key, table) {
+            return Ok(Err(format!("holders do not group by {name}")));
+        }
+        grouped_by.push(key);
     }
     let keys = grouped_by.iter().chain(&further).map(WireExpression::of).collect::<Result<Vec<_>>>()?;
     Ok(Ok((PartialAggregate { keys, further_keys: further.len(), states }, totals)))

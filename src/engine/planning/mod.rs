@@ -8,6 +8,8 @@
 //!   query can name, [`estimate`] and [`row_count`] what the planner is told of the data.
 //! - [`aggregate_pushdown`] lets holders compute aggregates, [`aggregate_merge`] brings them together;
 //!   [`top_pushdown`] lets them find the first rows of an order.
+//! - [`text_views`] spells texts out for the Leader's own windows and groupings; [`hash_window`] computes some windows.
+//! - [`listed_texts`] finds the spellings of a text that is asked for in any letter case.
 //! - [`fixed_order`] gives answers that are read in parts one order.
 //! - [`column_names`] are for columns that nobody named.
 //! - [`compared_texts`] is for saying why an answer is empty.
@@ -22,9 +24,11 @@ pub mod estimate;
 pub mod fast_path;
 pub mod filter;
 pub mod fixed_order;
+pub mod hash_window;
 pub mod hours;
 pub mod information_schema;
 pub mod leaf;
+pub mod listed_texts;
 pub mod memoised_functions;
 pub mod plan_cache;
 pub mod query_plan;
@@ -37,4 +41,5 @@ pub mod sql_parameters;
 pub mod sql_policy;
 pub mod sql_refusal;
 pub mod table;
+pub mod text_views;
 pub mod top_pushdown;

@@ -16,6 +16,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use overlay_ingest::PartitionId;
 
+use super::hash_window::HashWindowExec;
 use super::leaf::OverlayScanExec;
 use super::sql::limits::EVERY_ROW;
 use crate::columnar::RowSlice;
@@ -116,7 +117,7 @@ pub(super) fn register_leaves(
         context.sink.planned(leaf.leaf(), leaf.dataset(), may, leaf.pruned());
         each(leaf);
     }
-    if plan.is::<SortExec>() {
+    if plan.is::<SortExec>() || plan.is::<HashWindowExec>() {
         may_stop.limit = false;
     } else {
         may_stop.limit |= plan.fetch().is_some_and(|fetch| fetch < EVERY_ROW as usize);

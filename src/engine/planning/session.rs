@@ -12,7 +12,7 @@ use datafusion::catalog::{
     SchemaProvider, TableProvider,
 };
 use datafusion::common::Column;
-use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::ViewTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
@@ -36,6 +36,7 @@ use parking_lot::Mutex;
 use super::aggregate_pushdown::AggregatePushdown;
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
+use super::hash_window::HashWindows;
 use super::memoised_functions::{ExtractByDistinct, by_distinct};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, register_leaves};
@@ -44,6 +45,7 @@ use super::sql;
 use super::sql_error::{StatementFault, no_table};
 use super::sql_policy;
 use super::sql_refusal::SqlRefusal;
+use super::text_views::{with_dictionaries, with_views};
 use super::top_pushdown::TopPushdown;
 use super::{column_names, hours, information_schema};
 use crate::api::request::{Ask, CATALOG, RangeFilter, SCHEMA};
@@ -67,6 +69,9 @@ use crate::scheduling::metered_memory::metered;
 /// Fewer rows than this out of all leaves are not worth dividing among threads: handing them over and bringing the
 /// parts together takes as long as what is done with them.
 const ROWS_TO_DIVIDE_MIN: f64 = 500_000.0;
+
+/// The same where they are joined.
+const ROWS_TO_JOIN_DIVIDED_MIN: f64 = 300_000.0;
 
 /// The same where a window makes them be sorted, which takes several times as long.
 const ROWS_TO_SORT_DIVIDED_MIN: f64 = 100_000.0;
@@ -330,7 +335,7 @@ impl Engine {
         let options = state.config_mut().options_mut();
         options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
         options.execution.target_partitions = match tables.rows_expected(&optimised) {
-            Some(rows) if rows < rows_to_divide_min(has_window) => 1,
+            Some(rows) if rows < rows_to_divide_min(&optimised) => 1,
             _ => threads,
         };
         // It hands a LIMIT down through a window, which then sees too few rows (datafusion#25350).
@@ -339,8 +344,13 @@ impl Engine {
         options.optimizer.repartition_sorts = spelling == Spelling::Coded;
         // Functions are given the options as they were when the query began, unless told otherwise.
         state.execution_props_mut().config_options = Some(Arc::clone(state.config().options()));
+        let carried_out = match context.scan_path {
+            ScanPath::Reference => optimised.clone(),
+            _ => with_views(optimised.clone())?,
+        };
         // The session's own way would optimise it once more.
-        let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
+        let plan = state.query_planner().create_physical_plan(&carried_out, &state).await?;
+        let plan = with_dictionaries(plan, optimised.schema().as_arrow())?;
         // Only such plans are kept.
         let is_repeatable = planned_from.as_ref().is_none_or(is_repeatable);
         if let (Some(asked), Some(logical)) = (asked, planned_from) {
@@ -481,7 +491,8 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize) -> SessionS
     let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_wanted(rule.name()));
     let rules = rules.flat_map(|rule| {
         let is_decided = rule.name() == "join_selection";
-        std::iter::once(rule).chain(is_decided.then(|| Arc::new(FewerClaims) as _))
+        std::iter::once(rule)
+            .chain(is_decided.then(|| [Arc::new(FewerClaims) as _, Arc::new(HashWindows) as _]).into_iter().flatten())
     });
     let own: [Arc<dyn PhysicalOptimizerRule + Send + Sync>; 2] = [Arc::new(AggregatePushdown), Arc::new(TopPushdown)];
     let rules = own.into_iter().chain(rules);
@@ -519,8 +530,14 @@ fn has_window(plan: &LogicalPlan) -> bool {
     has || walked.is_err()
 }
 
-fn rows_to_divide_min(has_window: bool) -> f64 {
-    if has_window { ROWS_TO_SORT_DIVIDED_MIN } else { ROWS_TO_DIVIDE_MIN }
+fn rows_to_divide_min(plan: &LogicalPlan) -> f64 {
+    if has_window(plan) {
+        ROWS_TO_SORT_DIVIDED_MIN
+    } else if plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(false) {
+        ROWS_TO_JOIN_DIVIDED_MIN
+    } else {
+        ROWS_TO_DIVIDE_MIN
+    }
 }
 
 /// The plan with no more rows than the limit.

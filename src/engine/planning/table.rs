@@ -13,11 +13,12 @@ use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
-use datafusion::physical_expr::{PhysicalExpr, conjunction, create_physical_expr};
+use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 
 use super::estimate::{LeafRequest, rows_expected};
 use super::leaf::OverlayScanExec;
+use super::listed_texts::as_list;
 use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
 use crate::engine::message::{ScanPath, ZoneScan};
 use crate::engine::range_predicate::RangePredicate;
@@ -168,7 +169,10 @@ impl TableProvider for OverlayTable {
             .iter()
             .map(|filter| state.create_physical_expr(filter.clone(), &self.df_schema))
             .collect::<Result<Vec<_>>>()?;
-        let predicate = (!filters.is_empty()).then(|| conjunction(filters));
+        let predicate = conjunction_opt(filters.iter().map(|filter| {
+            let list = as_list(filter, &self.pinned.partitions, &self.schema);
+            list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
+        }));
         let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
         let schema = Arc::new(self.schema.project(&projection)?);
@@ -188,7 +192,7 @@ impl TableProvider for OverlayTable {
             limit: limit.map(|limit| limit as u64),
         };
         if !self.pinned.left_out.is_empty() {
-            let (lacking, _) = self.prune(&self.pinned.left_out, predicate.as_ref());
+            let (lacking, _) = self.prune(&self.pinned.left_out, conjunction_opt(filters).as_ref());
             self.context.sink.lacks(leaf, lacking.iter().map(|day| day.id.date).collect());
         }
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
