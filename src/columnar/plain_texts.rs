@@ -76,8 +76,12 @@ pub fn plain_parts(batch: &RecordBatch, bytes_max: usize) -> Vec<Range<usize>> {
 
 /// About what one of these rows takes at the most.
 fn row_bytes_max(column: &ArrayRef, rows: Range<usize>) -> usize {
+    // Where no text is longer, it is not worth a look which of them the rows have.
+    const SHORT_TEXT_BYTES: usize = 128;
+    let longest = |texts: &StringArray| texts.offsets().lengths().max().unwrap_or(0);
     downcast_dictionary_array!(
         column => match column.values().as_string_opt::<i32>() {
+            Some(texts) if texts.len() < rows.len() && longest(texts) <= SHORT_TEXT_BYTES => size_of::<i32>() + longest(texts),
             Some(texts) => {
                 let runs = column.keys().values()[rows].chunk_by(|one, next| one == next);
                 let lengths = runs.map(|run| text_at(texts, run[0].as_usize()).len());

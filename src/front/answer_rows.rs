@@ -34,6 +34,8 @@ pub struct AnswerRows {
     schema: Option<SchemaRef>,
     /// Of a part, how many chunks are still to come.
     chunks_left: Option<u64>,
+    /// Bytes that were billed as sent when they were handed over here.
+    prepaid: usize,
 }
 
 /// What one message holds.
@@ -53,7 +55,7 @@ impl AnswerRows {
         let (from, until) = chunks.as_ref().map_or((0, None), |chunks| (chunks.start, Some(chunks.end)));
         let messages = service.stream(id, from, until, None);
         let chunks_left = chunks.map(|chunks| chunks.end - chunks.start);
-        AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left }
+        AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left, prepaid: 0 }
     }
 
     /// The next rows. To be called until they are the last, and not after an error.
@@ -76,6 +78,7 @@ impl AnswerRows {
         };
         let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
         let ChunkMessage { data, chunks, footer, .. } = message;
+        self.prepaid += data.len();
         if let Some(left) = &mut self.chunks_left {
             *left = left.saturating_sub(chunks.len() as u64);
         }
@@ -92,8 +95,10 @@ impl AnswerRows {
     }
 
     /// So many bytes were made of the rows, and are sent now.
-    pub fn bill_sent(&self, bytes: usize) {
-        self.service.bill_sent(self.id, bytes as u64);
+    pub fn bill_sent(&mut self, bytes: usize) {
+        let paid = bytes.min(self.prepaid);
+        self.prepaid -= paid;
+        self.service.bill_sent(self.id, (bytes - paid) as u64);
     }
 
     /// Computes it on the node's CPU pool, in turn with its other work, and bills it to the query.

@@ -39,7 +39,7 @@ const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
 const ENCODED_HERE_BYTES: u64 = 32 << 10;
 /// How long the end of an answer is waited for that could be read in parts. Longer has more of them read by several
 /// readers at the same time, and lets the first rows of the others wait.
-const PARTS_WAIT: Duration = Duration::from_millis(20);
+const PARTS_WAIT: Duration = Duration::from_millis(50);
 /// A query's text parts beyond the SQL statement.
 const NAME_BYTES_MAX: usize = 256;
 /// What a client may call itself.
