@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use overlay_ingest::PartitionId;
 
 use super::query_runner::QueryRunner;
+use crate::api::answer::NodeWork;
 use crate::api::query_id::QueryId;
 use crate::api::request::QuerySpec;
 use crate::columnar::RowSlice;
@@ -80,6 +81,17 @@ impl QueryRunner {
     /// Charges what it took to make a query's plan.
     pub(super) fn bill_planning(&self, id: QueryId, cpu: Duration) {
         self.registry().charge(id, Cost::cpu(cpu), 0);
+    }
+
+    /// What other processes took of this node's cores counts here as turns that the team had. Else a team whose work is
+    /// at five holders would get five times the cores of one whose work is here, as that of front ends is. The idea is that of
+    /// distributed start-time fair queueing (Wang and Merchant, FAST 2007).
+    pub(super) fn bill_rivals_work(&self, id: QueryId, work: &[NodeWork]) {
+        for work in work.iter().filter(|work| self.rivals.contains(&work.node)) {
+            let links = work.route.len().saturating_sub(1) as u64;
+            let cost = Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) };
+            self.pool.charge(&self.turn_share(id), cost.core_time());
+        }
     }
 
     /// Does it, and says what its threads computed for it; it may wait meanwhile, and change threads when it does.

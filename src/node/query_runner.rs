@@ -50,7 +50,7 @@ use crate::leader::coverage::judge;
 use crate::leader::query_registry::QueryRegistry;
 use crate::moment::Moment;
 use crate::routing::forwarding::Forwarding;
-use crate::routing::{Link, Load};
+use crate::routing::{Link, Load, NodeId};
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::executor::ScanPool;
 use crate::scheduling::guarded_state::GuardedState;
@@ -88,6 +88,8 @@ pub struct QueryRunner {
     pub holds_data: bool,
     /// Whose plan is made, and whose chunks are encoded, when: in turn with the scans on this node.
     pub pool: CpuPool,
+    /// Nodes that compute on the same cores as that pool.
+    pub rivals: BTreeSet<NodeId>,
     pub reservations: ResultReservations,
     pub spool: Spool,
     pub(super) cache: Option<Arc<HostCache>>,
@@ -309,6 +311,7 @@ impl QueryRunner {
         drop(plan);
         let unheard = catalog.unheard().to_vec();
         let (mut coverage, work) = judge(&context.sink, &context.tables, catalog.version(), unheard)?;
+        self.bill_rivals_work(id, &work);
         let lacking = context.sink.lacking();
         coverage.left_out = catalog.left_out(|dataset, date| lacking.contains(&(dataset, *date)));
         if let Some(recorder) = recorder {

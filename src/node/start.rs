@@ -399,6 +399,7 @@ fn query_runner(
         io: Handle::current(),
         holds_data: node.membership.member().holds_data,
         pool,
+        rivals: if environment.is_real_host { super::threads::rivals_for_cores(config, node.me()) } else { [].into() },
         reservations: ResultReservations::new(config.limits.result_bytes_max.saturating_add(disk_bytes_max)),
         spool,
         cache,

@@ -1,5 +1,6 @@
 //! How many threads a node computes with, and those that plans run on.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::runtime::Handle;
 use super::os;
 use crate::config::Config;
 use crate::moment::Moment;
+use crate::routing::NodeId;
 use crate::scheduling::cpu_pool::Perform;
 use crate::scheduling::executor::Clock;
 
@@ -29,6 +31,16 @@ pub(super) fn thread_budget(config: &Config) -> usize {
         0 => given().unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
         threads => threads,
     }
+}
+
+/// The other processes of this host, if all together have more threads for scans than it has cores. Then what one of them
+/// computes is taken from the others.
+pub(super) fn rivals_for_cores(config: &Config, me: &NodeId) -> BTreeSet<NodeId> {
+    let host = config.processes.get(me).map(|process| &process.host);
+    let others = config.processes.values().filter(|process| Some(&process.host) == host && process.id != *me);
+    let others: BTreeSet<NodeId> = others.map(|process| process.id.clone()).collect();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if (others.len() + 1) * thread_budget(config) > cores { others } else { BTreeSet::new() }
 }
 
 /// How long a thread that scans computes at a time, where others want its core: longer than what the system gives to
