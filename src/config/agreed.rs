@@ -145,7 +145,7 @@ mod tests {
                 host: "127.0.0.1".into(),
                 port: 7,
                 listens_at: None,
-                http_port: HttpPort::Shared,
+                http_port: HttpPort::Default,
                 gossip_port: None,
                 neighbors: vec!["B".into()],
                 holds_data: true,

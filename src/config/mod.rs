@@ -259,16 +259,29 @@ impl ProcessConfig {
     }
 }
 
-/// Where a process answers HTTP.
+/// Ports for gRPC follow each other on a host, and no host has so many nodes.
+const HTTP_PORT_OFFSET: u16 = 1000;
+
+/// Where a process answers HTTP. Unless that is nowhere, it does on the port that speaks gRPC too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum HttpPort {
-    /// On the port that speaks gRPC.
+    /// On [`Config::customary_http_port`] if that is free, else on any.
     #[default]
-    Shared,
-    /// On a port of its own as well, which speaks nothing else; 0 lets the system choose.
+    Default,
+    /// On this port, which speaks nothing else; 0 lets the system choose.
     Own(u16),
     /// Nowhere.
     Off,
+}
+
+impl Config {
+    /// The port for HTTP of a process that names none: that for gRPC plus 1,000. `None` where the system chooses that one,
+    /// where there is no such port, and where the configuration gives it to somebody, who may start later.
+    pub fn customary_http_port(&self, process: &ProcessConfig) -> Option<u16> {
+        let port = Some(process.listening().1).filter(|port| *port != 0)?.checked_add(HTTP_PORT_OFFSET)?;
+        let wants_it = |other: &ProcessConfig| other.listening().1 == port || other.http_port == HttpPort::Own(port);
+        (!self.processes.values().any(wants_it)).then_some(port)
+    }
 }
 
 /// An address as it is dialled and shown; one of IPv6 is in brackets.

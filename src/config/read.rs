@@ -293,7 +293,7 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
             (host, dialled, listens_at.zip(port))
         }
     };
-    let http_port = section.or("http_port", HttpPort::Shared, http_port);
+    let http_port = section.or("http_port", HttpPort::Default, http_port);
     let gossip_port = section.or("gossip_port", None, |tree| whole_u16(0)(tree).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
     let holds_data = section.or("holds_data", role != Some(Role::Leader), flag);

@@ -147,7 +147,7 @@ fn keys_left_out_have_the_defaults_of_the_earlier_systems() {
         ("observations", Path::new("data/.overlay"))
     );
     assert_eq!((config.replicas, config.adopt_links), (Replicas::Count(1), true));
-    assert_eq!((config.leader().http_port, config.clients_insecure), (HttpPort::Shared, false));
+    assert_eq!((config.leader().http_port, config.clients_insecure), (HttpPort::Default, false));
     assert_eq!((config.state_dir.as_path(), config.teams[&"t".into()].weight), (Path::new(".overlay"), 1));
     let with = |key: &str| Config::parse(text.replacen('{', &format!("{{ {key},"), 1), "small").unwrap();
     assert_eq!(with(r#""replicas": "all""#).replicas, Replicas::All);
@@ -293,6 +293,10 @@ fn wrong_values_are_told_with_what_would_be_right() {
 
 #[test]
 fn http_may_have_a_port_of_its_own() {
+    for (port, expected) in [(60051, Some(61051)), (64535, Some(65535)), (64536, None), (59052, None)] {
+        let config = Config::parse(ONE_HOST.replacen("60051", &port.to_string(), 1), "f").unwrap();
+        assert_eq!(config.customary_http_port(config.leader()), expected, "beside {port}; B has 60052");
+    }
     for (written, expected) in [("8080", HttpPort::Own(8080)), ("0", HttpPort::Own(0)), (r#""off""#, HttpPort::Off)] {
         let text = ONE_HOST.replacen(r#""port": 60051"#, &format!(r#""port": 60051, "http_port": {written}"#), 1);
         assert_eq!(Config::parse(text, "f").unwrap().leader().http_port, expected, "{written}");

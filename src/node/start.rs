@@ -177,7 +177,7 @@ impl Node {
         let clients = ClientServices { direct, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
-            HttpPort::Shared | HttpPort::Own(_) => front::http_routes(&clients.any_node, &process.host),
+            HttpPort::Default | HttpPort::Own(_) => front::http_routes(&clients.any_node, &process.host),
         };
         let fronts = front::grpc_routes(&clients.any_node).merge(http.clone());
         let let_in = KeyCheck(key.clone());
@@ -248,7 +248,8 @@ struct Port {
 }
 
 /// Opens the port for everything, and the one for HTTP alone if there is to be one. Without authentication that one is
-/// for this machine, where something may stand before it that asks for a password.
+/// for this machine, where something may stand before it that asks for a password. Only a port that was asked for keeps
+/// the node from starting.
 async fn open_ports(
     config: &Config,
     process: &ProcessConfig,
@@ -267,13 +268,23 @@ async fn open_ports(
     if process.listens_at.is_some() {
         all.address = join_host_port(&process.host, process.port);
     }
-    let HttpPort::Own(http_port) = process.http_port else { return Ok((all, None)) };
-    if !cfg!(feature = "http") {
-        return Err(cannot_start(&format!("{} has an http_port, and this build knows no HTTP", process.id)));
-    }
     let host = if config.clients_insecure { host } else { "127.0.0.1" };
-    let http = open(host, http_port, state_dir.http_port_before()).await?;
-    Ok((all, Some(http)))
+    let open_http = async |port| open(host, port, state_dir.http_port_before()).await;
+    let http = match (process.http_port, cfg!(feature = "http")) {
+        (HttpPort::Off, _) | (HttpPort::Default, false) => None,
+        (HttpPort::Own(_), false) => {
+            return Err(cannot_start(&format!("{} has an http_port, and this build knows no HTTP", process.id)));
+        }
+        (HttpPort::Own(port), true) => Some(open_http(port).await?),
+        (HttpPort::Default, true) => match open_http(config.customary_http_port(process).unwrap_or(0)).await {
+            Ok(port) => Some(port),
+            Err(error) => {
+                tracing::info!(%error, "HTTP takes any port that is free");
+                open_http(0).await.ok()
+            }
+        },
+    };
+    Ok((all, http))
 }
 
 impl Port {

@@ -329,6 +329,25 @@ async fn http_may_have_a_port_of_its_own_or_none() {
     assert_eq!(cluster.node("A").http_address(), Some(own.as_str()), "it is where it was");
 }
 
+#[tokio::test]
+async fn by_default_http_is_a_thousand_ports_further_or_else_anywhere() {
+    let mut cluster = Cluster::prepare(&Setup { graph: Graph::Embedded, ..Setup::default() });
+    let listen = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port));
+    // Below those that the system hands out to others.
+    let port = (20_000..30_000).find(|port| listen(*port).and(listen(port + 1000)).is_ok()).expect("two free ones");
+    let mut text = cluster.text.clone();
+    text["processes"]["A"]["port"] = port.into();
+    cluster.configure(text);
+    for is_taken in [true, false] {
+        let _taken = is_taken.then(|| listen(port + 1000).expect("it was free"));
+        cluster.start_node(&"A".into()).await;
+        let address = cluster.node("A").http_address().expect("an address").to_owned();
+        assert_eq!(address == format!("127.0.0.1:{}", port + 1000), !is_taken, "{address}");
+        assert_eq!(ask(&address, &get("/healthz")).await.status, 200);
+        cluster.kill("A");
+    }
+}
+
 /// What pages of other sites can have a browser say.
 #[tokio::test]
 async fn nobody_asks_in_somebody_elses_name() {

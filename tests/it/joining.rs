@@ -37,7 +37,7 @@ async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
         host: "127.0.0.1".into(),
         port: free.port(),
         listens_at: None,
-        http_port: HttpPort::Shared,
+        http_port: HttpPort::Default,
         gossip_port: None,
         neighbors: welcome.neighbors,
         holds_data: true,

@@ -36,7 +36,7 @@ impl JoinRecord {
             host: self.host.clone(),
             port: self.port,
             listens_at: self.listens_at.clone(),
-            http_port: HttpPort::Shared,
+            http_port: HttpPort::Default,
             gossip_port: None,
             neighbors: self.neighbors.clone(),
             holds_data: true,
