@@ -112,7 +112,7 @@ enum Question {
 }
 
 impl FlightSql {
-    fn asked(&self, command: &[u8]) -> Result<Question, Status> {
+    async fn asked(&self, command: &[u8], options: &CallOptions) -> Result<Question, Status> {
         match read_command(command)? {
             Command::CommandStatementQuery(asked) => {
                 without_transaction(asked.transaction_id.as_deref())?;
@@ -123,6 +123,7 @@ impl FlightSql {
                 Ok(Question::Statement(prepared.into_statement(&*self.0).map_err(to_status)?))
             }
             other => {
+                self.0.check_caller(options.caller).await.map_err(to_status)?;
                 let rows = metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(broken(&error)))?;
                 rows.map(Question::Metadata).ok_or_else(|| unknown(other.type_url()))
             }
@@ -175,7 +176,7 @@ impl FlightSql {
     }
 
     async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
-        match self.asked(&descriptor.cmd)? {
+        match self.asked(&descriptor.cmd, options).await? {
             Question::Statement(statement) => {
                 let (ticket, head) = self.start(statement, options, None).await.map_err(to_status)?;
                 info_of_answer(&ticket, &head, descriptor)
@@ -215,10 +216,12 @@ impl FlightSql {
     }
 
     /// What a ticket is for.
-    fn rows(&self, ticket: &[u8]) -> Result<FlightStream<RowMessage>, Status> {
+    async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<RowMessage>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
             Command::TicketStatementQuery(_) => Ok(rows::of_query(&self.0, QueryTicket::read(ticket)?)),
-            _ => match self.asked(ticket)? {
+            _ => match self.asked(ticket, &options).await? {
                 Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
                 // A statement starts when its info is asked for.
                 Question::Statement(_) => Err(malformed(&"a statement is no ticket; ask for its FlightInfo")),
@@ -342,7 +345,7 @@ impl FlightService for FlightSql {
         let descriptor = request.into_inner();
         let ticket = match QueryTicket::read(&descriptor.cmd) {
             Ok(ticket) => ticket,
-            Err(_) => match self.asked(&descriptor.cmd)? {
+            Err(_) => match self.asked(&descriptor.cmd, &options).await? {
                 Question::Statement(statement) => {
                     let id = self.submit(statement, &options, None).await.map_err(to_status)?;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
@@ -362,7 +365,7 @@ impl FlightService for FlightSql {
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
         let options = CallOptions::of(&request).map_err(to_status)?;
-        let schema = match self.asked(&request.get_ref().cmd)? {
+        let schema = match self.asked(&request.get_ref().cmd, &options).await? {
             Question::Statement(statement) => self.described(statement, &options).await.map_err(to_status)?,
             Question::Metadata(rows) => rows.schema(),
         };

@@ -2,8 +2,6 @@
 //! buffers of the columns. Each is copied once, to where the connection takes it from, into a buffer that is large enough
 //! from the start; the generated service copies every row two or three times.
 
-use std::future::ready;
-
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
@@ -137,7 +135,7 @@ impl ServerStreamingService<Ticket> for DoGet {
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Ticket>) -> Self::Future {
-        ready(self.0.rows(&request.into_inner().ticket)).map_ok(Response::new).boxed()
+        self.0.clone().rows(request).map_ok(Response::new).boxed()
     }
 }
 
