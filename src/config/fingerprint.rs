@@ -18,6 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Config;
 use crate::routing::{Link, Replicas};
 
+const RELEASE: &str = "release";
+
 /// A digest for each key that must agree. Written as 16 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -62,6 +64,12 @@ impl Fingerprint {
         Fingerprint(keys)
     }
 
+    /// The same for a program of this release. Plans name functions, and another release may mean others by these names.
+    pub fn of_release(mut self, release: &str) -> Fingerprint {
+        self.0.insert(RELEASE.into(), xxh3_64(release.as_bytes()));
+        self
+    }
+
     /// What decides which partitions there are and who should speak of them. What a node keeps on disk of partitions is
     /// kept under this: what the dead said of other dates is no word on those that were added.
     pub fn of_data(&self) -> Fingerprint {
@@ -95,11 +103,11 @@ impl Fingerprint {
 
 /// Whether the key is of the program: another value means another version of it.
 pub fn is_of_program(key: &str) -> bool {
-    matches!(key, "protocol" | "layout" | "schema")
+    matches!(key, RELEASE | "protocol" | "layout" | "schema")
 }
 
 fn decides_data(key: &str) -> bool {
-    is_of_program(key) || ["dataset", "teams.", "processes."].iter().any(|of| key.starts_with(of))
+    (is_of_program(key) && key != RELEASE) || ["dataset", "teams.", "processes."].iter().any(|of| key.starts_with(of))
 }
 
 impl fmt::Display for Fingerprint {
@@ -167,6 +175,9 @@ mod tests {
         assert_eq!(of_data(&base).differences(&of_data(&other_links)), ["dataset.name", "teams.pink"]);
         let (a, b) = (Fingerprint::of(&base, 1, 1, "s"), Fingerprint::of(&base, 2, 3, "t"));
         assert_eq!(a.differences(&b), ["layout", "protocol", "schema"]);
+        let [older, newer] = ["0.1.0", "0.1.1"].map(|release| a.clone().of_release(release));
+        assert_eq!(older.differences(&newer), ["release"]);
+        assert_eq!(older.of_data(), newer.of_data(), "what is known of partitions outlives an update");
         assert_eq!(Fingerprint::from_keys(b.keys().clone()), b);
         assert_eq!((a.to_string().len(), a.to_string() == b.to_string()), (16, false));
     }

@@ -86,7 +86,9 @@ pub const DRAIN_MAX: Duration = Duration::from_secs(20);
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 /// The fingerprint of a configuration with this program.
 pub fn fingerprint(config: &Config) -> Fingerprint {
+    let release = format!("{} with DataFusion {}", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
     Fingerprint::of(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
+        .of_release(&release)
 }
 
 /// The address that a process of the configuration can be dialled at: that of the file, or with port 0 what the
