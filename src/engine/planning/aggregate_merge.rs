@@ -153,11 +153,12 @@ impl ExecutionPlan for AggregateMergeExec {
                     MergeInput::Rows { groups, columns } => merge.add(&groups.of_batch(&batch, columns)?)?,
                 }
             }
-            reservation.try_resize(merge.memory_bytes(0))?;
+            reservation.try_resize(merge.memory_bytes(0) + merge.bytes_for_fewer_keys(keys, &totals))?;
             let merge = {
                 let _until_merged = metrics.elapsed_compute().timer();
                 merge.by_fewer_keys(keys, &totals)?
             };
+            reservation.resize(merge.memory_bytes(0));
             // One batch after the other, so that the plan can pause between them.
             let starts = (0..merge.len()).step_by(rows_max);
             let batches = starts.map(move |start| {

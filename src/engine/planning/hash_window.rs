@@ -186,10 +186,12 @@ impl HashedWindow {
     }
 }
 
-/// The same rows without the texts of others, which views keep alive.
+/// The same rows without the texts of others, which views keep alive. Not where rows share long texts: each would get a
+/// copy, for which nothing was reserved.
 fn with_own_texts(rows: &RecordBatch) -> Result<RecordBatch> {
-    let own = |column: &ArrayRef| {
-        column.as_string_view_opt().map_or_else(|| Arc::clone(column), |texts| Arc::new(texts.gc()))
+    let own = |column: &ArrayRef| match column.as_string_view_opt() {
+        Some(texts) if texts.total_buffer_bytes_used() < texts.get_buffer_memory_size() => Arc::new(texts.gc()),
+        _ => Arc::clone(column),
     };
     Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().map(own).collect())?)
 }

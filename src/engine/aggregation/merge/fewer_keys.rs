@@ -38,11 +38,7 @@ impl Merge {
             return Ok(self);
         }
         let (groups, values) = self.taken_apart(keys);
-        let count = match keys {
-            0 => 1,
-            1 => self.keys[0].len(),
-            _ => self.pairs[keys - 2].parts.len(),
-        };
+        let count = self.count_by(keys);
         let mut states = std::mem::take(&mut self.totals).into_iter();
         for column in wanted {
             let column = match *column {
@@ -72,6 +68,30 @@ impl Merge {
         self.pairs.truncate(keys.saturating_sub(1));
         self.groups = count;
         Ok(self)
+    }
+
+    /// What [`Merge::by_fewer_keys`] takes beside the groups while it works, at the most: to be reserved before.
+    pub fn bytes_for_fewer_keys(&self, keys: usize, wanted: &[ResultColumn]) -> usize {
+        /// A sum as a state, which is the widest of all, and once more as a total.
+        const STATE_BYTES: usize = 32 + 48;
+        /// A count, or a text that is shared.
+        const VALUES_BYTES: usize = 16;
+        if keys == self.keys.len() {
+            return 0;
+        }
+        // Of each group its numbers by key, and a pair of them to be sorted.
+        let numbers = (self.keys.len() - keys + 3) * size_of::<u32>();
+        let one_state = if self.totals.is_empty() { 0 } else { STATE_BYTES };
+        self.groups * (numbers + one_state) + self.count_by(keys) * wanted.len() * VALUES_BYTES
+    }
+
+    /// How many groups the first so many keys make.
+    fn count_by(&self, keys: usize) -> usize {
+        match keys {
+            0 => 1,
+            1 => self.keys[0].len(),
+            _ => self.pairs[keys - 2].parts.len(),
+        }
     }
 
     /// Of each group its group by the first so many keys; and for each further key its value's number.
