@@ -2,13 +2,18 @@
 
 /// `did you mean X?`, or all there is to choose from.
 pub fn suggestion(written: &str, known: &[&str]) -> String {
+    match closest(written, known) {
+        Some(name) => format!("did you mean {name}?"),
+        None => format!("there {} {}", if known.len() == 1 { "is" } else { "are" }, known.join(", ")),
+    }
+}
+
+/// The name that is most like it, if one is like it.
+pub fn closest<'a>(written: &str, known: &[&'a str]) -> Option<&'a str> {
     let written: String = written.chars().take(64).collect();
     let closest = known
         .iter()
         .map(|name| (strsim::jaro_winkler(&written.to_lowercase(), &name.to_lowercase()), name))
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    match closest {
-        Some((likeness, name)) if likeness >= 0.85 => format!("did you mean {name}?"),
-        _ => format!("there {} {}", if known.len() == 1 { "is" } else { "are" }, known.join(", ")),
-    }
+    closest.filter(|(likeness, _)| *likeness >= 0.85).map(|(_, name)| *name)
 }

@@ -58,7 +58,7 @@ pub(super) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
     }
     let text = error.strip_backtrace();
     match error.find_root() {
-        DataFusionError::ResourcesExhausted(_) => fail(Reason::Memory, text),
+        DataFusionError::ResourcesExhausted(words) => fail(Reason::Memory, words.clone()),
         DataFusionError::Internal(_) => fail(Reason::Engine, text),
         // What is left are faults of the values that the query computes with: a cast, a division.
         _ => fail(Reason::Execution, text),

@@ -22,6 +22,7 @@ pub struct Usage {
 pub struct Meter {
     spent: Mutex<Usage>,
     bytes_held: AtomicUsize,
+    last_refusal: Mutex<Option<String>>,
 }
 
 impl Meter {
@@ -46,6 +47,16 @@ impl Meter {
     /// It gave so much of it back.
     pub fn let_go(&self, bytes: usize) {
         self.bytes_held.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// It wanted more and did not get it, for this reason.
+    pub fn refused(&self, words: String) {
+        *self.last_refusal.lock() = Some(words);
+    }
+
+    /// Why it was last refused memory, if it was.
+    pub fn last_refusal(&self) -> Option<String> {
+        self.last_refusal.lock().clone()
     }
 
     /// What the plan at this node holds now: groups, the sides of joins, rows to be sorted.

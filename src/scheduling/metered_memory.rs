@@ -1,9 +1,10 @@
-//! What the plan of one query holds, told to the query's meter.
+//! What the plan of one query holds, told to the query's meter; and what it is refused, in words for its client.
 
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::error::Result;
+use datafusion::common::human_readable_size as size;
+use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnv;
 
@@ -20,6 +21,27 @@ pub fn metered(environment: &RuntimeEnv, meter: &Arc<Meter>) -> Arc<RuntimeEnv> 
 struct MeteredPool {
     pool: Arc<dyn MemoryPool>,
     meter: Arc<Meter>,
+}
+
+impl MeteredPool {
+    fn refusal(&self, reservation: &MemoryReservation, additional: usize) -> String {
+        // Behind its name stand the number of its thread and what it computes.
+        let operator = reservation.consumer().name().split(['[', '(']).next().unwrap_or_default().trim();
+        let cap = match self.memory_limit() {
+            MemoryLimit::Finite(bytes) => size(bytes),
+            MemoryLimit::Infinite | MemoryLimit::Unknown => "all there is".to_owned(),
+        };
+        let shared =
+            if reservation.consumer().can_spill() { ", in equal parts for all sorts and groupings" } else { "" };
+        format!(
+            "{operator} wants {} beside the {} that it has; this statement holds {} and all together {}, of {cap} \
+             (limits.memory_bytes_max){shared}. Nothing is spilled to disk: ask for fewer rows, columns or groups",
+            size(additional),
+            size(reservation.size()),
+            size(self.meter.bytes_held()),
+            size(self.reserved()),
+        )
+    }
 }
 
 impl fmt::Display for MeteredPool {
@@ -52,7 +74,11 @@ impl MemoryPool for MeteredPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        self.pool.try_grow(reservation, additional)?;
+        if self.pool.try_grow(reservation, additional).is_err() {
+            let words = self.refusal(reservation, additional);
+            self.meter.refused(words.clone());
+            return Err(DataFusionError::ResourcesExhausted(words));
+        }
         self.meter.hold(additional);
         Ok(())
     }

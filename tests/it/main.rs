@@ -26,6 +26,7 @@ mod faults;
 mod flight_sql;
 mod generated;
 mod half_read;
+mod holder_policy;
 #[cfg(target_os = "linux")]
 mod host_cache;
 #[cfg(feature = "http")]

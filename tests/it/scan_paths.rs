@@ -18,6 +18,7 @@ use overlay::engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTa
 use overlay::engine::exchange::scan_relay::{RemoteScan, ScanRelay};
 use overlay::engine::message::{NodeInstance, ScanPath};
 use overlay::engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
+use overlay::engine::planning::query_plan::QueryPlan;
 use overlay::engine::planning::session::Engine;
 use overlay::engine::scan::cache_count::count_in_cache;
 use overlay::engine::storage::on_disk::PartitionOnDisk;
@@ -195,12 +196,7 @@ impl Alone {
         Ok((rows, reports))
     }
 
-    /// The answer as it comes, and what its leaves report.
-    pub(super) async fn batches(
-        &self,
-        sql: &str,
-        scan_path: ScanPath,
-    ) -> Result<(Vec<RecordBatch>, Vec<LeafReport>), String> {
+    pub(super) async fn plan(&self, sql: &str, scan_path: ScanPath) -> Result<(Arc<QueryContext>, QueryPlan), String> {
         let context = Arc::new(QueryContext {
             query: QueryId(1),
             team: None,
@@ -222,7 +218,16 @@ impl Alone {
             meter: Arc::default(),
         });
         let plan = self.engine.plan(&context, &Ask::Sql(sql.to_owned()), RowSelection::default()).await;
-        let plan = plan.map_err(|error| error.to_string())?;
+        Ok((context, plan.map_err(|error| error.to_string())?))
+    }
+
+    /// The answer as it comes, and what its leaves report.
+    pub(super) async fn batches(
+        &self,
+        sql: &str,
+        scan_path: ScanPath,
+    ) -> Result<(Vec<RecordBatch>, Vec<LeafReport>), String> {
+        let (context, plan) = self.plan(sql, scan_path).await?;
         let mut stream = plan.execute(false).map_err(|error| error.to_string())?;
         let mut batches = Vec::new();
         while let Some(batch) = stream.next().await {

@@ -2,12 +2,14 @@
 
 use overlay::api::reason::FailureKind;
 use overlay::api::request::QuerySpec;
+use overlay::engine::message::ScanPath;
 
 use crate::asking::sql;
 use crate::cluster::{Cluster, Graph, PATIENCE, Setup};
+use crate::scan_paths::Alone;
 
 /// Statements, and a word of the refusal.
-const REFUSED: &[(&str, &[&str])] = &[
+pub const REFUSED: &[(&str, &[&str])] = &[
     (
         "only queries are answered",
         &[
@@ -167,4 +169,25 @@ async fn what_is_not_let_in_is_said_in_words_and_takes_nothing() {
     let metrics = cluster.metrics().await;
     assert_eq!((metrics.active_requests, metrics.results, metrics.turns_given), (0, 0, 0));
     assert_eq!(cluster.ask(sql("SELECT 1")).await.expect("the node is well").rows, ["1"]);
+}
+
+#[tokio::test]
+async fn a_name_that_there_is_not_is_marked_with_the_one_that_was_meant() {
+    let alone = Alone::new(1);
+    for (statement, word, words) in [
+        ("SELECT parametr FROM observations", "parametr", "no column parametr; did you mean parameter?"),
+        ("SELECT aqi FROM obsevations", "obsevations", "no table obsevations; did you mean observations?"),
+        (
+            "SELECT date_trnc('day', utc) FROM observations",
+            "date_trnc",
+            "no function date_trnc; did you mean date_trunc?",
+        ),
+        ("SELECT distance(1, 2, 3, 4)", "distance", "no function distance; did you mean distance_km?"),
+        ("SELECT medain(aqi) FROM observations", "medain", "no function medain; did you mean median?"),
+        ("SELECT xyzzy(1)", "xyzzy", "no function xyzzy"),
+        ("SELECT * FROM hour(1, 2)", "hour", "no function hour that gives a table; did you mean hours?"),
+    ] {
+        let mark = " ".repeat(statement.find(word).expect("it is there")) + &"^".repeat(word.len());
+        assert_eq!(alone.ask(statement, ScanPath::Any).await, Err(format!("{words}\n  {statement}\n  {mark}")));
+    }
 }

@@ -1,6 +1,7 @@
 //! Parts of a plan that holders carry out: their groups are those that DataFusion makes of all rows, and so are the
 //! first rows of an order; over any number of nodes they are the same to the last bit.
 
+use arrow::array::{Array, AsArray};
 use fastrand::Rng;
 use overlay::engine::message::ScanPath;
 use overlay_ingest::generate::{GenerateOptions, generate};
@@ -266,6 +267,18 @@ async fn totals_by_parameter_need_one_scan_in_all() {
 }
 
 #[tokio::test]
+async fn totals_that_were_kept_die_with_their_holder() {
+    let mut cluster = Cluster::start(Setup::default()).await;
+    let text = "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY 1";
+    cluster.ask(sql(text)).await.expect("answered");
+    let again = cluster.ask(sql(text)).await.expect("answered");
+    assert!(again.footer.work.iter().all(|work| work.rows_scanned == 0), "they are kept");
+    let days = cluster.held("F");
+    cluster.kill("F");
+    assert_eq!(cluster.ask(sql(text)).await.err().expect("days are missing").dates, days);
+}
+
+#[tokio::test]
 async fn an_analysis_says_what_each_node_did() {
     let cluster = Cluster::start(Setup::default()).await;
     let text = "SELECT parameter, avg(concentration) FROM observations GROUP BY parameter ORDER BY 1";
@@ -295,6 +308,16 @@ async fn explain_says_why_rows_travel() {
     ] {
         let plan = explained(&alone, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
         assert!(plan.contains(&format!("sends rows because {why}")), "{plan}");
+    }
+    for (sql, why) in [
+        ("SELECT max(a.aqi) FROM observations a JOIN observations b USING (utc)", "joins are computed at the Leader"),
+        ("SELECT rank() OVER (ORDER BY aqi) FROM observations", "windows are computed at the Leader"),
+        ("SELECT max(aqi) FROM observations WHERE random() < 2", "holders cannot evaluate all of the condition"),
+        ("SELECT max(aqi) FROM (SELECT aqi FROM observations LIMIT 5)", "the aggregate does not stand directly above"),
+        ("SELECT aqi FROM observations ORDER BY aqi LIMIT 4097", "holders find only the first 4,096 rows"),
+    ] {
+        let plan = explained(&alone, sql).await;
+        assert!(plan.contains(&format!("sends rows because {why}")) && plan.contains("exchange=tree"), "{plan}");
     }
 }
 
@@ -362,6 +385,26 @@ async fn a_parameter_in_any_letter_case_is_found_by_comparisons() {
         let rows = async |condition| cluster.ask(sql(&with(condition))).await.expect("answered").rows;
         assert_eq!(rows(condition).await, rows(plainly).await, "{condition}");
     }
+}
+
+/// Also where it goes through all of the planner: the Leader has nothing to compute then, and unpacks nothing.
+#[tokio::test]
+async fn a_statement_that_only_filters_is_nothing_but_its_leaf() {
+    let alone = Alone::new(33);
+    let is_passed_on = async |sql| alone.plan(sql, ScanPath::Any).await.expect("planned").1.passes_rows_on();
+    assert!(is_passed_on("SELECT * FROM observations WHERE upper(parameter) = 'CO' AND site_name LIKE 'A%'").await);
+    assert!(!is_passed_on("SELECT aqi + 1 FROM observations WHERE site_name LIKE 'A%'").await);
+}
+
+#[tokio::test]
+async fn rows_that_share_a_long_text_still_share_it_behind_a_window() {
+    let sql = "SELECT long, lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM observations \
+               CROSS JOIN (SELECT string_agg(site_name, ',')::varchar AS long FROM observations)";
+    let alone = Alone::new(34);
+    assert!(explained(&alone, sql).await.contains("HashWindowExec"));
+    let (batches, _) = alone.batches(sql, ScanPath::Any).await.expect("answered");
+    let texts = batches[0].column(0).as_string_view();
+    assert!(texts.len() > 100 && texts.get_buffer_memory_size() < texts.len() / 8 * texts.value(0).len());
 }
 
 #[tokio::test]

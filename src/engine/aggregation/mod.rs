@@ -33,6 +33,9 @@ use crate::engine::wire_predicate::{decode, encode};
 /// rows.
 const PARTS_MAX: usize = 64;
 
+/// The most that they take on the wire, as much as a statement may have. Constants are what can be long.
+const WIRE_BYTES_MAX: usize = 64 << 10;
+
 /// The most parts of one expression: it is computed for all rows of a zone in one piece. The planner lets longer ones
 /// go the way of rows.
 const EXPRESSION_PARTS_MAX: usize = 64;
@@ -119,6 +122,11 @@ impl PartialAggregate {
     pub fn open(&self, functions: &TaskContext, table: &Schema) -> Result<OpenAggregate> {
         if self.keys.len() + self.states.len() > PARTS_MAX {
             return Err(refused(format!("it has more than {PARTS_MAX} keys and states")));
+        }
+        let arguments = self.states.iter().filter_map(|state| state.argument.as_ref());
+        let bytes: usize = self.keys.iter().chain(arguments).map(|expr| expr.0.len()).sum();
+        if bytes > WIRE_BYTES_MAX {
+            return Err(refused(format!("it has {bytes} bytes, and at most {WIRE_BYTES_MAX} are taken")));
         }
         if self.further_keys > self.keys.len() {
             return Err(refused(format!("{} of its {} keys are further ones", self.further_keys, self.keys.len())));

@@ -141,4 +141,9 @@ impl CoverageSink {
     pub fn leaves(&self) -> BTreeMap<u32, LeafReport> {
         self.leaves.lock().clone()
     }
+
+    /// What nodes did for the leaves that have ended.
+    pub fn work(&self) -> Vec<NodeWork> {
+        self.leaves.lock().values().flat_map(|leaf| leaf.work.iter().cloned()).collect()
+    }
 }

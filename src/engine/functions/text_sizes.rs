@@ -252,32 +252,3 @@ impl ScalarUDFImpl for ConcatFunction {
         })
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use datafusion::execution::SessionStateBuilder;
-
-    use super::*;
-
-    /// Functions that give no more than their arguments have, or a few bytes; or that the gate refuses. A new release
-    /// of DataFusion may have others: whoever updates it decides about them here.
-    const NOT_GROWING: &str = "abs acos acosh arrow_cast arrow_field arrow_metadata arrow_try_cast arrow_typeof ascii asin asinh atan atan2 \
-        atanh bit_length btrim cast_to_type cbrt ceil character_length chr coalesce contains cos cosh cot \
-        current_date current_time date_bin date_part date_trunc decode degrees ends_with exp factorial \
-        file_row_index find_in_set floor from_unixtime gcd get_field greatest input_file_name isnan iszero lcm least \
-        left ln log log10 log2 lpad ltrim make_date make_time named_struct nanvl now nullif nvl nvl2 octet_length pi \
-        power radians random regexp_count regexp_instr regexp_like repeat right round rpad rtrim signum sin \
-        sinh split_part sqrt starts_with strpos struct substr substr_index tan tanh to_date to_hex to_local_time \
-        to_time to_timestamp to_timestamp_micros to_timestamp_millis to_timestamp_nanos to_timestamp_seconds \
-        to_unixtime trunc try_cast_to_type union_extract union_tag uuid version with_metadata";
-
-    #[test]
-    fn every_function_is_known_to_grow_or_not() {
-        let functions =
-            SessionStateBuilder::new().with_default_features().scalar_functions().take().unwrap_or_default();
-        let is_known = |name: &&str| growth(name).is_some() || NOT_GROWING.split(' ').any(|other| other == *name);
-        let unknown: Vec<&str> =
-            functions.iter().map(|function| function.name()).filter(|name| !is_known(name)).collect();
-        assert!(unknown.is_empty(), "do these make long texts? {unknown:?}");
-    }
-}

@@ -43,7 +43,7 @@ pub struct OverlayScanExec {
     properties: Arc<PlanProperties>,
     /// Made when the planner first asks.
     statistics: OnceLock<Arc<Statistics>>,
-    /// Why the aggregate above it is not computed by the holders; for EXPLAIN.
+    /// Why what stands above it is not computed by the holders; for EXPLAIN.
     why_rows: OnceLock<String>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -101,7 +101,7 @@ impl OverlayScanExec {
         gives_all && self.context.scan_path != ScanPath::Reference
     }
 
-    /// Notes why it has no stage although an aggregate stands above it. The first reason stays.
+    /// Notes why it has no stage although something is computed of its rows. The first reason stays.
     pub fn sends_rows_because(&self, why: String) {
         self.why_rows.get_or_init(|| why);
     }

@@ -2,12 +2,13 @@
 //!
 //! - [`session`] plans range queries ([`filter`]) and SQL; [`query_plan`] runs. What is asked most takes the fast path
 //!   of [`fast_path`]; [`plan_cache`] keeps plans for when they are asked for again.
-//! - [`sql_policy`] says which SQL is let in, [`sql_refusal`] why not, [`sql_error`] what is wrong with it, [`sql`]
-//!   sees to it that it is answered as it is meant. [`sql_parameters`] puts values into statements before.
+//! - [`sql_policy`] says which SQL is let in, by its [`allow_list`]; [`sql_refusal`] why not, [`sql_error`] what is
+//!   wrong with it. [`sql`] sees to it that it is answered as it is meant. [`sql_parameters`] puts values into
+//!   statements before.
 //! - [`leaf`] is the only way to read observations, [`table`] what the planner sees of it, [`query_tables`] all that a
 //!   query can name, [`estimate`] and [`row_count`] what the planner is told of the data.
-//! - [`aggregate_pushdown`] lets holders compute aggregates, [`aggregate_merge`] brings them together;
-//!   [`top_pushdown`] lets them find the first rows of an order.
+//! - An [`exchange_strategy`] spreads a plan over the nodes: [`aggregate_pushdown`] lets holders compute aggregates,
+//!   [`aggregate_merge`] brings them together; [`top_pushdown`] lets them find the first rows of an order.
 //! - [`text_views`] spells texts out for the Leader's own windows and groupings; [`hash_window`] computes some windows.
 //! - [`listed_texts`] finds the spellings of a text that is asked for in any letter case.
 //! - [`fixed_order`] gives answers that are read in parts one order.
@@ -18,9 +19,11 @@
 
 pub mod aggregate_merge;
 pub mod aggregate_pushdown;
+pub mod allow_list;
 pub mod column_names;
 pub mod compared_texts;
 pub mod estimate;
+pub mod exchange_strategy;
 pub mod fast_path;
 pub mod filter;
 pub mod fixed_order;

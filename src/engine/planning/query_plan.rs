@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray};
 use arrow::datatypes::SchemaRef;
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
+use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::joins::{
     CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec, SymmetricHashJoinExec,
 };
@@ -21,6 +22,7 @@ use super::leaf::OverlayScanExec;
 use super::sql::limits::EVERY_ROW;
 use crate::columnar::RowSlice;
 use crate::engine::exchange::leaf_reader::QueryContext;
+use crate::scheduling::meter::Meter;
 use crate::scheduling::scheduled_plan::{PlanScheduling, in_turns, without_scheduling};
 
 /// A plan, ready to run.
@@ -29,6 +31,8 @@ pub struct QueryPlan {
     pub(super) schema: SchemaRef,
     pub(super) plan: Arc<dyn ExecutionPlan>,
     pub(super) task: Arc<TaskContext>,
+    /// Knows what memory the plan did not get.
+    pub(super) meter: Arc<Meter>,
     /// It came the short way: nothing that it computes itself is worth a turn.
     pub(super) is_short: bool,
     /// It tells of another plan, which it carries out.
@@ -69,6 +73,12 @@ impl QueryPlan {
             return Ok(leaf.arrivals(packed));
         }
         let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task))?;
+        let meter = Arc::clone(&self.meter);
+        // A sort that is refused memory tries to spill, and tells only that it cannot.
+        let batches = batches.map_err(move |error| match (error.find_root(), meter.last_refusal()) {
+            (DataFusionError::ResourcesExhausted(_), Some(words)) => DataFusionError::ResourcesExhausted(words),
+            _ => error,
+        });
         if self.is_analysis {
             return Ok(batches.map(|batch| Ok(readable(&batch?)?.into())).boxed());
         }
@@ -83,6 +93,13 @@ impl QueryPlan {
         };
         Ok(batches.map(move |batch| batch.and_then(&named)).boxed())
     }
+}
+
+/// A plan that is nothing but a leaf, without what the planner puts above every one so that operators pause: then its rows
+/// go on in the blocks that they came in.
+pub(super) fn bare_leaf(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    let below = plan.downcast_ref::<CooperativeExec>().map(CooperativeExec::input);
+    below.filter(|below| below.is::<OverlayScanExec>()).cloned().unwrap_or(plan)
 }
 
 /// The rows of EXPLAIN ANALYZE without the operators that only we put between those of the statement.

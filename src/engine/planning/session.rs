@@ -17,13 +17,12 @@ use datafusion::datasource::ViewTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::{FairSpillPool, TrackConsumersPool};
+use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, col};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
@@ -33,28 +32,25 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 
-use super::aggregate_pushdown::AggregatePushdown;
+use super::exchange_strategy::{ExchangeStrategy, TreeExchange};
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
 use super::hash_window::HashWindows;
 use super::memoised_functions::{ExtractByDistinct, by_distinct};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
-use super::query_plan::{MayStop, QueryPlan, register_leaves};
+use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
-use super::sql;
 use super::sql_error::{StatementFault, no_table};
 use super::sql_policy;
 use super::sql_refusal::SqlRefusal;
 use super::text_views::{with_dictionaries, with_views};
-use super::top_pushdown::TopPushdown;
-use super::{column_names, hours, information_schema};
+use super::{allow_list, column_names, hours, information_schema};
 use crate::api::request::{Ask, CATALOG, RangeFilter, SCHEMA};
 use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{PinnedTable, QueryContext};
 use crate::engine::functions::interval_times::IntervalProducts;
 use crate::engine::functions::reserved_texts::FunctionMemory;
-use crate::engine::functions::text_sizes;
-use crate::engine::functions::{air_quality, distance, nowcast};
+use crate::engine::functions::{nowcast, text_sizes};
 use crate::engine::message::ScanPath;
 use crate::engine::planning::sql::bounded_rules::{bounded_rules, while_wanted};
 use crate::engine::planning::sql::fewer_claims::FewerClaims;
@@ -158,15 +154,13 @@ impl Engine {
         schema: &SchemaRef,
         target_partitions: usize,
     ) -> Result<Engine> {
-        let pool = FairSpillPool::new(memory_bytes_max);
-        let consumers = std::num::NonZeroUsize::new(5).expect("5 is not 0");
         let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(Arc::new(TrackConsumersPool::new(pool, consumers)))
+            .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
             .with_object_store_registry(Arc::new(NoStores))
             .build_arc()?;
-        let state = session_state(runtime, target_partitions);
-        let task = Arc::new(TaskContext::from(&state));
+        let state = session_state(runtime, target_partitions, &TreeExchange);
+        let task = Arc::new(with_allowed_functions(&state));
         let short = ShortPlanner::new(tables, schema)?;
         Ok(Engine { state, task, short, plans: PlanCache::default(), described: Mutex::default() })
     }
@@ -200,7 +194,7 @@ impl Engine {
         Engine { state, ..self }
     }
 
-    /// The functions that a predicate may name: those of every session.
+    /// The functions that a predicate may name: those of every session that the allow-list has.
     pub fn functions(&self) -> Arc<TaskContext> {
         Arc::clone(&self.task)
     }
@@ -237,7 +231,8 @@ impl Engine {
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
         let is_analysis = plan.is::<AnalyzeExec>();
         let schema = column_names::readable(&plan.schema());
-        Ok(QueryPlan { schema, plan, task, is_short, is_analysis, is_repeatable, rows_estimate, partitions })
+        let meter = Arc::clone(&context.meter);
+        Ok(QueryPlan { schema, plan, task, meter, is_short, is_analysis, is_repeatable, rows_estimate, partitions })
     }
 
     /// See [`ShortPlanner`].
@@ -350,7 +345,7 @@ impl Engine {
         };
         // The session's own way would optimise it once more.
         let plan = state.query_planner().create_physical_plan(&carried_out, &state).await?;
-        let plan = with_dictionaries(plan, optimised.schema().as_arrow())?;
+        let plan = bare_leaf(with_dictionaries(plan, optimised.schema().as_arrow())?);
         // Only such plans are kept.
         let is_repeatable = planned_from.as_ref().is_none_or(is_repeatable);
         if let (Some(asked), Some(logical)) = (asked, planned_from) {
@@ -473,7 +468,7 @@ fn is_wanted(rule: &str) -> bool {
     !is_from_statistics && !mixes_sides
 }
 
-fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize) -> SessionState {
+fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &dyn ExchangeStrategy) -> SessionState {
     let mut config = SessionConfig::new()
         .with_target_partitions(target_partitions)
         .with_information_schema(false)
@@ -494,13 +489,11 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize) -> SessionS
         std::iter::once(rule)
             .chain(is_decided.then(|| [Arc::new(FewerClaims) as _, Arc::new(HashWindows) as _]).into_iter().flatten())
     });
-    let own: [Arc<dyn PhysicalOptimizerRule + Send + Sync>; 2] = [Arc::new(AggregatePushdown), Arc::new(TopPushdown)];
-    let rules = own.into_iter().chain(rules);
     let mut state = SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
-        .with_physical_optimizer_rules(rules.collect());
+        .with_physical_optimizer_rules(exchange.rules(rules.collect()));
     // Table functions make rows out of nothing (generate_series, range); ours has a bound.
     *state.table_functions() = Some([hours::function()].into());
     state.window_functions().get_or_insert_default().push(nowcast::function());
@@ -509,9 +502,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize) -> SessionS
     let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(IntervalProducts), Arc::new(FineTimes)];
     planners.extend(ExtractByDistinct::of(&functions).map(|extract| Arc::new(extract) as _));
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
-    functions.extend(sql::functions());
-    functions.push(distance::function());
-    functions.extend(air_quality::functions());
+    functions.extend(allow_list::own_scalars());
     let aggregates = with_exact_percentile(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_scalar_functions(functions)
@@ -519,6 +510,15 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize) -> SessionS
         .with_analyzer_rules(analysis::rules())
         .with_optimizer_rules(bounded_rules([Arc::new(DistinctPartners) as _]))
         .build()
+}
+
+/// What expressions from the wire are read with. A session knows the others too, to say that they are not available.
+fn with_allowed_functions(state: &SessionState) -> TaskContext {
+    let mut functions = state.scalar_functions().clone();
+    functions.retain(|_, function| allow_list::has_function(function.name()));
+    let (id, config, runtime) =
+        (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
+    TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)
 }
 
 fn has_window(plan: &LogicalPlan) -> bool {

@@ -12,9 +12,9 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::api::request::{CATALOG, SCHEMA};
 use crate::engine::functions::nowcast;
-use crate::engine::planning::hours;
 use crate::engine::planning::information_schema::DESCRIPTIONS;
-use crate::suggestion::suggestion;
+use crate::engine::planning::{allow_list, hours};
+use crate::suggestion::{closest, suggestion};
 
 /// As much of a line is shown; a statement may be one line of many pages.
 const SHOWN_MAX: usize = 100;
@@ -50,7 +50,7 @@ impl StatementFault {
             return fault(said.to_owned(), between(text, "Function '", "'").unwrap_or_default());
         }
         if let Some(name) = between(text, "table function '", "' not found") {
-            return fault(format!("no function {name} that gives a table"), name);
+            return fault(format!("no function {name} that gives a table; {}", suggestion(name, &[hours::NAME])), name);
         }
         if let Some(name) = between(text, &format!("table '{CATALOG}."), "' not found") {
             let schemas = [SCHEMA, DESCRIPTIONS].into_iter();
@@ -67,7 +67,9 @@ impl StatementFault {
             if name == nowcast::NAME || of_windows.iter().any(|function| function.name() == name) {
                 return fault(format!("{name} is over a window: write {name}(…) OVER (…)"), name);
             }
-            let meant = between(text, "Did you mean '", "'").map(|meant| format!("; did you mean {meant}?"));
+            // The planner always has a guess, however unlike; but it knows the aliases.
+            let known: Vec<&str> = allow_list::listed().chain(between(text, "Did you mean '", "'")).collect();
+            let meant = closest(name, &known).map(|meant| format!("; did you mean {meant}?"));
             return fault(format!("no function {name}{}", meant.unwrap_or_default()), name);
         }
         let column = between(text, "column \"", "\" must appear in the GROUP BY clause")?;

@@ -2,12 +2,12 @@
 //!
 //! Checked before parsing: bytes, operators, nesting, because a parser's recursion is bounded by the text alone. It
 //! then gets a stack for as deep a nesting as the text can have. Checked on the parsed statement: how much it is when
-//! written out ([`crate::engine::planning::sql::extent`]). Checked on the logical plan: statements, functions that make
-//! much out of little. What DataFusion itself can forbid (DDL, DML, SET) is forbidden there as well.
+//! written out ([`crate::engine::planning::sql::extent`]). Checked on the logical plan: that its nodes and functions
+//! are on the [`allow_list`], and that none is called so that it makes much out of little. What DataFusion itself can forbid (DDL, DML, SET) is forbidden there as well.
 
 use std::collections::VecDeque;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, LogicalPlan, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
@@ -18,21 +18,19 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
-use crate::engine::planning::information_schema;
-use crate::engine::planning::sql::{extent, statement, texts};
+use crate::engine::planning::sql::{extent, statement};
 use crate::engine::planning::sql_error::{placed, syntax_fault};
 use crate::engine::planning::sql_refusal::{
     COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRefusal,
 };
+use crate::engine::planning::{allow_list, information_schema};
+use crate::engine::wire_predicate::{has_fixed_size, is_regex};
 
 /// What the parser needs of the stack for each operator or nesting, with much to spare: up to 40 KiB were seen without
 /// optimisation.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
 /// What it needs besides.
 const STACK_BYTES: usize = 512 << 10;
-
-/// Functions that turn a short argument into a long value, past every memory account, or a short type into a long one.
-const DENIED_FUNCTIONS: [&str; 6] = ["repeat", "rpad", "lpad", "array_repeat", "struct", "named_struct"];
 
 /// Keywords that cannot stand inside one another without another one that is counted, or a parenthesis.
 const PLAIN_KEYWORDS: [Keyword; 44] = [
@@ -197,19 +195,17 @@ fn first_word(text: &str) -> String {
 pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRefusal> {
     let mut refused = None;
     let walked = plan.apply_with_subqueries(|node| {
-        match node {
-            LogicalPlan::RecursiveQuery(_) => refused = Some(SqlRefusal::Recursive),
-            LogicalPlan::Dml(_) | LogicalPlan::Ddl(_) | LogicalPlan::Copy(_) | LogicalPlan::Statement(_) => {
-                refused = Some(SqlRefusal::NotAQuery(first_word(&node.display().to_string())));
-            }
-            _ => {}
+        if !allow_list::has_node(node) {
+            refused = Some(match node {
+                LogicalPlan::RecursiveQuery(_) => SqlRefusal::Recursive,
+                _ => SqlRefusal::NotAQuery(first_word(&node.display().to_string())),
+            });
+            return Ok(TreeNodeRecursion::Stop);
         }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
-                if let Expr::ScalarFunction(function) = expr
-                    && DENIED_FUNCTIONS.contains(&function.name())
-                {
-                    refused = Some(SqlRefusal::DeniedFunction(function.name().to_owned()));
+                if let Some(name) = function_name(expr).filter(|name| !allow_list::has_function(name)) {
+                    refused = Some(SqlRefusal::DeniedFunction(name.to_owned()));
                 }
                 if refused.is_none() {
                     refused = costly(expr);
@@ -231,6 +227,16 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRefusal> {
     }
 }
 
+fn function_name(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::ScalarFunction(call) => Some(call.name()),
+        Expr::HigherOrderFunction(call) => Some(call.name()),
+        Expr::AggregateFunction(call) => Some(call.func.name()),
+        Expr::WindowFunction(call) => Some(call.fun.name()),
+        _ => None,
+    }
+}
+
 /// What would take much for little, or is not what it looks like.
 fn costly(expr: &Expr) -> Option<SqlRefusal> {
     let is_constant = |expr: &Expr| expr.column_refs().is_empty() && !expr.contains_outer();
@@ -238,7 +244,7 @@ fn costly(expr: &Expr) -> Option<SqlRefusal> {
         Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) if has_fixed_size(field.data_type()) => {
             Some(SqlRefusal::FixedSize)
         }
-        Expr::BinaryExpr(BinaryExpr { op, right, .. }) if texts::is_regex(*op) && !is_constant(right) => {
+        Expr::BinaryExpr(BinaryExpr { op, right, .. }) if is_regex(*op) && !is_constant(right) => {
             Some(SqlRefusal::RegexNotConstant)
         }
         Expr::ScalarFunction(function) => {
@@ -265,15 +271,6 @@ fn literal_text(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Literal(value, _) => value.try_as_str().flatten(),
         _ => None,
-    }
-}
-
-/// Whether a value of the type takes so much as the type says, however little is in it.
-fn has_fixed_size(data_type: &DataType) -> bool {
-    match data_type {
-        DataType::FixedSizeBinary(_) | DataType::FixedSizeList(..) => true,
-        DataType::List(inner) | DataType::LargeList(inner) => has_fixed_size(inner.data_type()),
-        _ => false,
     }
 }
 

@@ -4,10 +4,14 @@ use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use overlay::api::reason::Reason;
+use overlay::client::Client;
 use serde_json::json;
 
+use crate::asking::{read, sql};
 use crate::csv_text;
 use crate::program::{MemoryGroup, Place, Process, eventually, memory};
+use crate::sql_refused::REFUSED;
 
 /// Speaks HTTP/2 as far as a connection's first words.
 fn idle(address: &str) -> TcpStream {
@@ -59,8 +63,7 @@ fn statements_that_want_all_memory_end_and_the_node_does_not() {
         ),
         format!("SELECT a.*, b.site_name AS other FROM {pairs} ORDER BY a.raw_concentration, b.raw_concentration"),
         format!("SELECT a.utc, array_agg(a.site_name || b.site_name) FROM {pairs} GROUP BY a.utc"),
-        "SELECT max(length(lpad(site_name, 900, agency) || replace(site_name, 'a', agency))) FROM observations"
-            .to_owned(),
+        format!("SELECT max(length(replace(a.site_name, 'a', b.agency) || b.site_name)) FROM {pairs}"),
         format!("SELECT count(DISTINCT a.site_name || b.agency || a.utc::text || b.utc::text) FROM {pairs}"),
     ];
     let asked: Vec<Process> = greedy
@@ -84,4 +87,38 @@ fn statements_that_want_all_memory_end_and_the_node_does_not() {
     let most = memory(pid, "VmHWM");
     assert!(most < (64 + 32 + 512 + 64) * MIB, "{} MiB", most / MIB);
     eventually("the memory is free again", || (memory(pid, "RssAnon") < 300 * MIB).then_some(()));
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_refused_is_told_why_and_leaves_nothing_in_memory() {
+    let place = Place::with_data_and("embedded.json", |config| config["limits"]["memory_bytes_max"] = json!("16MiB"));
+    let up = place.up(&[]);
+    let (client, pid) = (Client::new(&place.address("A")), place.pid("A"));
+    let refusal = async |text: &str| read(&client, sql(text)).await.err().expect(text);
+    let pairs =
+        "(SELECT a.utc, a.aqi, b.utc AS other, b.site_name FROM observations a JOIN observations b USING (parameter))";
+    let too_large = [
+        (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput wants "),
+        (format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {pairs})"), "ExternalSorter"),
+        (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec wants "),
+    ];
+    let mut resident = Vec::new();
+    for _ in 0..6 {
+        for (text, operator) in &too_large {
+            let failure = refusal(text).await;
+            let is_named = failure.message.starts_with(operator) && failure.message.contains("of 16.0 MB (limits.");
+            assert!(failure.reason == Some(Reason::Memory) && is_named, "{text}: {failure}");
+        }
+        for text in REFUSED.iter().flat_map(|(_, statements)| *statements) {
+            refusal(text).await;
+        }
+        resident.push(memory(pid, "RssAnon") >> 20);
+    }
+    // What 15 statements had kept would be 240 MiB. Up to 128 that were freed stay with the allocator.
+    eventually(&format!("no more than after the first of {resident:?} MiB"), || {
+        (memory(pid, "RssAnon") >> 20 <= resident[0] + 128).then_some(())
+    });
+    assert_eq!(read(&client, sql("SELECT 1")).await.expect("the node is well").rows, ["1"]);
+    up.terminate().check(0, &[]);
 }

@@ -7,7 +7,9 @@
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, cast};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, cast};
+
+use crate::engine::wire_predicate::is_regex;
 
 /// Aggregates that take dictionaries.
 const KNOWING: [&str; 3] = ["count", "min", "max"];
@@ -54,10 +56,4 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         other => other,
     };
     Ok(Transformed::new_transformed(expr, changed))
-}
-
-/// Whether an operator matches a regular expression.
-pub fn is_regex(op: Operator) -> bool {
-    use Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
-    matches!(op, RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch)
 }
