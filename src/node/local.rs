@@ -62,7 +62,6 @@ pub struct LocalOverlay {
 impl LocalOverlay {
     /// Loads everything; from the cache, else by parsing.
     pub fn open(config: &Config) -> Result<LocalOverlay, NodeError> {
-        let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
         let store = Arc::new(Store::default());
         let names = config.tables();
         let (mut tables, mut all_left_out, mut remark) = (Vec::new(), Vec::new(), None);
@@ -83,8 +82,15 @@ impl LocalOverlay {
             tables.push(PinnedTable::new(&dataset.table, partitions, left_out.dates()));
             all_left_out.push(left_out);
         }
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
+        Ok(LocalOverlay { left_out: all_left_out, remark, ..LocalOverlay::over(store, tables, memory)? })
+    }
+
+    /// Of tables whose partitions are in the store; plans may hold so many bytes.
+    pub fn over(store: Arc<Store>, tables: Vec<PinnedTable>, memory: usize) -> Result<LocalOverlay, NodeError> {
+        let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
+        let names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let engine =
             Engine::new(memory, &names, &observations(), threads.max(2)).map_err(|error| engine_error(&error))?;
         let started = Instant::now();
@@ -100,7 +106,7 @@ impl LocalOverlay {
             functions: engine.functions(),
             cache: None,
         });
-        Ok(LocalOverlay { relay, engine, tables: Arc::new(tables), left_out: all_left_out, remark })
+        Ok(LocalOverlay { relay, engine, tables: Arc::new(tables), left_out: Vec::new(), remark: None })
     }
 
     /// What a person should know of where the rows come from; `None` if all is as usual.

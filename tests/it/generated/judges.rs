@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::choices::Choices;
 use super::duckdb::DuckDb;
-use super::ours::Ours;
+use super::ours::{Local, Ours};
 use super::queries::{Statement, statement};
 use super::shrink::Failure;
 use super::sums::sum;
@@ -111,12 +111,12 @@ impl Rules {
     }
 }
 
-/// Holders give what one node gives; unless some day `is_whole` no more, and that is said.
-pub fn by_holders(choices: &mut Choices, alone: &Ours, spread: &Ours, is_whole: bool) -> Verdict {
+/// Holders give what `--local` gives; unless some day `is_whole` no more, and that is said.
+pub fn by_holders(choices: &mut Choices, local: &Local, spread: &Ours, is_whole: bool) -> Verdict {
     let Statement { sql, in_order } = statement(choices);
-    match (alone.answer(&sql), spread.answer(&sql)) {
+    match (local.answer(&sql), spread.answer(&sql)) {
         (Ok(right), Ok(given)) => match right.difference(&given, in_order) {
-            Some(difference) => wrong(&sql, "other rows than from one node", difference),
+            Some(difference) => wrong(&sql, "other rows than --local", difference),
             None => Verdict::Right,
         },
         (Err(error), _) => Verdict::Open(error),

@@ -4,7 +4,7 @@
 //! - [`judges::Rules`]: the same statement planned with and without the optimizer rules that can be left out;
 //! - [`judges::by_duckdb`]: DuckDB, which sees what is wrong however it is planned;
 //! - [`judges::by_sum`]: a condition, its opposite and its NULLs add up, and so do days;
-//! - [`judges::by_holders`]: the same rows on one to six holders, with replicas, and again while one of them dies.
+//! - [`judges::by_holders`]: `--local` beside one to six holders, with replicas, and again while one of them dies.
 //!
 //! A statement that fails is made small ([`shrink`]) before it is told.
 //!
@@ -40,7 +40,7 @@ use std::rc::Rc;
 use answers::Answer;
 use duckdb::DuckDb;
 use judges::{Rules, by_duckdb, by_holders, by_sum};
-use ours::Ours;
+use ours::{Local, Ours};
 use report::Report;
 
 use crate::scan_paths::engine;
@@ -56,6 +56,7 @@ fn examine(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
     let rules = Rules::new(Rc::clone(&ours), &engine.rules());
     let mut duckdb = with_duckdb.then(|| DuckDb::start(&days));
     let (mut report, mut spread) = (Report::default(), Ours::new(&days));
+    let local = Local::new(&days);
     for seed in seeds {
         if let Some(duckdb) = &mut duckdb {
             report.take(seed, &mut |choices| by_duckdb(choices, &ours, duckdb));
@@ -66,7 +67,7 @@ fn examine(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
         for loses_one in [false, true] {
             report.take(seed, &mut |choices| {
                 let is_whole = spread.spread(&days, seed, loses_one);
-                by_holders(choices, &ours, &spread, is_whole)
+                by_holders(choices, &local, &spread, is_whole)
             });
         }
         report.take(seed, &mut |choices| by_sum(choices, &ours));

@@ -6,8 +6,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay::api::request::Ask;
+use overlay::engine::exchange::leaf_reader::PinnedTable;
 use overlay::engine::message::ScanPath;
 use overlay::engine::storage::store::{HeldPartition, Store};
+use overlay::node::local::LocalOverlay;
 use overlay_ingest::Partition;
 use tokio::runtime::Runtime;
 
@@ -30,14 +33,11 @@ pub type Answered = Result<Rc<Answer>, String>;
 
 impl Ours {
     pub fn new(days: &[Partition]) -> Ours {
-        let store = Arc::new(Store::default());
-        days.iter().for_each(|day| store.insert(HeldPartition::new(day)));
-        Ours::over(Alone::over(store, days.iter().map(pinned).collect()))
+        Ours::over(Alone::over(stored(days), days.iter().map(pinned).collect()))
     }
 
     fn over(alone: Alone) -> Ours {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-        Ours { alone, runtime, last: RefCell::default() }
+        Ours { alone, runtime: runtime(), last: RefCell::default() }
     }
 
     /// The same rows, asked through a planner without these optimizer rules.
@@ -69,4 +69,38 @@ impl Ours {
         let (batches, _) = answered.unwrap_or_else(|_| Err("it panicked".to_owned()))?;
         Ok(Answer::of(&batches))
     }
+}
+
+/// The same rows as `--local` has them, scanned on all cores.
+pub struct Local {
+    local: LocalOverlay,
+    runtime: Runtime,
+}
+
+impl Local {
+    pub fn new(days: &[Partition]) -> Local {
+        let table = PinnedTable::new("observations", days.iter().map(pinned).collect(), []);
+        Local { local: LocalOverlay::over(stored(days), vec![table], 64 << 20).expect("threads"), runtime: runtime() }
+    }
+
+    pub fn answer(&self, sql: &str) -> Answered {
+        let (ask, mut batches) = (Ask::Sql(sql.to_owned()), Vec::new());
+        let answered = self.local.answer(&ask, None, WAIT_MAX, |_, batch| {
+            batches.extend(batch);
+            Ok(())
+        });
+        let footer = self.runtime.block_on(answered).map_err(|failure| failure.to_string())?;
+        assert!(footer.coverage.is_complete(), "{sql}: {:?}", footer.coverage);
+        Ok(Rc::new(Answer::of(&batches)))
+    }
+}
+
+fn stored(days: &[Partition]) -> Arc<Store> {
+    let store = Arc::new(Store::default());
+    days.iter().for_each(|day| store.insert(HeldPartition::new(day)));
+    store
+}
+
+fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime")
 }
