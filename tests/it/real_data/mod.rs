@@ -7,6 +7,7 @@ mod answers;
 mod combinations;
 mod faults;
 mod load;
+mod traffic;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
