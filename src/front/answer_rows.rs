@@ -16,13 +16,17 @@ use crate::api::answer::Footer;
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
-use crate::columnar::encoding::row_block::message::PackedEncoding;
-use crate::columnar::encoding::{ChunkMeta, Encoding, schema};
+use crate::columnar::encoding::row_block::message::PackedRows;
+use crate::columnar::encoding::schema;
 use crate::delivery::message::ChunkMessage;
 
 /// An answer of no more is read by the thread that sends it: that takes less than to hand it to another.
 const READ_HERE_ROWS: u64 = 32;
 const READ_HERE_BYTES: usize = 4 << 10;
+
+/// Rows that are unpacked and written in one turn, at the least. Spelled out they take 600 kB, which stay in the processor's
+/// cache until they are sent, and whose memory the next ones get. Fewer: more turns, and more batches for the client.
+const PART_ROWS: usize = 4096;
 
 /// Reads the answer to a query, which must have been asked for as packed rows. Dropped before the end it gives the
 /// query up, if that is what the query says.
@@ -34,19 +38,38 @@ pub struct AnswerRows {
     schema: Option<SchemaRef>,
     /// Of a part, how many chunks are still to come.
     chunks_left: Option<u64>,
+    /// What is left of the last message.
+    unread: Option<OpenMessage>,
     /// Bytes that were billed as sent when they were handed over here.
     prepaid: usize,
 }
 
-/// What one message holds.
+struct OpenMessage {
+    schema: SchemaRef,
+    rows: PackedRows,
+    footer: Option<Footer>,
+    is_last: bool,
+}
+
+/// Some rows of an answer.
 pub struct AnswerPart {
-    /// The same in every message.
-    pub schema: SchemaRef,
-    pub batches: Vec<RecordBatch>,
+    /// They may be none. The columns are the same in every part.
+    pub rows: RecordBatch,
     /// With the last rows, and with them alone: the answer is whole, or says what is missing.
     pub footer: Option<Footer>,
     /// Nothing follows that was asked for.
     pub is_last: bool,
+}
+
+impl OpenMessage {
+    /// The next rows, and what is left then.
+    fn split(mut self) -> Result<(AnswerPart, Option<OpenMessage>), Failure> {
+        let rows = self.rows.next_batch(&self.schema, PART_ROWS).map_err(|error| broken(&error))?;
+        Ok(match self.rows.is_empty() {
+            true => (AnswerPart { rows, footer: self.footer, is_last: self.is_last }, None),
+            false => (AnswerPart { rows, footer: None, is_last: false }, Some(self)),
+        })
+    }
 }
 
 impl AnswerRows {
@@ -55,7 +78,7 @@ impl AnswerRows {
         let (from, until) = chunks.as_ref().map_or((0, None), |chunks| (chunks.start, Some(chunks.end)));
         let messages = service.stream(id, from, until, None);
         let chunks_left = chunks.map(|chunks| chunks.end - chunks.start);
-        AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left, prepaid: 0 }
+        AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left, unread: None, prepaid: 0 }
     }
 
     /// The next rows. To be called until they are the last, and not after an error.
@@ -68,6 +91,18 @@ impl AnswerRows {
         &mut self,
         make: impl FnOnce(AnswerPart) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
+        let (message, is_little) = match self.unread.take() {
+            Some(unread) => (unread, false),
+            None => self.next_message().await?,
+        };
+        let read = move || message.split().and_then(|(part, unread)| Ok((make(part)?, unread)));
+        let (made, unread) = if is_little { read()? } else { self.in_turn(read).await?? };
+        self.unread = unread;
+        Ok(made)
+    }
+
+    /// With whether it is all of an answer that is not worth a turn.
+    async fn next_message(&mut self) -> Result<(OpenMessage, bool), Failure> {
         let message = match self.messages.next().await {
             Some(message) => message?,
             None => return Err(Failure::new(Reason::NoFooter, "the answer broke off: it ended without its footer")),
@@ -83,15 +118,9 @@ impl AnswerRows {
             *left = left.saturating_sub(chunks.len() as u64);
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
-        // Where a chunk ends is nobody's concern here: rows that come together are one batch.
-        let (rows, bytes) = chunks.iter().fold((0, 0), |sum, chunk| (sum.0 + chunk.rows, sum.1 + chunk.bytes));
+        let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
         let is_little = is_first && is_last && rows <= READ_HERE_ROWS && data.len() <= READ_HERE_BYTES;
-        let read = move || {
-            let together = chunks.last().map(|last| ChunkMeta { rows, bytes, ..*last });
-            let batches = PackedEncoding.decode(&data.joined(), together.as_slice(), &schema);
-            make(AnswerPart { batches: batches.map_err(|error| broken(&error))?, schema, footer, is_last })
-        };
-        if is_little { read() } else { self.in_turn(read).await? }
+        Ok((OpenMessage { schema, rows: PackedRows::new(data.joined(), &chunks), footer, is_last }, is_little))
     }
 
     /// So many bytes were made of the rows, and are sent now.

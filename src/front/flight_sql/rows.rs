@@ -223,8 +223,10 @@ async fn next_messages(
     dictionaries: bool,
 ) -> Result<(Vec<RowMessage>, Option<FlightWriter>), Failure> {
     let write = move |part: AnswerPart| {
-        let mut writer = writer.map_or_else(|| FlightWriter::new(&part.schema, dictionaries), Ok)?;
-        part.batches.iter().filter(|batch| batch.num_rows() > 0).try_for_each(|batch| writer.write(batch))?;
+        let mut writer = writer.map_or_else(|| FlightWriter::new(part.rows.schema_ref(), dictionaries), Ok)?;
+        if part.rows.num_rows() > 0 {
+            writer.write(&part.rows)?;
+        }
         if part.is_last {
             writer.finish()?;
         }

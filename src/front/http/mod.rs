@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::compute::BatchCoalescer;
-use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use axum::Router;
 use axum::body::Body;
@@ -37,7 +36,7 @@ use self::kept_answers::{ByteSelection, KEPT_BYTES_MAX, KeptAnswers, WholeAnswer
 use self::parameters::Parameters;
 use self::rows::{AnswerFormat, RowEncoder};
 use super::Service;
-use super::answer_rows::{AnswerPart, AnswerRows, broken};
+use super::answer_rows::{AnswerPart, AnswerRows, broken, one_ahead};
 use crate::api::answer::{Footer, LeftOutDays};
 use crate::api::failure::Failure;
 use crate::api::prometheus::{self, ScrapeFormat};
@@ -163,7 +162,7 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
         let goes_on = next.is_ok();
         Some((next, goes_on.then_some(answer)))
     });
-    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
+    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(one_ahead(rest.boxed())));
     let mut response = front.described(body.into_response(), id, format);
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
@@ -376,29 +375,24 @@ impl EncodedAnswer {
             self.is_whole = true;
             return Ok(end);
         }
-        let AnswerPart { schema, batches, footer, .. } = self.rows.next().await?;
+        let AnswerPart { rows, footer, .. } = self.rows.next().await?;
         if self.encoder.is_none() {
-            self.encoder = Some(RowEncoder::new(self.format, self.coding, &schema)?);
+            self.encoder = Some(RowEncoder::new(self.format, self.coding, rows.schema_ref())?);
         }
         self.batches = match self.is_in_slices {
-            true => self.sliced(schema, batches, footer.is_some()).await?,
-            false => batches.into(),
+            true => self.sliced(rows, footer.is_some()).await?,
+            false => [rows].into(),
         };
         self.footer = footer;
         Ok(Bytes::new())
     }
 
     /// The rows in batches of one length, but for the last; what does not fill one waits for more.
-    async fn sliced(
-        &mut self,
-        schema: SchemaRef,
-        batches: Vec<RecordBatch>,
-        are_last: bool,
-    ) -> Result<VecDeque<RecordBatch>, Failure> {
+    async fn sliced(&mut self, rows: RecordBatch, are_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
         let slices = self.slices.take();
         let cut = move || {
-            let mut slices = slices.unwrap_or_else(|| BatchCoalescer::new(schema, SLICE_ROWS));
-            batches.into_iter().try_for_each(|batch| slices.push_batch(batch))?;
+            let mut slices = slices.unwrap_or_else(|| BatchCoalescer::new(rows.schema(), SLICE_ROWS));
+            slices.push_batch(rows)?;
             if are_last {
                 slices.finish_buffered_batch()?;
             }

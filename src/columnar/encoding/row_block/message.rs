@@ -191,14 +191,64 @@ fn read_parts<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Vec<(Block<'
     let mut input = Input::new(bytes);
     let mut parts = Vec::new();
     while !input.is_empty() {
-        let (left_out, rows, length) = (input.count()?, input.count()?, input.count()?);
-        let block = Block::find(input.bytes(length)?, schema)?;
-        match left_out.checked_add(rows).filter(|end| *end <= block.rows()) {
-            Some(end) => parts.push((block, left_out..end)),
-            None => return Err(format!("rows {left_out} and {rows} more of {}", block.rows())),
-        }
+        parts.push(read_part(&mut input, schema)?);
     }
     Ok(parts)
+}
+
+fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<'a>, Range<usize>), String> {
+    let (left_out, rows, length) = (input.count()?, input.count()?, input.count()?);
+    let block = Block::find(input.bytes(length)?, schema)?;
+    match left_out.checked_add(rows).filter(|end| *end <= block.rows()) {
+        Some(end) => Ok((block, left_out..end)),
+        None => Err(format!("rows {left_out} and {rows} more of {}", block.rows())),
+    }
+}
+
+/// The rows of a message, unpacked a few blocks at a time: for who writes them in another form, and does not mind where
+/// chunks end. All at once they take five times the message, and are out of the processor's cache before they are written.
+#[derive(Debug, Default)]
+pub struct PackedRows {
+    unread: Bytes,
+    /// As many as were announced, and not read yet.
+    rows_left: u64,
+}
+
+impl PackedRows {
+    /// Of a message with these chunks.
+    pub fn new(bytes: Bytes, metas: &[ChunkMeta]) -> PackedRows {
+        PackedRows { unread: bytes, rows_left: metas.iter().fold(0, |rows, meta| rows.saturating_add(meta.rows)) }
+    }
+
+    /// Whether all was read.
+    pub fn is_empty(&self) -> bool {
+        self.unread.is_empty() && self.rows_left == 0
+    }
+
+    /// The rows of the next blocks, as many of them as it takes to have `rows_min`, if there are so many.
+    ///
+    /// # Errors
+    /// For damaged bytes, and for more or fewer rows than were announced.
+    pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
+        let bytes = &self.unread;
+        let read = || {
+            let (mut input, mut parts, mut count) = (Input::new(bytes), Vec::new(), 0);
+            while count < rows_min && !input.is_empty() {
+                let (block, rows) = read_part(&mut input, schema)?;
+                count += rows.len();
+                parts.push((block, rows));
+            }
+            let parts: Vec<_> = parts.iter().map(|(block, rows)| block.part(rows.clone())).collect();
+            Ok((join::batch(&parts, schema)?, input.len()))
+        };
+        let (batch, left) = without_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| unreadable(bytes, reason))?;
+        let (expected, actual) = (self.rows_left, batch.num_rows() as u64);
+        if actual > expected || (left == 0 && actual < expected) {
+            return Err(DecodeError::OtherCount { what: "last rows of the message", expected, actual });
+        }
+        *self = PackedRows { unread: bytes.slice(bytes.len() - left..), rows_left: expected - actual };
+        Ok(batch)
+    }
 }
 
 /// The rows of a message that were not handed out yet.

@@ -383,3 +383,24 @@ fn what_few_bytes_claim_is_not_believed() {
     let refused = RowBlock::open(good.into(), &renamed).expect_err("another column");
     assert!(refused.to_string().contains("its columns are others"), "{refused}");
 }
+
+#[test]
+fn a_message_is_read_some_blocks_at_a_time_and_held_to_its_count() {
+    use crate::columnar::Chunk;
+    use crate::columnar::encoding::Encoding;
+
+    let all = batch(vec![Arc::new(Int64Array::from_iter_values(0..100))]);
+    let pieces = (0..10).map(|tenth| block(&RowsByRun::of_batch(&all.slice(tenth * 10, 10))).into()).collect();
+    let chunk = Chunk { index: 0, is_last: true, pieces };
+    let (bytes, mut metas) = message::PackedEncoding.message(&[chunk], &all.schema()).expect("a message");
+    for announced in [100, 99, 101, 90] {
+        metas[0].rows = announced;
+        let mut rows = message::PackedRows::new(bytes.joined(), &metas);
+        for start in [0, 30, 60] {
+            assert_eq!(rows.next_batch(&all.schema(), 25).expect("readable"), all.slice(start, 30));
+        }
+        assert!(!rows.is_empty());
+        let last = rows.next_batch(&all.schema(), 25).ok();
+        assert_eq!(last, (announced == 100).then(|| all.slice(90, 10)), "{announced} were announced");
+    }
+}
