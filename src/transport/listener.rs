@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
 
+use super::coalescing::Coalescing;
 use super::connection_limiter::ConnectionLimiter;
 use super::connector::{Connection, Incoming, Tcp, set_up};
 
@@ -99,7 +100,7 @@ pub fn placed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 ) -> Incoming {
     let placed = Backoff::new(accepted, ACCEPT_PAUSE).filter_map(move |(stream, address)| {
         let place = places.take(address.ip());
-        let stream = HandshakeTimeout::new(stream, FIRST_WORDS_MAX, FIRST_REQUEST_MAX);
+        let stream = HandshakeTimeout::new(Coalescing::new(stream), FIRST_WORDS_MAX, FIRST_REQUEST_MAX);
         std::future::ready(place.map(|place| Ok(Connection::new(stream).from_host(address.ip(), place))))
     });
     Box::pin(placed)

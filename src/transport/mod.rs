@@ -2,7 +2,8 @@
 //!
 //! - [`connector`] says how a connection is made: TCP, or an in-process pipe; [`listener`] takes those that arrive, and
 //!   [`connection_limiter`] says how many stay, and whose; `counted_calls` whether they are in use, `request_bodies`
-//!   how much of unfinished requests is held, `unread_answers` how much of what nobody reads.
+//!   how much of unfinished requests is held, `unread_answers` how much of what nobody reads; `coalescing` writes
+//!   small frames together.
 //! - [`unix_sockets`] take the place of TCP within a host; [`cached_scan`] is a scan as it lies in the host's cache.
 //! - [`datagrams`] go between any two members, for their probes.
 //! - [`services`] are what a node must offer to be served; [`server`] serves them, some only to who has the
@@ -17,6 +18,7 @@ mod bounds;
 pub mod cached_scan;
 mod chunk_batch;
 pub mod cluster_key;
+mod coalescing;
 mod codec;
 pub mod connection_limiter;
 pub mod connector;
