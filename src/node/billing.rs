@@ -18,6 +18,7 @@ use crate::api::query_id::QueryId;
 use crate::api::request::QuerySpec;
 use crate::columnar::RowSlice;
 use crate::columnar::encoding::checksum;
+use crate::engine::exchange::coverage::CoverageSink;
 use crate::routing::Team;
 use crate::scheduling::fairness::{Cost, TurnOrder};
 use crate::scheduling::meter::{Meter, Usage};
@@ -31,7 +32,50 @@ const REFUSAL: Duration = Duration::from_micros(70);
 /// The client as which a team's additions are known.
 const ADDITIONS: u64 = 0;
 
+/// Charges when it is dropped, so that a query that is cancelled or late pays as well.
+pub(super) struct RivalsBill<'a> {
+    runner: &'a QueryRunner,
+    share: Share,
+    sink: &'a CoverageSink,
+}
+
+impl Drop for RivalsBill<'_> {
+    fn drop(&mut self) {
+        if self.runner.rivals.is_empty() || std::thread::panicking() {
+            return;
+        }
+        let work = self.sink.work().into_iter().filter(|work| self.runner.rivals.contains(&work.node));
+        let cost = |work: NodeWork| {
+            let links = work.route.len().saturating_sub(1) as u64;
+            Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) }.core_time()
+        };
+        self.runner.pool.charge(&self.share, work.map(cost).fold(Duration::ZERO, Duration::saturating_add));
+    }
+}
+
+/// Work on an answer, which counts as its flow's backlog until this is dropped.
+pub(super) struct Backlog<'a> {
+    runner: &'a QueryRunner,
+    share: &'a Share,
+}
+
+impl Drop for Backlog<'_> {
+    fn drop(&mut self) {
+        if let Some(mut registry) = self.runner.registry.lock_if_sound() {
+            registry.work_done(self.share);
+        }
+    }
+}
+
 impl QueryRunner {
+    /// Of work that takes turns by this share; none where work is done as it comes.
+    pub(super) fn backlog<'a>(&'a self, share: &'a Share) -> Option<Backlog<'a>> {
+        (share.weight > 0).then(|| {
+            self.registry().work_waits(share);
+            Backlog { runner: self, share }
+        })
+    }
+
     /// Charges a team for a request that was refused.
     pub(super) fn bill_refusal(&self, share: &Share) {
         let by_share = {
@@ -86,12 +130,8 @@ impl QueryRunner {
     /// What other processes took of this node's cores counts here as turns that the team had. Else a team whose work is
     /// at five holders would get five times the cores of one whose work is here, as that of front ends is. The idea is that of
     /// distributed start-time fair queueing (Wang and Merchant, FAST 2007).
-    pub(super) fn bill_rivals_work(&self, id: QueryId, work: &[NodeWork]) {
-        for work in work.iter().filter(|work| self.rivals.contains(&work.node)) {
-            let links = work.route.len().saturating_sub(1) as u64;
-            let cost = Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) };
-            self.pool.charge(&self.turn_share(id), cost.core_time());
-        }
+    pub(super) fn rivals_bill<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> RivalsBill<'a> {
+        RivalsBill { runner: self, share: self.turn_share(id), sink }
     }
 
     /// Does it, and says what its threads computed for it; it may wait meanwhile, and change threads when it does.

@@ -156,7 +156,9 @@ impl QueryRunner {
         // As long as no node told, nothing is known to be busy.
         let known = here.into_iter().chain(others).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
         let (most, is_one_idle) = known.unwrap_or((self.pool.width(), true));
-        KnownCores { most, is_one_idle }
+        // Holders on the same cores may have nothing to do, and still none of these is free.
+        let is_taken_here = !self.rivals.is_empty() && self.pool.load().1 > 0;
+        KnownCores { most, is_one_idle: is_one_idle && !is_taken_here }
     }
 
     fn end(self: &Arc<Self>, id: QueryId, end: Result<Footer, Failure>) {
@@ -295,6 +297,8 @@ impl QueryRunner {
         let taking = PlanScheduling::new(pool, share, meter, unwanted, Arc::clone(&self.relay.work_clock));
         let is_metered = plan.take_turns(&taking).map_err(|error| read_failure(&error, self.node.me()))?;
         let meter = (!is_metered).then_some(&*context.meter);
+        // Before the stream, so that it goes after it: a leaf that is dropped still tells what was done for it.
+        let _however_it_ends = self.rivals_bill(id, &context.sink);
         let mut batches =
             plan.execute(spec.encoding == row_block::NAME).map_err(|error| read_failure(&error, self.node.me()))?;
         let mut writer = self.spool_writer(id);
@@ -311,7 +315,6 @@ impl QueryRunner {
         drop(plan);
         let unheard = catalog.unheard().to_vec();
         let (mut coverage, work) = judge(&context.sink, &context.tables, catalog.version(), unheard)?;
-        self.bill_rivals_work(id, &work);
         let lacking = context.sink.lacking();
         coverage.left_out = catalog.left_out(|dataset, date| lacking.contains(&(dataset, *date)));
         if let Some(recorder) = recorder {

@@ -407,6 +407,7 @@ impl QueryService {
             let done = work();
             let _ = tell.send((done, clock().since(start)));
         });
+        let _until_it_is_done = self.runner.backlog(share);
         self.runner.pool.spawn(share, job);
         let node = &self.runner.node;
         // The pool's threads report no panic; they end only with the node.

@@ -59,6 +59,16 @@ impl QueryRegistry {
         self.admission.charge_beside(share, cost);
     }
 
+    /// See [`Admission::work_waits`](crate::scheduling::admission::Admission::work_waits).
+    pub fn work_waits(&mut self, share: &Share) {
+        self.admission.work_waits(share);
+    }
+
+    /// Once for each of those.
+    pub fn work_done(&mut self, share: &Share) {
+        self.admission.work_done(share);
+    }
+
     /// Charges what the query spent since the last time: as it runs, and before its permit is given back.
     pub(super) fn charge_spent(&mut self, id: QueryId) {
         let Some(query) = self.queries.get(&id) else { return };

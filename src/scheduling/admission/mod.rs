@@ -210,6 +210,17 @@ impl Admission {
         self.account.charge_flow(share, cost);
     }
 
+    /// Work on an answer waits for a core or has one, until [`Self::work_done`]. Most of that comes after its query has
+    /// ended; its flow has a backlog all the same.
+    pub fn work_waits(&mut self, share: &Share) {
+        self.account.arrives(share);
+    }
+
+    /// Once for each [`Self::work_waits`], with the same share.
+    pub fn work_done(&mut self, share: &Share) {
+        self.account.leaves(share);
+    }
+
     /// A query that ran has ended, however it ended: gives its permit back. False, and nothing happens, if it does not
     /// run (any more).
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {

@@ -34,6 +34,7 @@ pub struct Account {
 /// How it stands with one flow.
 #[derive(Debug, Default)]
 struct Standing {
+    waiting: usize,
     running: usize,
     /// Those of them that are not long, and by client; none that has none.
     brief: usize,
@@ -114,21 +115,36 @@ impl Account {
         (self.shares.time(&share.flow), clients.map_or_else(VirtualTime::default, |level| level.time(&share.client)))
     }
 
+    /// How far a flow of which something waits is ahead of the one that is least far among such, as service of a flow of
+    /// weight 1. Nothing for a flow of which nothing waits.
+    pub fn lead(&self, flow: &Flow) -> Duration {
+        let backlogged = || self.flows.iter().filter(|(_, standing)| standing.waiting > 0).map(|(flow, _)| flow);
+        let least = backlogged().map(|flow| self.shares.time(flow)).min();
+        let least = least.filter(|_| backlogged().any(|waits| waits == flow));
+        least.map_or(Duration::ZERO, |least| self.shares.time(flow).ahead_of(least))
+    }
+
     /// Clients of a flow that are remembered.
     pub fn clients(&self, flow: &Flow) -> usize {
         self.shares.get(flow).map_or(0, Level::remembered)
     }
 
-    /// A query begins to wait. Its flow's newest weight counts.
+    /// A query begins to wait, or work on its answer. Its flow's newest weight counts.
     pub(in crate::scheduling) fn arrives(&mut self, share: &Share) {
         let weight = share.weight.max(1);
         let standing = self.flows.entry(share.flow.clone()).or_default();
         standing.weight = weight;
+        standing.waiting += 1;
         self.shares.join(&share.flow, weight).join(&share.client, 1);
     }
 
-    /// A query that waited does not want to start any more.
+    /// What waited does so no longer, and is no query that starts.
     pub(in crate::scheduling) fn leaves(&mut self, share: &Share) {
+        self.flows.get_mut(&share.flow).expect(WAITS).waiting -= 1;
+        self.leave_levels(share);
+    }
+
+    fn leave_levels(&mut self, share: &Share) {
         self.shares.get_mut(&share.flow).expect(WAITS).leave(&share.client);
         self.shares.leave(&share.flow);
     }
@@ -136,6 +152,7 @@ impl Account {
     /// A query that waited starts, and is charged what the flow's queries usually cost.
     pub(in crate::scheduling) fn starts(&mut self, share: &Share) -> Bill {
         let standing = self.flows.get_mut(&share.flow).expect(WAITS);
+        standing.waiting -= 1;
         standing.running += 1;
         standing.brief += 1;
         *standing.brief_of.entry(share.client).or_default() += 1;
@@ -202,7 +219,7 @@ impl Account {
         if rows_scanned > 0 {
             learn(&mut standing.per_row, cpu.as_nanos() as f64 / rows_scanned as f64);
         }
-        self.leaves(&share);
+        self.leave_levels(&share);
     }
 
     /// Cost of a flow that is no query's. Nothing is kept of its client.

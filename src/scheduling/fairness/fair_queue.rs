@@ -22,6 +22,11 @@
 //! less exact; what it prevents is that one flow's queries fill every link, in which those of others would have to
 //! queue.
 //!
+//! **Flows that are ahead.** Each node shares out its own threads, and knows nothing of what a flow took elsewhere; where
+//! processes share cores, the system divides those by threads and not by teams. Only the account here has it all. So
+//! while no core is idle, a flow with a backlog starts nothing as long as it is more than [`LEAD_MAX`] ahead of another
+//! that has one, of queries or of answers that wait to be written: SFQ(D) of Jin, Chase and Kaur, SIGMETRICS 2004.
+//!
 //! Up to what all may run, a permit is kept for whoever comes: a flow may have, for every permit that is free,
 //! `team_concurrent_max` / (`concurrent_max` − `team_concurrent_max`) of its own. With the usual limits one flow alone
 //! stops at 60, two at 37 each, three at 27. The next flow finds a permit free and does not wait for somebody else's
@@ -54,6 +59,10 @@ const PER_CORE: usize = 2;
 /// team.
 const NEWCOMERS: usize = 2;
 
+/// How far a flow may be ahead of another whose queries wait, and still start one: a few scans. Less: on one node, where
+/// turns keep flows level, queries would be held for what their estimates are off. More: shares take longer to come right.
+const LEAD_MAX: Duration = Duration::from_millis(100);
+
 pub(super) struct FairQueue;
 
 impl Fairness for FairQueue {
@@ -70,7 +79,8 @@ impl Fairness for FairQueue {
     fn may_any_start(&self, flow: &Flow, account: &Account, limits: &FairnessLimits) -> bool {
         let free = limits.concurrent_max.saturating_sub(account.total());
         let left_to_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
-        let is_of_use = limits.is_core_idle || account.brief(flow) < NEWCOMERS * PER_CORE * limits.cores;
+        let is_due = || account.brief(flow) < NEWCOMERS * PER_CORE * limits.cores && account.lead(flow) <= LEAD_MAX;
+        let is_of_use = limits.is_core_idle || is_due();
         is_of_use && free > 0 && account.of(flow) * left_to_others < free * limits.team_concurrent_max
     }
 
@@ -202,6 +212,26 @@ mod tests {
         account.ends(bill);
         assert!(FairQueue.may_start(&giant.flow, giant.client, &account, &limits));
         assert!(!FairQueue.may_start(&giant.flow, 1, &account, &limits));
+    }
+
+    #[test]
+    fn a_flow_that_is_ahead_waits_for_one_with_a_backlog_unless_a_core_is_idle() {
+        let may_start = |served_ms, waiting: &[&str], limits| {
+            let mut account = running(&[("behind", 1)]);
+            let ahead = share("ahead", 1);
+            account.arrives(&ahead);
+            let mut bill = account.starts(&ahead);
+            account.charge(&mut bill, Cost::cpu(Duration::from_millis(served_ms)), 1);
+            waiting.iter().for_each(|name| account.arrives(&share(name, 1)));
+            assert!(FairQueue.may_start(&team("behind"), 1, &account, &limits));
+            FairQueue.may_start(&ahead.flow, 1, &account, &limits)
+        };
+        let (idle, busy) = (limits(100, 60), busy(limits(100, 60)));
+        assert!(!may_start(200, &["ahead", "behind"], busy));
+        assert!(may_start(200, &["ahead", "behind"], idle));
+        assert!(may_start(50, &["ahead", "behind"], busy));
+        assert!(may_start(200, &["ahead"], busy), "nobody else wants more than he has");
+        assert!(may_start(200, &["behind"], busy), "who asks now and then is not held");
     }
 
     /// Queries wait as `flow client deadline`, all offered at 0, and are picked one after the other, each costing 10
