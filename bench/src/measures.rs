@@ -34,10 +34,11 @@ pub const FIVEFOLD: &str = "scan_5x";
 /// quicker, now slower, by a fifth and more, so what is compared has to be measured side by side.
 pub const PEAK_SCAN: &str = "peak_scan";
 pub const OVERLOAD_PEAKS: [&str; 2] = ["peak_before_overload", "peak_after_overload"];
-/// Two teams that ask over two protocols, and what each of them can do alone right before.
+/// Two teams that ask over two protocols, and what each of them can do alone, in turn before and after: one such run is off
+/// by more than the shares may be.
 pub const PROTOCOLS: &str = "protocols";
-pub const PEAK_BEFORE_PROTOCOLS: &str = "peak_before_protocols";
-pub const PEAK_HTTP: &str = "peak_http";
+pub const PEAKS_OWN: [&str; 4] = ["peak_own_1", "peak_own_2", "peak_own_3", "peak_own_4"];
+pub const PEAKS_HTTP: [&str; 4] = ["peak_http_1", "peak_http_2", "peak_http_3", "peak_http_4"];
 /// A scan that is asked for over HTTP: what it costs is its own.
 pub const HTTP_SCAN: &str = "scan_http";
 /// One team groups everything, the other asks for points; how many groupings can be done; the points alone.
@@ -195,6 +196,12 @@ impl<'a> Runs<'a> {
         (seconds > 0.0).then(|| (ends().count() - 1) as f64 / seconds)
     }
 
+    /// Of those of these closed loops that were run.
+    fn mean_peak(&self, scenarios: &[&str]) -> Option<f64> {
+        let peaks: Vec<f64> = scenarios.iter().filter_map(|name| self.peak(name)).collect();
+        (!peaks.is_empty()).then(|| peaks.iter().sum::<f64>() / peaks.len() as f64)
+    }
+
     /// Received and fair, in each whole second of a run.
     fn equal(&self, scenario: &str, alone: &str, costs: Costs) -> Option<Equal> {
         let (run, alone) = (self.run(scenario)?, self.run(alone)?);
@@ -237,7 +244,7 @@ impl<'a> Runs<'a> {
     /// What two teams got that ask over different protocols.
     pub fn protocols(&self) -> Option<Protocols> {
         let run = self.run(PROTOCOLS)?;
-        let [own, http] = [self.peak(PEAK_BEFORE_PROTOCOLS)?, self.peak(PEAK_HTTP)?];
+        let [own, http] = [self.mean_peak(&PEAKS_OWN)?, self.mean_peak(&PEAKS_HTTP)?];
         let cost = |record: &Record| 1.0 / if &*record.kind == HTTP_SCAN { http } else { own };
         let windows = windows(run);
         let mut received = received(run, cost, windows);
@@ -274,11 +281,7 @@ impl<'a> Runs<'a> {
     /// Goodput under five times the peak, and what comes after.
     pub fn overload(&self) -> Option<Overload> {
         let run = self.run("overload")?;
-        let beside: Vec<f64> = OVERLOAD_PEAKS.iter().filter_map(|name| self.peak(name)).collect();
-        let peak = match beside.len() {
-            0 => self.peak(PEAK_SCAN)?,
-            count => beside.iter().sum::<f64>() / count as f64,
-        };
+        let peak = self.mean_peak(&OVERLOAD_PEAKS).or_else(|| self.peak(PEAK_SCAN))?;
         let due = |kind: &str| {
             let of_kind = run.iter().filter(|record| &*record.kind == kind).map(|record| record.due_us);
             Some((of_kind.clone().min()?, of_kind.max()?))
@@ -459,9 +462,8 @@ mod tests {
     #[test]
     fn protocols_are_compared_by_what_their_scans_cost() {
         // Alone one team does 100 scans a second, the other 50.
-        let mut records: Vec<Record> =
-            (0..=100).map(|n| of("s/peak_before_protocols", SCAN, n * 10, n * 10 + 10)).collect();
-        records.extend((0..=50).map(|n| of("s/peak_http", HTTP_SCAN, n * 20, n * 20 + 20)));
+        let mut records: Vec<Record> = (0..=100).map(|n| of("s/peak_own_1", SCAN, n * 10, n * 10 + 10)).collect();
+        records.extend((0..=50).map(|n| of("s/peak_http_1", HTTP_SCAN, n * 20, n * 20 + 20)));
         // Eight are under way at any time, and one ends every so many milliseconds.
         let both = |each_http_ms: i64| {
             let mut records = records.clone();

@@ -10,6 +10,7 @@
 //!   [`cluster_key`].
 //! - [`peer`] talks to a neighbour and implements [`crate::engine::exchange::scan_relay::RemoteScan`]; [`leader`] talks
 //!   to a Leader, [`datasets`] has the calls about those that are added, [`members`] those of nodes that join.
+//! - [`foreign_calls`] are what a bench sends to services that no client of ours speaks.
 //! - `codec` puts messages into buffers, `chunk_batch` the one that carries rows without another copy of them.
 //! - the `convert_*` modules turn our words into messages and back; nothing from the wire is trusted, and `bounds` says
 //!   what its numbers can be.
@@ -32,6 +33,7 @@ mod counted_calls;
 pub mod datagrams;
 pub mod datasets;
 pub mod disturbed;
+pub mod foreign_calls;
 pub mod leader;
 pub mod listener;
 pub mod members;

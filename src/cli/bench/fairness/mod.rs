@@ -30,8 +30,8 @@ use clap::Args;
 use overlay_bench::board::Board;
 use overlay_bench::goals::{Memory, StrategyFigures};
 use overlay_bench::measures::{
-    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_BEFORE_PROTOCOLS, PEAK_GROUPING,
-    PEAK_SCAN, PROTOCOLS, Runs,
+    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
+    Runs,
 };
 use overlay_bench::record::{self, Record};
 use serde_json::{Map, Value, json};
@@ -282,7 +282,6 @@ async fn one(
         records.extend(play(&nodes, scenarios.weights(costs)).await);
     }
     if is_wanted(PROTOCOLS) && cfg!(feature = "http") {
-        again_at_peak(&nodes, &scenarios, PEAK_BEFORE_PROTOCOLS, costs, &mut records).await;
         records.extend(protocols::run(&nodes, &scenarios, &arguments.parameter).await);
     }
     if is_wanted("overload") {

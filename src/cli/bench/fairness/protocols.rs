@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use overlay_bench::measures::{GREEDY, HTTP_SCAN, PEAK_HTTP, PROTOCOLS};
+use overlay_bench::measures::{GREEDY, HTTP_SCAN, PEAKS_HTTP, PEAKS_OWN, PROTOCOLS};
 use overlay_bench::record::{Record, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -24,17 +24,23 @@ const BODY_END: &[u8] = b"\r\n0\r\n\r\n";
 const DAYS: &str = "from=20200810&to=20200813";
 const READ_BYTES: usize = 256 << 10;
 
-/// A closed loop of the one team alone, to know what its scans cost, then both beside each other.
+/// Both beside each other; before and after that closed loops of each alone, to know what its scans cost.
 pub async fn run(nodes: &Nodes, scenarios: &Scenarios, parameter: &str) -> Vec<Record> {
     let lengths = scenarios.lengths;
     let team = HttpTeam { leader: &nodes.leader, parameter, at_once: scenarios.at_once() };
     let named = |name: &str| -> Arc<str> { format!("{}/{name}", scenarios.label).into() };
-    eprintln!("{} …", named(PEAK_HTTP));
-    let mut records = team.scans(&named(PEAK_HTTP), lengths.warm_up / 2, lengths.peak).await;
-    let name = named(PROTOCOLS);
-    let over_http = team.scans(&name, lengths.warm_up, lengths.run);
-    let (over_http, others) = tokio::join!(over_http, play(nodes, scenarios.one_of_two(PROTOCOLS)));
-    records.extend(over_http.into_iter().chain(others));
+    let mut records = Vec::new();
+    for (round, (own, http)) in PEAKS_OWN.into_iter().zip(PEAKS_HTTP).enumerate() {
+        if round == PEAKS_OWN.len() / 2 {
+            let name = named(PROTOCOLS);
+            let over_http = team.scans(&name, lengths.warm_up, lengths.run);
+            let (over_http, others) = tokio::join!(over_http, play(nodes, scenarios.one_of_two(PROTOCOLS)));
+            records.extend(over_http.into_iter().chain(others));
+        }
+        records.extend(play(nodes, scenarios.peak_scan(own)).await);
+        eprintln!("{} …", named(http));
+        records.extend(team.scans(&named(http), lengths.warm_up / 2, lengths.peak).await);
+    }
     records
 }
 

@@ -1,7 +1,6 @@
 //! Clients that are of no use to anybody: connections that say nothing, answers that nobody reads, requests that mean
 //! nothing. What they cost the others.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -10,21 +9,27 @@ use overlay_bench::measures::{Costs, GREEDY, STRANGERS, STRANGERS_WITHOUT};
 use overlay_bench::record::Record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 
 use super::scenarios::Scenarios;
 use super::{play, settle};
 use crate::cli::bench::nodes::Nodes;
+use crate::node::os;
+use crate::transport::foreign_calls::ForeignCalls;
 
 const IDLE: usize = 1_000;
 /// Each holds what the system and HTTP buffer for it.
 const UNREAD: usize = 50;
+/// To each front end, in all rounds together.
 const RUBBISH: u32 = 10_000;
-/// Requests that mean nothing are sent by so many clients at the same time.
-const AT_ONCE: u32 = 4;
+/// The 99th percentile of one run is its fifth slowest query, which differs by half from one to the next on a quiet machine.
+/// So all kinds are measured several times, in turn.
+const ROUNDS: u32 = 4;
+/// As far as a thread can give way: what strangers compute is done on their own machines.
+const STRANGERS_GIVE_WAY: i32 = 19;
 
 /// The others without them, and beside each kind.
 pub async fn run(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
-    let mut records = play(nodes, scenarios.others(STRANGERS_WITHOUT, costs)).await;
     let time = scenarios.lengths.warm_up + scenarios.lengths.run;
     let others = async |name| play(nodes, scenarios.others(name, costs)).await;
     // Once they are there: until their answers stand still they are clients like any other.
@@ -34,18 +39,22 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Reco
         io::Result::Ok(others(name).await)
     };
     let [of_idle, of_unread, of_rubbish] = STRANGERS;
-    let measured = [
-        beside(of_idle, Ok(idle(&nodes.leader).await)).await,
-        beside(of_unread, unread(&nodes.leader).await).await,
-        tokio::select! {
-            found = others(of_rubbish) => Ok(found),
-            ended = rubbish(&nodes.leader, time) => ended.map(|never| match never {}),
-        },
-    ];
-    for found in measured {
-        match found {
-            Ok(found) => records.extend(found),
-            Err(why) => eprintln!("  there were no strangers, so nothing was measured beside them: {why}"),
+    let mut records = Vec::new();
+    for _ in 0..ROUNDS {
+        let measured = [
+            Ok(others(STRANGERS_WITHOUT).await),
+            beside(of_idle, Ok(idle(&nodes.leader).await)).await,
+            beside(of_unread, unread(&nodes.leader).await).await,
+            match tokio::join!(rubbish(nodes.leader.clone(), time), others(of_rubbish)) {
+                (Ok(()), found) => Ok(found),
+                (Err(why), _) => Err(why),
+            },
+        ];
+        for found in measured {
+            match found {
+                Ok(found) => records.extend(found),
+                Err(why) => eprintln!("  there were no strangers, so nothing was measured beside them: {why}"),
+            }
         }
     }
     records
@@ -78,20 +87,27 @@ async fn unread(leader: &str) -> io::Result<Vec<TcpStream>> {
     try_join_all((0..UNREAD).map(|_| ask())).await
 }
 
-/// Asks for what there is not, again and again, spread over the time.
-async fn rubbish(leader: &str, time: Duration) -> io::Result<Infallible> {
-    let sending = async || -> io::Result<Infallible> {
-        let mut ticks = tokio::time::interval(time * AT_ONCE / RUBBISH);
-        loop {
-            ticks.tick().await;
-            let mut answer = String::new();
-            get(leader, "/api/v1/query?parametre=%27%20OR%201=1").await?.read_to_string(&mut answer).await?;
-            if !answer.starts_with("HTTP/1.1 400") {
-                return Err(io::Error::other(answer.lines().next().unwrap_or("no answer").to_owned()));
+/// Asks both front ends for what there is not, a round's part spread over the time.
+async fn rubbish(leader: String, time: Duration) -> io::Result<()> {
+    let (tell, told) = oneshot::channel();
+    let send = move || {
+        os::give_way(STRANGERS_GIVE_WAY);
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let (flight, mut ticks) = (ForeignCalls::new(&leader)?, tokio::time::interval(time * ROUNDS / RUBBISH));
+            for _ in 0..RUBBISH / ROUNDS {
+                ticks.tick().await;
+                let mut answer = String::new();
+                get(&leader, "/api/v1/query?parametre=%27%20OR%201=1").await?.read_to_string(&mut answer).await?;
+                if !answer.starts_with("HTTP/1.1 400") {
+                    return Err(io::Error::other(answer.lines().next().unwrap_or("no answer").to_owned()));
+                }
+                flight.is_refused("/arrow.flight.protocol.FlightService/GetFlightInfo").await?;
             }
-        }
+            Ok(())
+        })
     };
-    try_join_all((0..AT_ONCE).map(|_| sending())).await?.pop().ok_or_else(|| io::Error::other("nobody sends"))
+    std::thread::spawn(move || tell.send(send()));
+    told.await.map_err(io::Error::other)?
 }
 
 async fn get(leader: &str, path: &str) -> io::Result<TcpStream> {
