@@ -28,6 +28,8 @@ async fn a_holder_that_is_killed_in_mid_answer_is_an_error_to_every_client() {
             answers.push((format, stream, begun));
         }
     }
+    // It has no bytes before its first row group is full, so there is still time for a status.
+    let parquet = connect(&addresses[0], &get("/api/v1/query?format=parquet")).await;
     let mut streams = Vec::new();
     for address in &addresses {
         let mut driver: FlightSqlServiceClient<_> = flight_sql::connect(address).await;
@@ -45,6 +47,8 @@ async fn a_holder_that_is_killed_in_mid_answer_is_an_error_to_every_client() {
         let end: &[u8] = b"\"status\":\"ready\"";
         assert!(!reply.body.windows(end.len()).any(|part| part == end), "{format}");
     }
+    let reply = read(parquet, Vec::new()).await;
+    assert!(reply.status == 503 && reply.text().contains("MISSING_PARTITIONS"), "Parquet: {}", reply.status);
     for rows in streams {
         let ended = rows.try_collect::<Vec<_>>().await;
         let error = ended.expect_err("an answer without the rows of F").to_string();

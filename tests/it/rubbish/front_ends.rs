@@ -48,6 +48,44 @@ async fn ask_over_http(address: &str, random: &mut Rng) {
     assert!(matches!(reply.status, 200..=499 | 503..=505 | 507), "{}: {request:?}\n{}", reply.status, reply.text());
 }
 
+/// What is changed by chance may still mean something, and be answered. This means nothing for sure.
+async fn check_refusals(address: &str, channel: &Channel, random: &mut Rng) {
+    let word: String = std::iter::repeat_with(|| random.lowercase()).take(12).collect();
+    let (target, status) = match random.u8(0..5) {
+        0 => (format!("/{word}"), 404),
+        1 => (format!("/api/v1/query?{word}=1"), 400),
+        2 => (format!("/api/v1/query?sql={word}"), 400),
+        3 => (format!("/api/v1/query?format={word}"), 400),
+        _ => (format!("/api/v1/query?min=5%20OR%20{word}"), 400),
+    };
+    assert_eq!(http::ask(address, &http::get(&target)).await.status, status, "{target}");
+    let described = |command: Vec<u8>| Message::new().number(1, 2).bytes(2, command);
+    let ticket = command("TicketStatementQuery", Message::new().bytes(1, format!("{:032x}", random.u128(..))));
+    let (method, message, code) = match random.u8(0..3) {
+        0 => (
+            "GetFlightInfo",
+            described(command("CommandStatementQuery", Message::new().bytes(1, &word))),
+            Code::InvalidArgument,
+        ),
+        1 => ("DoAction", Message::new().bytes(1, &word), Code::Unimplemented),
+        _ => ("DoGet", Message::new().bytes(1, ticket), Code::NotFound),
+    };
+    assert_eq!(
+        call_flight(channel, method, &message).await.map_err(|status| status.code()),
+        Err(code),
+        "{method} {word}"
+    );
+}
+
+async fn call_flight(channel: &Channel, method: &str, message: &Message) -> Result<(), Status> {
+    let path = format!("/arrow.flight.protocol.FlightService/{method}");
+    let mut replies = open_path(channel, path, message.0.clone()).await?;
+    while let Some(reply) = replies.next().await {
+        reply?;
+    }
+    Ok(())
+}
+
 /// A message of Flight SQL as its libraries wrap it.
 fn command(name: &str, fields: Message) -> Vec<u8> {
     let url = format!("type.googleapis.com/arrow.flight.protocol.sql.{name}");
@@ -74,15 +112,7 @@ async fn ask_over_flight(channel: &Channel, random: &mut Rng) {
         // Values for a statement, of which the header is none.
         _ => ("DoPut", Message::new().message(1, descriptor).bytes(2, mutated(random, &inner)).bytes(1000, &inner)),
     };
-    let called = async {
-        let path = format!("/arrow.flight.protocol.FlightService/{method}");
-        let mut replies = open_path(channel, path, message.0.clone()).await?;
-        while let Some(reply) = replies.next().await {
-            reply?;
-        }
-        Ok::<_, Status>(())
-    };
-    if let Err(status) = called.await {
+    if let Err(status) = call_flight(channel, method, &message).await {
         let is_refusal = !matches!(status.code(), Code::Internal | Code::Unknown | Code::DataLoss | Code::Aborted);
         assert!(is_refusal && !status.message().is_empty(), "{method} {:?}: {status:?}", message.0);
     }
@@ -99,6 +129,7 @@ async fn front_ends_refuse_rubbish_in_their_own_words() {
     for round in 0..requests {
         ask_over_http(&addresses[round % 2], &mut random).await;
         ask_over_flight(&channels[round % 2], &mut random).await;
+        check_refusals(&addresses[round % 2], &channels[round % 2], &mut random).await;
     }
     tokio::task::spawn_blocking(move || {
         sound.check();
