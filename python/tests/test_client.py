@@ -8,9 +8,11 @@ from __future__ import annotations
 import csv
 import datetime
 import http.client
+import io
 import json
 import os
 import pickle
+import re
 import signal
 import subprocess
 import sys
@@ -26,7 +28,9 @@ from pathlib import Path
 from typing import Any
 
 import adbc_driver_flightsql.dbapi
+import duckdb
 import pandas
+import polars
 import pyarrow as pa
 import pyarrow.parquet
 
@@ -34,6 +38,7 @@ import overlay_client
 
 DATA = Path(json.loads(Path("configs/one_host.json").read_text())["dataset"]["root"])
 ORACLE = os.environ.get("OVERLAY_SHARED_ORACLE")
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
 def node(name: str, what: str) -> str:
@@ -72,6 +77,17 @@ def written(table: pa.Table) -> list[list[str]]:
     return [[cell(value) for value in row.values()] for row in table.to_pylist()]
 
 
+def as_csv(table: pa.Table) -> str:
+    text = io.StringIO()
+    csv.writer(text).writerows([table.column_names, *written(table)])
+    return text.getvalue()
+
+
+def by_program(statement: str) -> str:
+    command = ["overlay", "sql", "--format", "csv", "--", statement]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
 def by_adbc(address: str, statement: str) -> pa.Table:
     with adbc_driver_flightsql.dbapi.connect(f"grpc://{address}", autocommit=True) as db, db.cursor() as cursor:
         cursor.execute(statement)
@@ -80,6 +96,11 @@ def by_adbc(address: str, statement: str) -> pa.Table:
 
 def url(address: str, statement: str, form: str) -> str:
     return f"http://{address}/api/v1/query?" + urllib.parse.urlencode({"sql": statement, "format": form})
+
+
+def by_csv(address: str, statement: str) -> str:
+    with urllib.request.urlopen(url(address, statement, "csv")) as reply:
+        return str(reply.read().decode())
 
 
 def by_arrow(address: str, statement: str) -> pa.Table:
@@ -113,8 +134,7 @@ class TheSameEverywhere(unittest.TestCase):
             "SELECT parameter, count(*), min(utc), max(aqi) FROM observations GROUP BY parameter ORDER BY parameter",
             "SELECT site_name FROM observations WHERE aqi = -7",
         ]:
-            said = subprocess.run(["overlay", "sql", statement, "--format", "csv"], check=True, capture_output=True, text=True)
-            header, *expected = list(csv.reader(said.stdout.splitlines()))
+            header, *expected = list(csv.reader(by_program(statement).splitlines()))
             for door, ask in DOORS.items():
                 with self.subTest(statement=statement, door=door):
                     table = ask(address, statement)
@@ -130,16 +150,65 @@ class TheSameEverywhere(unittest.TestCase):
         self.assertGreaterEqual(len(statements), 20)
         for path in statements:
             statement = path.read_text()
-            for door, ask in DOORS.items():
+            answers = {door: as_csv(ask(address, statement)) for door, ask in DOORS.items()}
+            answers |= {"HTTP, CSV": by_csv(address, statement), "the program": by_program(statement)}
+            for door, text in answers.items():
                 with self.subTest(query=path.stem, door=door), tempfile.TemporaryDirectory() as folder:
-                    table = ask(address, statement)
                     answer = Path(folder, "answer.csv")
-                    with answer.open("w", newline="") as file:
-                        csv.writer(file).writerows([table.column_names, *written(table)])
+                    answer.write_text(text, newline="")
                     compare = [sys.executable, str(Path(str(ORACLE), "compare.py")), str(path.with_suffix(".csv")), str(answer)]
                     compare += ["--unordered"] if statement.startswith("-- unordered") else []
                     compared = subprocess.run(compare, capture_output=True, text=True)
                     self.assertEqual(compared.returncode, 0, compared.stdout)
+
+
+class AsDocumented(unittest.TestCase):
+    def test_an_address_is_a_file_to_pandas_and_polars(self) -> None:
+        address = node("A", "http_address")
+        as_csv, as_parquet = (f"http://{address}/api/v1/query.{form}?parameter=CO&min=0.3" for form in ("csv", "parquet"))
+        totals = "SELECT count(*), sum(concentration) FROM observations WHERE parameter = 'CO' AND concentration >= 0.3"
+        rows, total = by_program(totals).splitlines()[1].split(",")
+        self.assertGreater(int(rows), 0)
+        for reader, values in {
+            "pandas, CSV": pandas.read_csv(as_csv, usecols=["concentration"])["concentration"],
+            "pandas, Parquet": pandas.read_parquet(as_parquet)["concentration"],
+            "Polars, Parquet": polars.scan_parquet(as_parquet).select("concentration").collect()["concentration"],
+            "Polars, CSV": polars.read_csv(as_csv, columns=["concentration"])["concentration"],
+        }.items():
+            with self.subTest(reader=reader):
+                self.assertEqual(len(values), int(rows))
+                self.assertAlmostEqual(float(values.sum()), float(total), places=4)
+
+    def test_the_table_of_types(self) -> None:
+        address, table = node("A", "address"), (DOCS / "flight_sql.md").read_text().split("## Types")[1].split("\n## ")[0]
+        rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in table.splitlines() if line.startswith("| `")]
+        self.assertGreaterEqual(len(rows), 10)
+        for expression, *documented in rows:
+            statement = f"SELECT {expression} AS x FROM observations LIMIT 1"
+            with self.subTest(expression=expression), overlay_client.connect(address) as overlay:
+                arrow, adbc, package, parquet = (
+                    str(ask(address, statement).schema[0].type) for ask in (by_arrow, by_adbc, by_package, by_parquet)
+                )
+                self.assertEqual([adbc, package], [arrow, arrow])
+                frames = [overlay.sql(statement).to_pandas().dtypes["x"], overlay.sql(statement).to_polars().dtypes[0]]
+                self.assertEqual([arrow, parquet, *map(str, frames)], documented[:4])
+
+    @unittest.skipUnless(ORACLE, "needs the real data")
+    def test_the_patterns_for_sensors(self) -> None:
+        address, text = node("A", "address"), (DOCS / "sql.md").read_text().split("## For sensors")[1]
+        near, as_of = (by_package(address, statement) for statement in re.findall(r'overlay sql "(.*?)"', text, re.S)[:2])
+        other = duckdb.connect()
+        other.register("o", by_package(address, "SELECT * FROM observations WHERE parameter = 'PM2.5'"))
+        expected = other.sql("""SELECT name, concentration FROM (VALUES
+                ('evacuation', TIMESTAMPTZ '2020-09-09 17:20:00Z'), ('rain', TIMESTAMPTZ '2020-09-18 03:10:00Z')) AS m (name, moment)
+            ASOF JOIN (FROM o WHERE site_name = 'San Francisco') AS o ON moment >= utc ORDER BY moment""").fetchall()
+        self.assertEqual([(row["name"], row["concentration"]) for row in as_of.to_pylist()], expected)
+        # By the law of cosines, where ours is by haversines.
+        angle = """acos(sin(radians(latitude)) * sin(radians(37.7749))
+            + cos(radians(latitude)) * cos(radians(37.7749)) * cos(radians(longitude + 122.4194)))"""
+        km = f"SELECT site_name, round(min(6371.0088 * {angle}), 1) AS km FROM o GROUP BY 1 HAVING km < 30"
+        self.assertEqual({(row["site_name"], row["km"]) for row in near.to_pylist()}, set(other.sql(km).fetchall()))
+        self.assertGreater(min(len(near), len(as_of)), 1)
 
 
 class Questions(unittest.TestCase):
@@ -265,18 +334,34 @@ class WhenNodesDie(unittest.TestCase):
                 finally:
                     start("--only", "A")
 
-    def package(self, address: str) -> Iterator[Any]:
-        with overlay_client.connect(address) as overlay:
-            yield from overlay.sql(self.LARGE)
+    def test_nor_one_that_a_holder_is_killed_in(self) -> None:
+        for door, batches in {"package": self.package, "ADBC": self.adbc, "HTTP": self.over_http}.items():
+            with self.subTest(door=door):
+                # The rows of the others come, and those of F do not.
+                os.kill(int(node("F", "pid")), signal.SIGSTOP)
+                try:
+                    rows = batches(node("A", "address"), "SELECT * FROM observations")
+                    next(rows)
+                finally:
+                    kill("F")
+                try:
+                    with self.assertRaises((overlay_client.OverlayError, OSError, http.client.HTTPException)):
+                        list(rows)
+                finally:
+                    start("--only", "F")
 
-    def adbc(self, address: str) -> Iterator[Any]:
+    def package(self, address: str, statement: str = LARGE) -> Iterator[Any]:
+        with overlay_client.connect(address) as overlay:
+            yield from overlay.sql(statement)
+
+    def adbc(self, address: str, statement: str = LARGE) -> Iterator[Any]:
         # Not closed: with the server gone the driver raises once more for that, and hides what the reader was told.
         cursor = adbc_driver_flightsql.dbapi.connect(f"grpc://{address}", autocommit=True).cursor()
-        cursor.execute(self.LARGE)
+        cursor.execute(statement)
         yield from cursor.fetch_record_batch()
 
-    def over_http(self, address: str) -> Iterator[Any]:
-        with urllib.request.urlopen(url(address, self.LARGE, "csv")) as reply:
+    def over_http(self, address: str, statement: str = LARGE) -> Iterator[Any]:
+        with urllib.request.urlopen(url(address, statement, "csv")) as reply:
             while piece := reply.read(1 << 16):
                 yield piece
 

@@ -29,7 +29,7 @@ class Coverage:
     #: `ready`, or `partial` if some are missing and that was allowed.
     status: str
     rows: int
-    #: As `docs/http.md` of the project describes it.
+    #: How many `partitions` were `answered`, `pruned` or `not_needed`; the `gaps`; days that are `left_out` of all answers.
     details: dict[str, Any]
 
     @property
@@ -159,16 +159,17 @@ class Answer:
         return pa.Table.from_batches(batches, schema=self.schema)
 
     def to_pandas(self) -> pandas.DataFrame:
-        """All rows as a pandas frame: times with their zone, and whole numbers that may be missing as such."""
+        """All rows as a pandas frame: times with their zone, and whole numbers and truths that may be missing as such."""
         import pandas
 
-        whole = {
+        nullable = {
+            pa.bool_(): pandas.BooleanDtype(),
             pa.int8(): pandas.Int8Dtype(),
             pa.int16(): pandas.Int16Dtype(),
             pa.int32(): pandas.Int32Dtype(),
             pa.int64(): pandas.Int64Dtype(),
         }
-        return self.to_arrow().to_pandas(types_mapper=whole.get)
+        return self.to_arrow().to_pandas(types_mapper=nullable.get)
 
     def to_polars(self) -> polars.DataFrame:
         """All rows as a Polars frame."""
