@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Asks a node what programs ask that read descriptions: schemathesis whatever the OpenAPI document allows and forbids, where no answer may be
-# a fault of ours or other than the document says; promtool and Prometheus' own reader whether the figures are as they should be.
+# a fault of ours or other than the document says; promtool and Prometheus' own reader whether the figures are as they should be;
+# Prometheus itself every query of the dashboard; grpcurl which calls there are.
 #
 #   tests/monitors.sh [FOLDER WITH overlay AND overlay-ingest] [CASES FOR EACH PATH]        default: target/debug 200
 #
-# Takes about a minute, and the network for its packages. promtool is left out where it is not installed. Leaves nothing behind.
+# Takes about a minute, and the network for its packages. prometheus, promtool and grpcurl are left out where they are not installed.
+# Leaves nothing behind.
 set -euo pipefail
 project=$(cd "$(dirname "$0")/.." && pwd)
 programs=$(cd "${1:-$project/target/debug}" && pwd)
@@ -13,6 +15,7 @@ place=$(mktemp -d)
 clean_up() {
     local code=$?
     trap - EXIT
+    [ -z "${scraper:-}" ] || kill "$scraper"
     (cd "$place" && overlay down >/dev/null 2>&1) || true
     rm -rf "$place"
     exit $code
@@ -23,14 +26,15 @@ trap 'exit 130' INT TERM
 python3 -m venv "$place/venv"
 "$place/venv/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 prometheus-client==0.27.0
 cd "$place"
-overlay-ingest generate data --days 3 --sites 10 >/dev/null
+overlay-ingest generate data --days 46 --sites 5 >/dev/null
 overlay-ingest data >/dev/null 2>&1 || [ $? = 3 ]
 export OVERLAY_CONFIG=overlay.json
-python3 - "$project/configs/embedded.json" >overlay.json <<'CONFIG'
+python3 - "$project/configs/one_host.json" >overlay.json <<'CONFIG'
 import json, sys
 config = json.load(open(sys.argv[1]))
 config["dataset"] |= {"name": "data", "root": "data", "cache": "data/.overlay"}
-config["processes"]["A"]["port"] = 0
+for process in config["processes"].values():
+    process["port"] = 0
 print(json.dumps(config))
 CONFIG
 overlay up --detach >/dev/null
@@ -56,4 +60,36 @@ with urllib.request.urlopen(asked) as answer:
     families = list(text_string_to_metric_families(answer.read().decode()))
 assert len(families) > 30, families
 print(f"OpenMetrics: {len(families)} families")
+CHECK
+
+if command -v grpcurl >/dev/null; then
+    grpcurl -plaintext "$address" list | grep overlay.v1.Overlay
+else
+    echo "left out: grpcurl is not installed"
+fi
+
+if ! command -v prometheus >/dev/null; then
+    echo "left out: prometheus is not installed"
+    exit 0
+fi
+nodes=$(for file in .overlay/nodes/*/address; do printf '"%s",' "$(cat "$file")"; done)
+echo "{global: {scrape_interval: 1s}, scrape_configs: [{job_name: overlay, static_configs: [{targets: [$nodes]}]}]}" >prometheus.yml
+port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-address "127.0.0.1:$port" 2>prometheus.log &
+scraper=$!
+python3 - "$project/contrib/grafana/overlay.json" "http://127.0.0.1:$port/api/v1/query" <<'CHECK'
+import json, sys, time, urllib.parse, urllib.request
+def is_answered(expression):
+    try:
+        with urllib.request.urlopen(f"{sys.argv[2]}?query={urllib.parse.quote(expression)}") as answer:
+            return bool(json.load(answer)["data"]["result"])
+    except OSError:
+        return False
+asked = open_ones = [target["expr"] for panel in json.load(open(sys.argv[1]))["panels"] for target in panel["targets"]]
+# A rate wants two scrapes.
+end = time.monotonic() + 60
+while (open_ones := [expression for expression in open_ones if not is_answered(expression)]) and time.monotonic() < end:
+    time.sleep(0.5)
+assert asked and not open_ones, f"no figures for {open_ones}"
+print(f"Prometheus: all {len(asked)} queries of the dashboard have figures")
 CHECK
