@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
 """Rows over loopback into Python, by every protocol that we answer, beside the best server of that protocol.
 
-    python3 -m pip install -r benches/requirements.txt adbc-driver-flightsql pandas ./python
+    python3 -m pip install -r benches/requirements.txt adbc-driver-flightsql grpcio pandas ./python
     cargo build --profile dist
     python3 benches/protocols.py datasets/2020-fire --overlay target/dist/overlay --rounds 7
 
 Everybody answers the same question, PM2.5 from 5 to 35 with every column, from the same files, and must have as many rows as DuckDB
 finds. The peers: Arrow Flight in C++ before DuckDB, and ClickHouse in a process of its own behind Python's HTTP server, for the formats.
 Ours are the six processes of configs/one_host.json, then the one of configs/embedded.json. A round goes through all of them in turn;
-round 0 warms up. Points are single rows, 200 of them one after the other over one connection: by our own protocol from `overlay bench`,
-by Flight SQL from pyarrow, with its two calls.
+round 0 warms up. Points are single rows into pyarrow, 1,000 of them by each protocol in turn, both through Python's gRPC: ours is one call,
+Flight SQL two. `overlay bench`, which has no Python to go through, asks for them as well.
 
 Printed: medians in milliseconds, the spread, and the peer's median by ours.
 """
@@ -24,13 +24,12 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 
 import peers
 
 QUESTION = ("PM2.5", 5, 35)
-POINTS = 200
+POINTS = 1000
 
 CLICKHOUSE_SERVER = """
 import http.server, sys, urllib.parse
@@ -136,9 +135,10 @@ def doors(address, binary, environment, database, flight, house):
 
 
 def points(address, binary, environment, folder, duck):
-    """Medians of single rows: by our own protocol, and by Flight SQL."""
-    import pyarrow.flight
-    from overlay_client.protobuf import command, field
+    """Medians of single rows: by our own program, and from Python by our own protocol and by Flight SQL."""
+    import grpc
+    import pyarrow as pa
+    from overlay_client.protobuf import command, field, first, flag
 
     sample = "SELECT full_aqs_id, parameter, strftime(utc, '%Y-%m-%dT%H:%M:%S') FROM observations USING SAMPLE 50 ROWS (reservoir, 7)"
     rows = duck.held.execute(sample).fetchall()
@@ -149,17 +149,29 @@ def points(address, binary, environment, folder, duck):
     subprocess.run(load, env=environment, cwd=folder, check=True, capture_output=True)
     [report] = pathlib.Path(folder, "load").glob("*.json")
     own = json.loads(report.read_text())["figures"]["all"]["p50_ms"]
-    client = pyarrow.flight.connect(f"grpc://{address}")
-    took = []
+    channel, flight = grpc.insecure_channel(address), "/arrow.flight.protocol.FlightService"
+    ask, info_of, rows_of = (
+        channel.unary_stream("/overlay.v1.Overlay/Ask"),
+        channel.unary_unary(f"{flight}/GetFlightInfo"),
+        channel.unary_stream(f"{flight}/DoGet"),
+    )
+
+    # The numbers are those of the fields in proto/overlay.proto and Flight.proto.
+    def by_ours(statement):
+        streams = (first(message, 2) for message in ask(field(2, statement) + flag(8)))
+        return sum(pa.ipc.open_stream(stream).read_all().num_rows for stream in streams if stream)
+
+    def by_flight(statement):
+        info = info_of(b"\x08\x02" + field(2, command("CommandStatementQuery", field(1, statement))))
+        parts = [(first(message, 2), first(message, 1000)) for message in rows_of(first(first(info, 3), 1))]
+        stream = b"".join(b"\xff" * 4 + len(head).to_bytes(4, "little") + head + body for head, body in parts)
+        return pa.ipc.open_stream(stream).read_all().num_rows
+
+    times = peers.Times()
     for turn in range(POINTS):
-        start = time.perf_counter()
-        asked_for = command("CommandStatementQuery", field(1, asked[turn % len(asked)].encode()))
-        info = client.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(asked_for))
-        found = client.do_get(info.endpoints[0].ticket).read_all().num_rows
-        took.append((time.perf_counter() - start) * 1e3)
-        if found != 1:
-            sys.exit(f"a point has {found} rows")
-    return own, statistics.median(took)
+        for way in (by_ours, by_flight):
+            times.take("a point", way, 1, lambda: way(asked[turn % len(asked)].encode()), True)
+    return own, *map(statistics.median, times.of["a point"].values())
 
 
 def main():
@@ -184,9 +196,9 @@ def main():
             os.mkdir(place)
             with overlay(binary, arguments.dataset, shipped, place) as (address, environment):
                 measure(arguments.rounds, rows, shipped, (address, binary, environment), flight, house)
-                own, flight_sql = points(address, binary, environment, place, duck)
-                ratio = f"{flight_sql / own:.2f} times"
-                print(f"  one row: {own:.2f} ms by our own protocol, {flight_sql:.2f} ms by Flight SQL, {ratio}")
+                program, own, flight_sql = points(address, binary, environment, place, duck)
+                print(f"  one row: {own:.2f} ms by our own protocol, {flight_sql:.2f} ms by Flight SQL, {flight_sql / own:.2f} times; "
+                      f"{program:.2f} ms by `overlay bench`, {flight_sql / program:.2f} times")
 
 
 def measure(rounds, rows, shipped, nodes, flight, house):
