@@ -120,7 +120,7 @@ impl AnswerRows {
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
         let is_little = is_first && is_last && rows <= READ_HERE_ROWS && data.len() <= READ_HERE_BYTES;
-        Ok((OpenMessage { schema, rows: PackedRows::new(data.joined(), &chunks), footer, is_last }, is_little))
+        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last }, is_little))
     }
 
     /// So many bytes were made of the rows, and are sent now.

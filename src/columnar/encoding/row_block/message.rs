@@ -207,16 +207,16 @@ fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<
 
 /// The rows of a message, unpacked a few blocks at a time: for who writes them in another form, and does not mind where
 /// chunks end. All at once they take five times the message, and are out of the processor's cache before they are written.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PackedRows {
-    unread: Bytes,
+    unread: EncodedBytes,
     /// As many as were announced, and not read yet.
     rows_left: u64,
 }
 
 impl PackedRows {
     /// Of a message with these chunks.
-    pub fn new(bytes: Bytes, metas: &[ChunkMeta]) -> PackedRows {
+    pub fn new(bytes: EncodedBytes, metas: &[ChunkMeta]) -> PackedRows {
         PackedRows { unread: bytes, rows_left: metas.iter().fold(0, |rows, meta| rows.saturating_add(meta.rows)) }
     }
 
@@ -230,7 +230,7 @@ impl PackedRows {
     /// # Errors
     /// For damaged bytes, and for more or fewer rows than were announced.
     pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
-        let bytes = &self.unread;
+        let bytes = &self.unread.joined();
         let read = || {
             let (mut input, mut parts, mut count) = (Input::new(bytes), Vec::new(), 0);
             while count < rows_min && !input.is_empty() {
@@ -246,7 +246,7 @@ impl PackedRows {
         if actual > expected || (left == 0 && actual < expected) {
             return Err(DecodeError::OtherCount { what: "last rows of the message", expected, actual });
         }
-        *self = PackedRows { unread: bytes.slice(bytes.len() - left..), rows_left: expected - actual };
+        *self = PackedRows { unread: bytes.slice(bytes.len() - left..).into(), rows_left: expected - actual };
         Ok(batch)
     }
 }

@@ -395,7 +395,7 @@ fn a_message_is_read_some_blocks_at_a_time_and_held_to_its_count() {
     let (bytes, mut metas) = message::PackedEncoding.message(&[chunk], &all.schema()).expect("a message");
     for announced in [100, 99, 101, 90] {
         metas[0].rows = announced;
-        let mut rows = message::PackedRows::new(bytes.joined(), &metas);
+        let mut rows = message::PackedRows::new(bytes.clone(), &metas);
         for start in [0, 30, 60] {
             assert_eq!(rows.next_batch(&all.schema(), 25).expect("readable"), all.slice(start, 30));
         }
