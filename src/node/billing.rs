@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use datafusion::error::Result;
@@ -53,26 +54,30 @@ impl Drop for RivalsBill<'_> {
     }
 }
 
-/// Work on an answer, which counts as its flow's backlog until this is dropped.
-pub(super) struct Backlog<'a> {
-    runner: &'a QueryRunner,
-    share: &'a Share,
+/// Work on an answer, which counts as its flow's backlog until this is dropped. It belongs to the job, and not to who waits for
+/// that: a reader that stops is never asked again, and would have others held for work that is long done.
+pub(super) struct Backlog {
+    /// The runner has the pool, which has the job.
+    runner: Weak<QueryRunner>,
+    share: Share,
 }
 
-impl Drop for Backlog<'_> {
+impl Drop for Backlog {
     fn drop(&mut self) {
-        if let Some(mut registry) = self.runner.registry.lock_if_sound() {
-            registry.work_done(self.share);
+        if let Some(runner) = self.runner.upgrade()
+            && let Some(mut registry) = runner.registry.lock_if_sound()
+        {
+            registry.work_done(&self.share);
         }
     }
 }
 
 impl QueryRunner {
     /// Of work that takes turns by this share; none where work is done as it comes.
-    pub(super) fn backlog<'a>(&'a self, share: &'a Share) -> Option<Backlog<'a>> {
+    pub(super) fn backlog(self: &Arc<Self>, share: &Share) -> Option<Backlog> {
         (share.weight > 0).then(|| {
             self.registry().work_waits(share);
-            Backlog { runner: self, share }
+            Backlog { runner: Arc::downgrade(self), share: share.clone() }
         })
     }
 

@@ -128,7 +128,7 @@ impl QueryRunner {
                 (registry.start_next(self.node.now()), registry.load().1)
             };
             let Some(id) = started else {
-                if waiting > 0 && self.holds_data {
+                if waiting > 0 && (self.holds_data || !self.rivals.is_empty()) {
                     self.pool.want_idleness(!is_idle_here);
                 }
                 return;

@@ -398,7 +398,9 @@ impl QueryService {
     ) -> Result<(T, Duration), Failure> {
         let (tell, told) = oneshot::channel();
         let clock = Arc::clone(&self.runner.relay.work_clock);
+        let backlog = self.runner.backlog(share);
         let job = Box::new(move || {
+            let _until_it_is_done = backlog;
             // Nobody reads any more.
             if tell.is_closed() {
                 return;
@@ -407,7 +409,6 @@ impl QueryService {
             let done = work();
             let _ = tell.send((done, clock().since(start)));
         });
-        let _until_it_is_done = self.runner.backlog(share);
         self.runner.pool.spawn(share, job);
         let node = &self.runner.node;
         // The pool's threads report no panic; they end only with the node.

@@ -25,7 +25,8 @@
 //! **Flows that are ahead.** Each node shares out its own threads, and knows nothing of what a flow took elsewhere; where
 //! processes share cores, the system divides those by threads and not by teams. Only the account here has it all. So
 //! while no core is idle, a flow with a backlog starts nothing as long as it is more than [`LEAD_MAX`] ahead of another
-//! that has one, of queries or of answers that wait to be written: SFQ(D) of Jin, Chase and Kaur, SIGMETRICS 2004.
+//! that has one, of queries or of answers that wait to be written: SFQ(D) of Jin, Chase and Kaur, SIGMETRICS 2004. Not
+//! while a long query of the flow runs: that is charged seconds ahead, which what is small beside it is not to wait for.
 //!
 //! Up to what all may run, a permit is kept for whoever comes: a flow may have, for every permit that is free,
 //! `team_concurrent_max` / (`concurrent_max` − `team_concurrent_max`) of its own. With the usual limits one flow alone
@@ -79,8 +80,9 @@ impl Fairness for FairQueue {
     fn may_any_start(&self, flow: &Flow, account: &Account, limits: &FairnessLimits) -> bool {
         let free = limits.concurrent_max.saturating_sub(account.total());
         let left_to_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
-        let is_due = || account.brief(flow) < NEWCOMERS * PER_CORE * limits.cores && account.lead(flow) <= LEAD_MAX;
-        let is_of_use = limits.is_core_idle || is_due();
+        let has_giant = account.of(flow) > account.brief(flow);
+        let is_due = || has_giant || account.lead(flow) <= LEAD_MAX;
+        let is_of_use = limits.is_core_idle || (account.brief(flow) < NEWCOMERS * PER_CORE * limits.cores && is_due());
         is_of_use && free > 0 && account.of(flow) * left_to_others < free * limits.team_concurrent_max
     }
 
@@ -229,6 +231,7 @@ mod tests {
         let (idle, busy) = (limits(100, 60), busy(limits(100, 60)));
         assert!(!may_start(200, &["ahead", "behind"], busy));
         assert!(may_start(200, &["ahead", "behind"], idle));
+        assert!(may_start(5_000, &["ahead", "behind"], busy), "what is small begins beside a giant");
         assert!(may_start(50, &["ahead", "behind"], busy));
         assert!(may_start(200, &["ahead"], busy), "nobody else wants more than he has");
         assert!(may_start(200, &["behind"], busy), "who asks now and then is not held");
