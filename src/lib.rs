@@ -50,7 +50,8 @@
 //!    counted from an index, compared, or left to DataFusion ([`engine::scan`]). Where the plan groups the rows or
 //!    wants the first of an order, a zone gives that instead ([`engine::message::PartialStage`]), and nodes on the way make
 //!    one of the groups that come by (`engine::exchange::state_merge`). Where there would be nearly as many groups as
-//!    rows, rows travel ([`engine::planning::aggregate_pushdown`]), as they do for joins and windows.
+//!    rows, rows travel ([`engine::planning::aggregate_pushdown`]), as they do for joins and windows. Which of these it is,
+//!    the [`engine::planning::exchange_strategy`] decides.
 //! 4. Zones come back packed ([`columnar::encoding::row_block`]), several in one block, and stay so unless somebody
 //!    looks at rows; each is taken once ([`engine::exchange::acceptance`]); what is missing is asked for again, from
 //!    another holder or over another path (failover); what stays missing is a failure, or with `allow_partial` a named
@@ -101,6 +102,7 @@
 //! | term | what it means here | file |
 //! |---|---|---|
 //! | admission control | who may start, who waits, who is sent away | `scheduling/admission/mod.rs` |
+//! | allow-list | the plan nodes and functions that a statement may have, at holders too | `engine/planning/allow_list.rs` |
 //! | assignment | which holder scans which partition for one query | `routing/assignment.rs` |
 //! | backpressure | a reader that stops holds up its own stream, by windows and one message ahead | `transport/mod.rs` |
 //! | catalog | the manifests of all data sets | `leader/catalog.rs` |
