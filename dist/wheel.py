@@ -44,12 +44,12 @@ Description-Content-Type: text/markdown
 
     record = f"{about}/RECORD"
     files[record] = ("".join(line(name, data) for name, data in files.items()) + f"{record},,\n").encode()
-    with zipfile.ZipFile(out / f"overlay_engine-{version}-{tag}.whl", "w", zipfile.ZIP_DEFLATED, compresslevel=9) as wheel:
+    with zipfile.ZipFile(out / f"overlay_engine-{version}-{tag}.whl", "w") as wheel:
         for name, data in files.items():
             entry = zipfile.ZipInfo(name)
             entry.external_attr = (stat.S_IFREG | (0o755 if name.startswith(scripts) else 0o644)) << 16
             entry.compress_type = zipfile.ZIP_DEFLATED
-            wheel.writestr(entry, data)
+            wheel.writestr(entry, data, compresslevel=9)
 
 
 if sys.argv[1] == "--glibc":
