@@ -102,6 +102,8 @@ async fn what_is_refused_is_told_why_and_leaves_nothing_in_memory() {
         (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput wants "),
         (format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {pairs})"), "ExternalSorter"),
         (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec wants "),
+        // Whichever of its operators it is would spill, and by itself says only that it cannot.
+        (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {pairs})"), ""),
     ];
     let mut resident = Vec::new();
     for _ in 0..6 {
@@ -115,7 +117,7 @@ async fn what_is_refused_is_told_why_and_leaves_nothing_in_memory() {
         }
         resident.push(memory(pid, "RssAnon") >> 20);
     }
-    // What 15 statements had kept would be 240 MiB. Up to 128 that were freed stay with the allocator.
+    // What 20 statements had kept would be 320 MiB. Up to 128 that were freed stay with the allocator.
     eventually(&format!("no more than after the first of {resident:?} MiB"), || {
         (memory(pid, "RssAnon") >> 20 <= resident[0] + 128).then_some(())
     });
