@@ -18,10 +18,11 @@ macro_rules! println {
     ($($text:tt)*) => { $crate::cli::stdout::write(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-/// Where nobody can be told of a failure there is nothing else to do.
+/// In one write, since stderr has no buffer: who waits for a line must not find half of it, and the lines of processes that
+/// share a terminal must not run into each other. Where nobody can be told of a failure there is nothing else to do.
 macro_rules! eprint {
     ($($text:tt)*) => {{
-        let _ = ::std::io::Write::write_fmt(&mut ::std::io::stderr().lock(), format_args!($($text)*));
+        let _ = ::std::io::Write::write_all(&mut ::std::io::stderr(), format!($($text)*).as_bytes());
     }};
 }
 

@@ -298,9 +298,11 @@ impl Process {
         String::from_utf8_lossy(&self.stdout.lock().unwrap()).into_owned()
     }
 
-    /// What it said on stderr so far.
+    /// The whole lines that it said on stderr so far.
     pub fn errors(&self) -> String {
-        String::from_utf8_lossy(&self.stderr.lock().unwrap()).into_owned()
+        let said = self.stderr.lock().unwrap();
+        let whole = said.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        String::from_utf8_lossy(&said[..whole]).into_owned()
     }
 
     /// Whether it ended.
