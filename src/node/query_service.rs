@@ -174,6 +174,7 @@ impl QueryService {
             // Everything is acknowledged: only the footer is left to be told.
             if let (Some(total), Some(footer)) = (registry.total_chunks(id), registry.footer(id))
                 && from_index == total
+                && until_index.is_none()
             {
                 let data = EncodedBytes::default();
                 let message = ChunkMessage {
@@ -190,9 +191,11 @@ impl QueryService {
             until_index.is_none() && registry.spec(id).is_ok_and(|spec| spec.cancel_on_disconnect)
         };
         let runner = Arc::clone(&service.runner);
-        let guard = (CancelOnDrop { runner, id, armed }, ReaderGuard::new(&service.runner, id));
+        let (guard, reader) = (CancelOnDrop { runner, id, armed }, ReaderGuard::new(&service.runner, id));
         let first = Some((guard, from_index, true, None::<Ahead>));
         stream::unfold(first, move |state| {
+            // Also while the last message is written and sent.
+            let _as_long_as_the_stream = &reader;
             let service = service.clone();
             async move {
                 let (mut guard, index, with_schema, ahead) = state?;
@@ -208,14 +211,14 @@ impl QueryService {
                     }
                     // The end. One that would not have come back for the rows before will not come back for them now.
                     Ok(_) => {
-                        if std::mem::take(&mut guard.0.armed) {
+                        if std::mem::take(&mut guard.armed) {
                             service.runner.registry().read_to_the_end(id);
                         }
                         None
                     }
                     // Nobody reads on: what still runs ends with the stream.
                     Err(_) => {
-                        guard.0.armed &= service.status(id).is_ok_and(|status| !status.state.has_ended());
+                        guard.armed &= service.status(id).is_ok_and(|status| !status.state.has_ended());
                         None
                     }
                 };

@@ -12,6 +12,7 @@
 //! Invariants: chunks are consecutive, disjoint and together are all rows; only the last may be empty, and only in an
 //! empty result. A failed result holds no rows: what cannot be completed is not worth memory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
@@ -75,6 +76,8 @@ pub struct ResultBuffer {
     handed_out: u64,
     /// The same without gaps: who begins in the middle has not read what is before.
     read: u64,
+    /// Those that were handed out behind the first gap, to readers of other parts.
+    read_ahead: BTreeSet<u64>,
     speed: ReadingSpeed,
 }
 
@@ -104,6 +107,7 @@ impl ResultBuffer {
             asked: 0,
             handed_out: 0,
             read: 0,
+            read_ahead: BTreeSet::new(),
             speed: ReadingSpeed::default(),
         }
     }
@@ -176,6 +180,23 @@ impl ResultBuffer {
 
     /// The chunk with this index, if it is there. Fixes its boundary and all before it. Reading acknowledges nothing.
     pub fn ask(&mut self, index: u64, now: Moment) -> ChunkState {
+        let state = self.look(index, now);
+        if matches!(state, ChunkState::Ready(_)) && index >= self.read {
+            self.read_ahead.insert(index);
+            self.close_gaps();
+        }
+        state
+    }
+
+    fn close_gaps(&mut self) {
+        while let Some(first) = self.read_ahead.first().copied().filter(|first| *first <= self.read) {
+            self.read_ahead.pop_first();
+            self.read = self.read.max(first + 1);
+        }
+    }
+
+    /// The same for who only wants to know whether it is there, and has not read it then.
+    pub fn look(&mut self, index: u64, now: Moment) -> ChunkState {
         if let Phase::Failed(reason) = &self.phase {
             return ChunkState::Failed(Arc::clone(reason));
         }
@@ -193,9 +214,6 @@ impl ResultBuffer {
                 _ => ChunkState::NotYet,
             };
         };
-        if index == self.read {
-            self.read += 1;
-        }
         if index >= self.handed_out {
             self.speed.handed_out(chunk.rows() as u64);
             self.handed_out = index + 1;
@@ -224,6 +242,7 @@ impl ResultBuffer {
         if chunks > self.acknowledged {
             self.acknowledged = chunks;
             self.read = self.read.max(chunks);
+            self.close_gaps();
             self.rows.release_before(self.start_of(chunks));
         }
     }

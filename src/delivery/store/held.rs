@@ -1,7 +1,7 @@
 //! One result in the store: whose it is, what it is worth, and how long it may stay.
 //!
 //! Two clocks: a result that was read, or failed, stays for its time to live; one that nobody has read yet, running or
-//! finished, stays as long as somebody attends to it.
+//! finished, stays as long as somebody attends to it. One whose parts were all read goes by both.
 
 use super::eviction::FreeSpace;
 use super::{StoreLimits, Why};
@@ -33,12 +33,14 @@ pub(super) struct ResultEntry {
     pub read: Option<Moment>,
     /// When it finished or failed.
     pub ended: Option<Moment>,
+    /// Whether it is read in parts.
+    pub in_parts: bool,
 }
 
 impl ResultEntry {
     /// The empty result of a query that runs from now on.
     pub fn new(result: ResultBuffer, flow: Flow, now: Moment) -> ResultEntry {
-        ResultEntry { result, flow, attended: now, read: None, ended: None }
+        ResultEntry { result, flow, attended: now, read: None, ended: None, in_parts: false }
     }
 
     /// What it costs now.
@@ -60,6 +62,11 @@ impl ResultEntry {
         }
     }
 
+    /// Whether it is read in parts, and each was handed out to its end.
+    pub fn has_all_parts_read(&self) -> bool {
+        self.in_parts && self.result.is_read_to_the_end()
+    }
+
     /// Since when nobody read it: from its end if it never was read.
     pub fn unread_since(&self) -> Moment {
         self.read.max(self.ended).unwrap_or(self.attended)
@@ -68,7 +75,8 @@ impl ResultEntry {
     /// Why it should go now, if it should.
     pub fn overdue(&self, limits: &StoreLimits, now: Moment) -> Option<Why> {
         let is_failed = self.result.failure().is_some();
-        if self.ended.is_some() && now.since(self.unread_since()) >= limits.ttl {
+        let was_spare_for_long = self.has_all_parts_read() && now.since(self.attended) >= limits.idle;
+        if was_spare_for_long || (self.ended.is_some() && now.since(self.unread_since()) >= limits.ttl) {
             return Some(Why::Ttl);
         }
         // A failed result holds no rows and its reason is worth keeping for its time to live.

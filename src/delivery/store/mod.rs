@@ -12,9 +12,13 @@
 //! the rules of [`eviction`]. A running one never is, nor one with a connected reader, because its client would lose
 //! rows it is waiting for: the query that asks for the space fails instead.
 //!
+//! Readers of parts acknowledge nothing, and none of them knows that it is the last. What they have all read is *spare*:
+//! it stays a while for one whose connection broke, but goes before any row goes to disk, and is nobody's cost.
+//!
 //! Invariants: the bytes accounted are the sum over the results held and never exceed the budget; an id is either held
 //! or gone, and why it is gone is remembered for the newest [`TOMBSTONES_MAX`].
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,10 +202,11 @@ impl ResultStore {
         let held = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.why(id)))?;
         held.result.accepts(arrived)?;
         let cost = held.result.cost(arrived);
+        let (flow, held_after) = (held.flow.clone(), held.bytes().saturating_add(cost));
+        self.let_spare_go(cost.saturating_add(held_after.max(self.limits.bytes_max / KEPT_PART)));
         let free_after = self.limits.bytes_max.saturating_sub(self.bytes.saturating_add(cost));
         // What takes no more than its address would there gains nothing on disk.
-        let keeps_its_share = cost <= SPOOLED_BYTES || held.bytes().saturating_add(cost) <= free_after;
-        let flow = held.flow.clone();
+        let keeps_its_share = cost <= SPOOLED_BYTES || held_after <= free_after;
         if !(keeps_its_share && self.has_room_for(&flow, cost))
             && self.disk.has_room_for(cost)
             && self.has_room_for(&flow, SPOOLED_BYTES)
@@ -239,8 +244,10 @@ impl ResultStore {
 
     /// Rows that should go from memory to disk before this flow gets more; `None` if there is room for a small result,
     /// or nothing that would help. The caller writes them, hands over where ([`ResultStore::moved`]), and asks again.
-    pub fn to_move(&self, flow: &Flow) -> Option<ToMove> {
-        if self.has_room_for(flow, SMALL_BYTES.min(self.limits.bytes_max / KEPT_PART)) {
+    pub fn to_move(&mut self, flow: &Flow) -> Option<ToMove> {
+        let kept = self.limits.bytes_max / KEPT_PART;
+        self.let_spare_go(kept + SMALL_BYTES.min(kept));
+        if self.has_room_for(flow, SMALL_BYTES.min(kept)) {
             return None;
         }
         let large = self.results.iter().filter(|(_, held)| held.bytes() >= MOVED_BYTES_MIN);
@@ -277,9 +284,34 @@ impl ResultStore {
         }
     }
 
-    /// Every result held, with its bytes in memory.
+    /// Every result held that is not spare, with its bytes in memory.
     pub fn held(&self) -> impl Iterator<Item = (QueryId, u64)> {
-        self.results.iter().map(|(id, held)| (*id, held.bytes()))
+        self.results.iter().filter(|(id, held)| !self.is_spare(id, held)).map(|(id, held)| (*id, held.bytes()))
+    }
+
+    /// The result is read in parts, so it is spare once all of them were.
+    pub fn set_in_parts(&mut self, id: QueryId) {
+        self.change(id, |held| held.in_parts = true);
+    }
+
+    fn is_spare(&self, id: &QueryId, held: &ResultEntry) -> bool {
+        held.has_all_parts_read() && !self.readers.contains_key(id)
+    }
+
+    /// Removes spare results, the oldest first, until so many bytes of memory are free; none if all would not be enough.
+    fn let_spare_go(&mut self, free: u64) {
+        let Some(bytes_max) = self.limits.bytes_max.checked_sub(free).filter(|most| self.bytes > *most) else { return };
+        let spare = self.results.iter().filter(|(id, held)| self.is_spare(id, held));
+        let mut spare: Vec<_> = spare.map(|(id, held)| (Reverse(held.attended), *id, held.bytes())).collect();
+        if self.bytes - spare.iter().map(|(.., bytes)| bytes).sum::<u64>() > bytes_max {
+            return;
+        }
+        spare.sort_unstable();
+        while self.bytes > bytes_max
+            && let Some((_, id, _)) = spare.pop()
+        {
+            self.remove(id, GoneReason::Evicted);
+        }
     }
 
     /// Corrects the estimated rows of a running query.
@@ -312,10 +344,11 @@ impl ResultStore {
 
     /// The same for who wants to know whether there is one: attention, and no read.
     pub fn look(&mut self, id: QueryId, index: u64, now: Moment) -> ChunkState {
-        let read = self.results.get(&id).and_then(|held| held.read);
-        let state = self.ask(id, index, now);
-        let _gone = self.change(id, |held| held.read = read);
-        state
+        let state = self.change(id, |held| {
+            held.attended = now;
+            held.result.look(index, now)
+        });
+        state.unwrap_or_else(|| ChunkState::Gone(self.tombstones.why(id)))
     }
 
     /// What was asked for last is encoded, and can be read from now on. Nothing happens if the result is gone.
@@ -358,6 +391,12 @@ impl ResultStore {
 
     /// Takes away what has outlived its time and says why, in order of id. To be called about once a second.
     pub fn expire(&mut self, now: Moment) -> Vec<(QueryId, Why)> {
+        // What was handed out may be long on its way: it is not spare until its readers have gone.
+        for id in self.readers.keys() {
+            if let Some(held) = self.results.get_mut(id).filter(|held| held.has_all_parts_read()) {
+                held.attended = now;
+            }
+        }
         let overdue = |(id, held): (&QueryId, &ResultEntry)| held.overdue(&self.limits, now).map(|why| (*id, why));
         let mut gone: Vec<(QueryId, Why)> = self.results.iter().filter_map(overdue).collect();
         gone.sort_by_key(|(id, _)| *id);

@@ -204,6 +204,40 @@ fn keep(store: &mut ResultStore, id: u128) -> Result<RowPlacement, StoreError> {
     Ok(RowPlacement::Memory)
 }
 
+/// Its chunks are asked for from the last to the first: readers of parts have no order.
+fn read_in_parts(store: &mut ResultStore, id: u128, from: u64, now: Moment) {
+    let id = QueryId(id);
+    store.finish(id, now);
+    store.set_in_parts(id);
+    store.look(id, 0, now);
+    for index in (from..store.fix_all(id).expect("it has ended")).rev() {
+        assert!(matches!(store.ask(id, index, now), ChunkState::Ready(_)));
+    }
+}
+
+#[test]
+fn what_was_read_in_parts_is_spare() {
+    let mut store = with_disk(8, 100);
+    // 0 lacks its first chunk, and the reader of 1 is still there.
+    store.reader_came(QueryId(1));
+    for id in 0..30 {
+        store.open(QueryId(id), &Flow(None), rows(0).schema(), params(), at(0)).expect("room");
+        assert_eq!(keep(&mut store, id), Ok(RowPlacement::Memory), "{id}");
+        read_in_parts(&mut store, id, u64::from(id == 0), at(id as u64));
+    }
+    assert_eq!([0, 1, 2, 29].map(|id| gone(&mut store, id)), [None, None, Some(GoneReason::Evicted), None]);
+    let mut billed: Vec<_> = store.held().map(|(id, _)| id.0).collect();
+    billed.sort_unstable();
+    assert_eq!(billed, [0, 1]);
+    // No room would be enough for the rows of a giant.
+    let giant = rows(BATCH * 20).into();
+    store.open(QueryId(99), &Flow(None), rows(0).schema(), params(), at(29)).expect("room");
+    assert_eq!(store.place(QueryId(99), &giant), Ok(RowPlacement::Disk));
+    assert_eq!(gone(&mut store, 29), None);
+    store.expire(at(29) + ROOMY.idle);
+    assert_eq!([0, 1, 29].map(|id| gone(&mut store, id)), [None, None, Some(GoneReason::Expired)]);
+}
+
 #[test]
 fn a_giant_leaves_as_much_memory_as_it_takes_and_small_results_stay_out_of_the_disk() {
     let mut store = with_disk(40, 1_000);

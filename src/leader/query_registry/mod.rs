@@ -188,7 +188,7 @@ impl QueryRegistry {
     }
 
     /// Rows of any result that should go to disk before this query keeps more; see [`ResultStore::to_move`].
-    pub fn to_move(&self, id: QueryId) -> Option<ToMove> {
+    pub fn to_move(&mut self, id: QueryId) -> Option<ToMove> {
         self.results.to_move(&self.queries.get(&id)?.share.flow)
     }
 
@@ -254,6 +254,9 @@ impl QueryRegistry {
                 if query.spec.wait || query.spec.in_parts {
                     // The client wants totals, so the boundaries are all asked for now.
                     self.results.fix_all(id);
+                }
+                if query.spec.in_parts {
+                    self.results.set_in_parts(id);
                 }
             }
             Err(failure) => {
