@@ -67,7 +67,10 @@ impl Drop for Backlog {
         if let Some(runner) = self.runner.upgrade()
             && let Some(mut registry) = runner.registry.lock_if_sound()
         {
-            registry.work_done(&self.share);
+            // Only beside other processes on these cores. Where all work takes turns here, holding a team for one that is
+            // modest gains nothing, and the slower of its scans took a third longer by it.
+            let lingers_from = (!runner.rivals.is_empty()).then(|| runner.node.now());
+            registry.work_done(&self.share, lingers_from);
         }
     }
 }

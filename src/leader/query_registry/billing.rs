@@ -65,8 +65,8 @@ impl QueryRegistry {
     }
 
     /// Once for each of those.
-    pub fn work_done(&mut self, share: &Share) {
-        self.admission.work_done(share);
+    pub fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
+        self.admission.work_done(share, lingers_from);
     }
 
     /// Charges what the query spent since the last time: as it runs, and before its permit is given back.

@@ -213,12 +213,13 @@ impl Admission {
     /// Work on an answer waits for a core or has one, until [`Self::work_done`]. Most of that comes after its query has
     /// ended; its flow has a backlog all the same.
     pub fn work_waits(&mut self, share: &Share) {
-        self.account.arrives(share);
+        self.account.work_waits(share);
     }
 
-    /// Once for each [`Self::work_waits`], with the same share.
-    pub fn work_done(&mut self, share: &Share) {
-        self.account.leaves(share);
+    /// Once for each [`Self::work_waits`], with the same share. With `lingers_from`, which is now, it stays a backlog for a
+    /// moment.
+    pub fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
+        self.account.work_done(share, lingers_from);
     }
 
     /// A query that ran has ended, however it ended: gives its permit back. False, and nothing happens, if it does not
@@ -320,6 +321,7 @@ impl Admission {
 
     /// Every start changes the account, and so perhaps who may start: the strategy is asked anew each time.
     fn start_all_that_may(&mut self, now: Moment) {
+        self.account.expire(now);
         while let Some(query) = self.pick(now).and_then(|at| self.leave_queue(at)) {
             self.start(query, now);
         }

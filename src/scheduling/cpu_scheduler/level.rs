@@ -144,6 +144,12 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
         self.forget();
     }
 
+    /// The member is no further behind the level's time than this from now on, as service of a member of weight 1.
+    pub fn bring_within(&mut self, key: &K, lag: Duration) {
+        let least = self.now.minus(lag, 1);
+        self.set_time(key, |time, _| time.max(least));
+    }
+
     /// The member was served so much. One that is idle is charged as well, as long as there are others.
     pub fn charge(&mut self, key: &K, cost: Duration, weight: u32) {
         if !self.members.contains_key(key) {

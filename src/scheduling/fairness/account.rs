@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cost::Cost;
+use crate::moment::Moment;
 use crate::scheduling::cpu_scheduler::level::{Level, VirtualTime};
 use crate::scheduling::share::{Flow, Share};
 
@@ -22,6 +23,14 @@ const NEWEST: f64 = 0.125;
 /// usual length all run at the same time under load and end together, late. More, and what is small waits longer for a
 /// flow's first giants.
 const LONG: Duration = Duration::from_millis(250);
+/// For how long work on an answer counts as a backlog once it is done: several times what its bytes take to be sent on a busy
+/// host. Less: a flow whose answers are written piece by piece wants nothing in between, and loses what it was behind. More:
+/// others are held for longer by a reader that has stopped.
+const LINGERS: Duration = Duration::from_millis(50);
+/// How far a flow falls behind while none of its queries waits: it takes no more than its readers or holders let it, so what
+/// others get meanwhile is not at its cost. Several times the lead at which those are held. Without a bound a reader who
+/// trickles for an hour would have the next hour to himself.
+const LAG_MAX: Duration = Duration::from_millis(500);
 
 /// What runs now, and what it cost so far.
 #[derive(Default)]
@@ -34,7 +43,12 @@ pub struct Account {
 /// How it stands with one flow.
 #[derive(Debug, Default)]
 struct Standing {
+    /// Queries, and work on answers.
     waiting: usize,
+    /// How many of those are work on answers, what lingers included.
+    working: usize,
+    /// Whose work was the last to be done, and until when it counts as if it still waited.
+    lingering: Option<(Share, Moment)>,
     running: usize,
     /// Those of them that are not long, and by client; none that has none.
     brief: usize,
@@ -94,7 +108,12 @@ impl Account {
         self.flows.get(flow).map_or(0, |standing| standing.brief)
     }
 
-    /// Those of them that are of this client.
+    /// Whether a long query of any flow runs.
+    pub fn has_giant(&self) -> bool {
+        self.flows.values().any(|standing| standing.running > standing.brief)
+    }
+
+    /// Brief queries of one flow that are of this client.
     pub fn brief_of_client(&self, flow: &Flow, client: u64) -> usize {
         self.flows.get(flow).and_then(|standing| standing.brief_of.get(&client)).copied().unwrap_or(0)
     }
@@ -116,11 +135,12 @@ impl Account {
     }
 
     /// How far a flow of which something waits is ahead of the one that is least far among such, as service of a flow of
-    /// weight 1. Nothing for a flow of which nothing waits.
+    /// weight 1. Nothing for a flow of which nothing waits: what lingers speaks for its flow, and never against it.
     pub fn lead(&self, flow: &Flow) -> Duration {
         let backlogged = || self.flows.iter().filter(|(_, standing)| standing.waiting > 0).map(|(flow, _)| flow);
         let least = backlogged().map(|flow| self.shares.time(flow)).min();
-        let least = least.filter(|_| backlogged().any(|waits| waits == flow));
+        let waits = |standing: &Standing| standing.waiting > usize::from(standing.lingering.is_some());
+        let least = least.filter(|_| self.flows.get(flow).is_some_and(waits));
         least.map_or(Duration::ZERO, |least| self.shares.time(flow).ahead_of(least))
     }
 
@@ -129,7 +149,7 @@ impl Account {
         self.shares.get(flow).map_or(0, Level::remembered)
     }
 
-    /// A query begins to wait, or work on its answer. Its flow's newest weight counts.
+    /// A query begins to wait. Its flow's newest weight counts.
     pub(in crate::scheduling) fn arrives(&mut self, share: &Share) {
         let weight = share.weight.max(1);
         let standing = self.flows.entry(share.flow.clone()).or_default();
@@ -142,6 +162,35 @@ impl Account {
     pub(in crate::scheduling) fn leaves(&mut self, share: &Share) {
         self.flows.get_mut(&share.flow).expect(WAITS).waiting -= 1;
         self.leave_levels(share);
+    }
+
+    /// Work on an answer waits for a core or has one.
+    pub(in crate::scheduling) fn work_waits(&mut self, share: &Share) {
+        self.arrives(share);
+        self.flows.get_mut(&share.flow).expect(WAITS).working += 1;
+    }
+
+    /// It is done. From `lingers_from` on it counts for [`LINGERS`] more: its bytes are on their way, and the next work
+    /// follows them.
+    pub(in crate::scheduling) fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
+        let Some(now) = lingers_from else { return self.work_leaves(share) };
+        let standing = self.flows.get_mut(&share.flow).expect(WAITS);
+        if let Some((before, _)) = standing.lingering.replace((share.clone(), now + LINGERS)) {
+            self.work_leaves(&before);
+        }
+    }
+
+    /// What has lingered for its time does so no longer.
+    pub(in crate::scheduling) fn expire(&mut self, now: Moment) {
+        let over = |standing: &mut Standing| standing.lingering.take_if(|(_, until)| *until <= now);
+        while let Some((share, _)) = self.flows.values_mut().find_map(over) {
+            self.work_leaves(&share);
+        }
+    }
+
+    fn work_leaves(&mut self, share: &Share) {
+        self.flows.get_mut(&share.flow).expect(WAITS).working -= 1;
+        self.leaves(share);
     }
 
     fn leave_levels(&mut self, share: &Share) {
@@ -161,6 +210,9 @@ impl Account {
         let clients = self.shares.get_mut(&share.flow).expect(WAITS);
         clients.begin(&share.client);
         self.shares.begin(&share.flow);
+        for (flow, _) in self.flows.iter().filter(|(_, standing)| standing.waiting == standing.working) {
+            self.shares.bring_within(flow, LAG_MAX);
+        }
         let mut bill = Bill {
             share: share.clone(),
             charged: Duration::ZERO,

@@ -98,6 +98,52 @@ fn what_comes_after_the_end_is_a_debt_while_others_are_busy() {
     assert_eq!(ahead(&account, &green, &pink), Duration::ZERO, "all start level when nobody is left");
 }
 
+/// A query of this cost runs to its end, and the next one waits.
+fn served(account: &mut Account, share: &Share, cost: Duration) {
+    account.arrives(share);
+    let mut bill = account.starts(share);
+    account.charge(&mut bill, Cost::cpu(cost), 1);
+    account.ends(bill);
+}
+
+#[test]
+fn an_answer_is_a_backlog_between_two_pieces_of_work_and_not_once_its_reader_stops() {
+    let mut account = Account::default();
+    let (writes, asks) = (share("writes", 1), share("asks", 2));
+    account.arrives(&asks);
+    for piece in 0..3 {
+        account.work_waits(&writes);
+        account.work_done(&writes, Some(Moment::after(ms(piece))));
+    }
+    served(&mut account, &asks, ms(200));
+    served(&mut account, &asks, ms(100));
+    account.expire(Moment::after(LINGERS));
+    assert_eq!(account.lead(&asks.flow), ms(300));
+    account.work_waits(&asks);
+    account.work_done(&asks, Some(Moment::after(LINGERS)));
+    account.leaves(&asks);
+    assert_eq!(account.lead(&asks.flow), Duration::ZERO, "its next query is the only thing that would wait");
+    account.arrives(&asks);
+    account.expire(Moment::after(LINGERS + ms(2)));
+    assert_eq!(account.lead(&asks.flow), Duration::ZERO);
+    assert_eq!(account.clients(&writes.flow), 0, "nothing is left of it");
+}
+
+#[test]
+fn a_flow_that_takes_little_for_long_saves_up_only_so_much() {
+    for (has_query_waiting, expected) in [(false, LAG_MAX + ms(100)), (true, ms(10_000))] {
+        let mut account = Account::default();
+        let (slow, busy) = (share("slow", 1), share("busy", 2));
+        account.work_waits(&slow);
+        account.arrives(&busy);
+        if has_query_waiting {
+            account.arrives(&slow);
+        }
+        (0..100).for_each(|_| served(&mut account, &busy, ms(100)));
+        assert_eq!(account.lead(&busy.flow), expected);
+    }
+}
+
 #[test]
 fn clients_that_come_and_go_are_not_kept() {
     let mut account = Account::default();

@@ -25,8 +25,9 @@
 //! **Flows that are ahead.** Each node shares out its own threads, and knows nothing of what a flow took elsewhere; where
 //! processes share cores, the system divides those by threads and not by teams. Only the account here has it all. So
 //! while no core is idle, a flow with a backlog starts nothing as long as it is more than [`LEAD_MAX`] ahead of another
-//! that has one, of queries or of answers that wait to be written: SFQ(D) of Jin, Chase and Kaur, SIGMETRICS 2004. Not
-//! while a long query of the flow runs: that is charged seconds ahead, which what is small beside it is not to wait for.
+//! that has one, of queries or of answers that are being written: SFQ(D) of Jin, Chase and Kaur, SIGMETRICS 2004. Not
+//! while a long query runs: its own flow is charged seconds ahead, which what is small beside it is not to wait for; and
+//! what another flow left would go to that query, which keeps every core from being idle.
 //!
 //! Up to what all may run, a permit is kept for whoever comes: a flow may have, for every permit that is free,
 //! `team_concurrent_max` / (`concurrent_max` − `team_concurrent_max`) of its own. With the usual limits one flow alone
@@ -80,8 +81,7 @@ impl Fairness for FairQueue {
     fn may_any_start(&self, flow: &Flow, account: &Account, limits: &FairnessLimits) -> bool {
         let free = limits.concurrent_max.saturating_sub(account.total());
         let left_to_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
-        let has_giant = account.of(flow) > account.brief(flow);
-        let is_due = || has_giant || account.lead(flow) <= LEAD_MAX;
+        let is_due = || account.has_giant() || account.lead(flow) <= LEAD_MAX;
         let is_of_use = limits.is_core_idle || (account.brief(flow) < NEWCOMERS * PER_CORE * limits.cores && is_due());
         is_of_use && free > 0 && account.of(flow) * left_to_others < free * limits.team_concurrent_max
     }
@@ -235,6 +235,19 @@ mod tests {
         assert!(may_start(50, &["ahead", "behind"], busy));
         assert!(may_start(200, &["ahead"], busy), "nobody else wants more than he has");
         assert!(may_start(200, &["behind"], busy), "who asks now and then is not held");
+    }
+
+    #[test]
+    fn nobody_is_held_for_the_good_of_a_third_flows_giant() {
+        let mut account = running(&[("behind", 1)]);
+        let (ahead, third) = (share("ahead", 1), share("third", 1));
+        [&ahead, &ahead, &third, &share("behind", 1)].into_iter().for_each(|share| account.arrives(share));
+        let (mut bill, mut giant) = (account.starts(&ahead), account.starts(&third));
+        account.charge(&mut bill, Cost::cpu(Duration::from_millis(200)), 1);
+        let limits = busy(limits(100, 60));
+        assert!(!FairQueue.may_start(&ahead.flow, 1, &account, &limits));
+        account.becomes_long(&mut giant);
+        assert!(FairQueue.may_start(&ahead.flow, 1, &account, &limits));
     }
 
     /// Queries wait as `flow client deadline`, all offered at 0, and are picked one after the other, each costing 10
