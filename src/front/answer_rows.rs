@@ -49,9 +49,12 @@ struct OpenMessage {
     rows: PackedRows,
     footer: Option<Footer>,
     is_last: bool,
+    /// The one behind its last.
+    next_chunk: Option<u64>,
 }
 
 /// Some rows of an answer.
+#[cfg_attr(not(feature = "flight-sql"), expect(dead_code, reason = "HTTP reads no parts"))]
 pub struct AnswerPart {
     /// They may be none. The columns are the same in every part.
     pub rows: RecordBatch,
@@ -59,6 +62,8 @@ pub struct AnswerPart {
     pub footer: Option<Footer>,
     /// Nothing follows that was asked for.
     pub is_last: bool,
+    /// Where the rows end with a chunk: the one that follows.
+    pub next_chunk: Option<u64>,
 }
 
 impl OpenMessage {
@@ -66,8 +71,10 @@ impl OpenMessage {
     fn split(mut self) -> Result<(AnswerPart, Option<OpenMessage>), Failure> {
         let rows = self.rows.next_batch(&self.schema, PART_ROWS).map_err(|error| broken(&error))?;
         Ok(match self.rows.is_empty() {
-            true => (AnswerPart { rows, footer: self.footer, is_last: self.is_last }, None),
-            false => (AnswerPart { rows, footer: None, is_last: false }, Some(self)),
+            true => {
+                (AnswerPart { rows, footer: self.footer, is_last: self.is_last, next_chunk: self.next_chunk }, None)
+            }
+            false => (AnswerPart { rows, footer: None, is_last: false, next_chunk: None }, Some(self)),
         })
     }
 }
@@ -81,12 +88,14 @@ impl AnswerRows {
         AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left, unread: None, prepaid: 0 }
     }
 
-    /// The next rows. To be called until they are the last, and not after an error.
+    /// The next rows as they are.
+    #[cfg(feature = "http")]
     pub async fn next(&mut self) -> Result<AnswerPart, Failure> {
         self.next_as(Ok).await
     }
 
-    /// What this makes of the next rows, computed in one go with reading them.
+    /// What this makes of the next rows, computed in one go with reading them. To be called until they are the last, and
+    /// not after an error.
     pub async fn next_as<T: Send + 'static>(
         &mut self,
         make: impl FnOnce(AnswerPart) -> Result<T, Failure> + Send + 'static,
@@ -120,7 +129,8 @@ impl AnswerRows {
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
         let is_little = is_first && is_last && rows <= READ_HERE_ROWS && data.len() <= READ_HERE_BYTES;
-        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last }, is_little))
+        let next_chunk = chunks.last().map(|chunk| chunk.index.saturating_add(1));
+        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk }, is_little))
     }
 
     /// So many bytes were made of the rows, and are sent now.

@@ -5,19 +5,20 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Int64Type};
+use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use arrow_flight::sql::{CommandGetDbSchemas, CommandGetTables, CommandStatementQuery, ProstMessageExt};
-use arrow_flight::{Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo};
+use arrow_flight::{Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo, Ticket};
 use futures::TryStreamExt;
 use prost::Message;
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
 use crate::asking::sql;
 use crate::cluster::{Cluster, Graph, Setup};
@@ -136,6 +137,61 @@ async fn parts_of_an_answer_are_read_at_the_same_time_and_again() {
     assert_eq!(again.iter().map(|batch| batch.num_rows() as i64).sum::<i64>(), parts[1]);
 }
 
+/// The rows of a ticket from a chunk on, up to the first place where they can be resumed, and that place.
+async fn up_to_a_mark(driver: &mut Driver, ticket: &Ticket, from_chunk: u64) -> (Vec<String>, Option<u64>) {
+    let mut request = tonic::Request::new(ticket.clone());
+    request.metadata_mut().insert("overlay-from-chunk", from_chunk.into());
+    let messages = driver.inner_mut().do_get(request).await.expect("rows").into_inner();
+    let mut messages = FlightDataDecoder::new(messages.map_err(FlightError::from));
+    let mut rows = Vec::new();
+    loop {
+        let message = messages.try_next().await.expect("rows").expect("the last ones say that they are");
+        if let DecodedPayload::RecordBatch(batch) = &message.payload {
+            rows.extend(texts(batch));
+        }
+        if !message.app_metadata().is_empty() {
+            let said: Value = serde_json::from_slice(&message.app_metadata()).expect("JSON");
+            return (rows, said["next_chunk"].as_u64());
+        }
+    }
+}
+
+/// A reader loses its stream wherever it can go on, and has every row once in the end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ticket_is_resumed_by_chunk() {
+    let cluster = pair().await;
+    // Long texts, so that rows which are too few for several tickets take several messages.
+    let times: Vec<String> = (0..=40_000 / cluster.oracle.rows.len()).map(|n| format!("({n})")).collect();
+    let statement = format!(
+        "SELECT parameter, concat(n, full_aqs_id, utc, parameter, site_name, utc, n) \
+         FROM observations CROSS JOIN (VALUES {}) AS times (n)",
+        times.join(",")
+    );
+    let expected = cluster.ask(sql(&statement)).await.expect("answered").rows;
+    for (node, dictionaries) in [("A", "false"), ("B", "true")] {
+        let mut driver = driver(&cluster, node).await;
+        driver.set_header("overlay-dictionaries", dictionaries);
+        let info = driver.execute(statement.clone(), None).await.expect("started");
+        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
+        let (mut rows, mut streams, mut next) = (Vec::new(), 0, Some(0));
+        while let Some(from_chunk) = next {
+            let (more, mark) = up_to_a_mark(&mut driver, &ticket, from_chunk).await;
+            rows.extend(more);
+            (streams, next) = (streams + 1, mark);
+        }
+        assert!(streams > 1, "all came at once");
+        rows.sort();
+        assert_same(&rows, &expected, node);
+    }
+    let mut driver = driver(&cluster, "A").await;
+    let info = driver.execute("SELECT 1".to_owned(), None).await.expect("started");
+    for past in ["1", "2", &u64::MAX.to_string()] {
+        driver.set_header("overlay-from-chunk", past);
+        let refused = read(&mut driver, info.clone()).await.expect_err("there is one chunk");
+        assert!(refused.to_string().contains("PAST_THE_END"), "{past}: {refused}");
+    }
+}
+
 #[tokio::test]
 async fn values_take_the_places_of_parameters() {
     let cluster = pair().await;
@@ -190,13 +246,20 @@ async fn tools_find_the_calls() {
     let mut reflection = ServerReflectionClient::new(endpoint.connect().await.expect("a connection"));
     let message_request = Some(MessageRequest::ListServices(String::new()));
     let request = ServerReflectionRequest { host: String::new(), message_request };
-    let replies = reflection.server_reflection_info(futures::stream::iter([request])).await.expect("answered");
+    let replies = reflection.server_reflection_info(futures::stream::iter([request.clone()])).await.expect("answered");
     let reply = replies.into_inner().message().await.expect("answered").expect("a reply").message_response;
     let Some(MessageResponse::ListServicesResponse(found)) = reply else { panic!("{reply:?}") };
     let names: Vec<&str> = found.service.iter().map(|service| service.name.as_str()).collect();
     for name in ["overlay.v1.Overlay", "overlay.v1.Peer", "grpc.health.v1.Health"] {
         assert!(names.contains(&name), "{names:?}");
     }
+    // Older tools know only the version before, whose messages are the same.
+    let mut older = tonic::client::Grpc::new(endpoint.connect().await.expect("a connection"));
+    older.ready().await.expect("ready");
+    let path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo".parse().expect("a path");
+    let codec = tonic_prost::ProstCodec::<_, ServerReflectionResponse>::default();
+    let reply = older.unary(tonic::Request::new(request), path, codec).await.expect("answered").into_inner();
+    assert!(format!("{reply:?}").contains("overlay.v1.Overlay"), "{reply:?}");
 }
 
 #[tokio::test]

@@ -17,8 +17,14 @@ use crate::transport::connector::Caller;
 const PREFIX: &str = "overlay-";
 
 /// Every header there is.
-const NAMES: [&str; 5] =
-    ["overlay-team", "overlay-client", "overlay-timeout", "overlay-allow-partial", "overlay-dictionaries"];
+const NAMES: [&str; 6] = [
+    "overlay-team",
+    "overlay-client",
+    "overlay-timeout",
+    "overlay-allow-partial",
+    "overlay-dictionaries",
+    "overlay-from-chunk",
+];
 
 /// What a call may say beside its message.
 #[derive(Debug, Default, PartialEq)]
@@ -34,6 +40,8 @@ pub struct CallOptions {
     pub allow_partial: bool,
     /// Texts as dictionaries, which not every client reads.
     pub dictionaries: bool,
+    /// Of `DoGet`: the ticket's rows from this chunk on, for a reader who comes again if its connection breaks.
+    pub from_chunk: Option<u64>,
 }
 
 impl CallOptions {
@@ -58,6 +66,7 @@ impl CallOptions {
                 "overlay-timeout" => options.time_left = Some(seconds(name, value)?),
                 "overlay-allow-partial" => options.allow_partial = value_of(name, value)?,
                 "overlay-dictionaries" => options.dictionaries = value_of(name, value)?,
+                "overlay-from-chunk" => options.from_chunk = Some(value_of(name, value)?),
                 other => return Err(invalid(other, value, &format!("there are {}", NAMES.join(", ")))),
             }
         }
@@ -101,6 +110,7 @@ mod tests {
             ("overlay-client", "notebook"),
             ("overlay-timeout", "2.5"),
             ("overlay-dictionaries", "true"),
+            ("overlay-from-chunk", "7"),
         ]);
         let expected = CallOptions {
             caller: None,
@@ -109,6 +119,7 @@ mod tests {
             time_left: Some(Duration::from_millis(2500)),
             allow_partial: false,
             dictionaries: true,
+            from_chunk: Some(7),
         };
         assert_eq!(read_all.expect("read"), expected);
         for (name, value, part) in [

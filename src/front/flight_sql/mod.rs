@@ -9,6 +9,7 @@
 //! The protocol: <https://arrow.apache.org/docs/format/FlightSql.html>.
 
 mod call_options;
+mod do_get;
 mod metadata;
 mod prepared;
 mod row_message;
@@ -36,19 +37,17 @@ use arrow_flight::{
 };
 use async_trait::async_trait;
 use axum::Router;
-use axum::body::Body;
 use axum::routing::post;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use prost::Message;
 use tonic::metadata::MetadataValue;
-use tonic::server::{Grpc, NamedService};
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::call_options::CallOptions;
 use self::prepared::PreparedStatement;
-use self::row_message::{DoGet, RowCodec, RowMessage};
 use self::rows::QueryTicket;
 use self::status::to_status;
 use super::Service;
@@ -86,17 +85,12 @@ const PARTS_MAX: u64 = 8;
 /// The service's routes.
 pub fn routes(service: Service) -> Router {
     let flight = FlightSql(service);
-    let rows = DoGet(flight.clone());
-    let do_get = move |request: axum::extract::Request| async move {
-        let (most_in, most_out) = (Some(REQUEST_BYTES_MAX), Some(MESSAGE_BYTES_MAX));
-        let mut grpc = Grpc::new(RowCodec).apply_max_message_size_config(most_in, most_out);
-        grpc.server_streaming(rows, request).await.map(Body::new)
-    };
+    let rows = post(do_get::do_get).with_state(flight.clone());
     let others = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let name = FlightServiceServer::<FlightSql>::NAME;
-    Router::new().route(&format!("/{name}/DoGet"), post(do_get)).route_service(&format!("/{name}/{{*method}}"), others)
+    Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), others)
 }
 
 #[derive(Clone)]
@@ -216,11 +210,13 @@ impl FlightSql {
     }
 
     /// What a ticket is for.
-    async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<RowMessage>, Status> {
+    async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<Bytes>, Status> {
         let options = CallOptions::of(&request).map_err(to_status)?;
         let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
-            Command::TicketStatementQuery(_) => Ok(rows::of_query(&self.0, QueryTicket::read(ticket)?)),
+            Command::TicketStatementQuery(_) => {
+                rows::of_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
+            }
             _ => match self.asked(ticket, &options).await? {
                 Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
                 // A statement starts when its info is asked for.
@@ -374,7 +370,7 @@ impl FlightService for FlightSql {
 
     type DoGetStream = FlightStream<FlightData>;
 
-    /// Has a route of its own: [`DoGet`].
+    /// Has a route of its own: [`do_get`].
     async fn do_get(&self, _: Request<Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
         Err(unknown("DoGet at this place"))
     }

@@ -1,21 +1,13 @@
 //! `arrow.flight.protocol.FlightData` as it is sent: like the generated one, but with its body in pieces, which are the
-//! buffers of the columns. Each is copied once, to where the connection takes it from, into a buffer that is large enough
-//! from the start; the generated service copies every row two or three times.
+//! buffers of the columns. Each is copied once, by who has just made it and in its query's turn, into the bytes that the
+//! connection takes; the generated service copies every row two or three times, on the one thread that all connections share.
 
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
-use arrow_flight::Ticket;
 use bytes::{BufMut, Bytes};
-use futures::future::BoxFuture;
-use futures::{FutureExt, TryFutureExt};
+use overlay_ingest::lengths::in_32_bits;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use tonic::codec::{Codec, EncodeBuf, Encoder};
-use tonic::server::ServerStreamingService;
-use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
-
-use super::{FlightSql, FlightStream};
 
 // The numbers of the fields.
 const HEADER: u32 = 2;
@@ -24,6 +16,9 @@ const BODY: u32 = 1000;
 
 /// What stands before a message in a stream of Arrow: a mark, and the length of the header.
 const PREFIX_BYTES: usize = 8;
+
+/// What stands before a message of gRPC: whether it is compressed, and its length.
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// See the module.
 #[derive(Debug, Clone, Default)]
@@ -67,6 +62,16 @@ impl RowMessage {
         pieces.iter().sum::<usize>() + if said > 0 { field(APP_METADATA, said) } else { 0 }
     }
 
+    /// As it stands in the body of a call. It must have less than 4 GiB.
+    pub fn framed(&self) -> Bytes {
+        let length = self.encoded_len();
+        let mut out = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
+        out.put_u8(0);
+        out.put_u32(in_32_bits(length));
+        self.encode(&mut out);
+        out.into()
+    }
+
     fn encode(&self, out: &mut impl BufMut) {
         let begin = |number, length: usize, out: &mut _| {
             encode_key(number, WireType::LengthDelimited, out);
@@ -93,50 +98,6 @@ fn take(pieces: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<
         taken.push(piece);
     }
     Some(taken)
-}
-
-/// Tickets in, rows out.
-#[derive(Default)]
-pub struct RowCodec;
-
-impl Codec for RowCodec {
-    type Encode = RowMessage;
-    type Decode = Ticket;
-    type Encoder = RowCodec;
-    type Decoder = <ProstCodec<Ticket, Ticket> as Codec>::Decoder;
-
-    fn encoder(&mut self) -> RowCodec {
-        RowCodec
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        Self::Decoder::default()
-    }
-}
-
-impl Encoder for RowCodec {
-    type Item = RowMessage;
-    type Error = Status;
-
-    fn encode(&mut self, message: RowMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.reserve(message.encoded_len());
-        message.encode(buffer);
-        Ok(())
-    }
-}
-
-/// The call that hands out rows, which has a route of its own for the sake of this codec.
-#[derive(Clone)]
-pub struct DoGet(pub FlightSql);
-
-impl ServerStreamingService<Ticket> for DoGet {
-    type Response = RowMessage;
-    type ResponseStream = FlightStream<RowMessage>;
-    type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Ticket>) -> Self::Future {
-        self.0.clone().rows(request).map_ok(Response::new).boxed()
-    }
 }
 
 #[cfg(test)]

@@ -36,6 +36,10 @@ use crate::transport::CLIENT_MESSAGE_BYTES_MAX;
 /// A message has no more rows than take about this. Some clients take 4 MiB and no more; smaller ones cost each a turn.
 const BATCH_BYTES: usize = 2 << 20;
 
+/// What a byte is billed as, of one that goes over HTTP. Drivers take no frames of more than 16 KiB, and the thread that sends
+/// needs a third more for those (`overlay bench fairness --only protocols` shows what teams get by it).
+const BILLED_PERCENT: usize = 133;
+
 /// By which a client reads the rows of a query, or a part of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryTicket {
@@ -83,6 +87,13 @@ impl QueryTicket {
     /// As the client gets it.
     pub fn encoded(&self) -> Bytes {
         TicketStatementQuery { statement_handle: self.to_string().into() }.as_any().encode_to_vec().into()
+    }
+
+    /// Its chunks from this one on. All of an answer is a part then too, one whose reader may go without ending the query.
+    fn chunks_from(&self, from: u64) -> Result<Range<u64>, Failure> {
+        let Range { start, end } = self.chunks.clone().unwrap_or(0..u64::MAX);
+        let past = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));
+        (from < end).then_some(from.max(start)..end).ok_or_else(past)
     }
 
     pub fn read(ticket: &[u8]) -> Result<QueryTicket, Status> {
@@ -160,12 +171,25 @@ impl FlightWriter {
         Ok(())
     }
 
+    /// Writes the rows that wait for their dictionaries.
+    fn flush(&mut self) -> Result<(), Failure> {
+        let Some(grown) = &mut self.dictionaries else { return Ok(()) };
+        let left = grown.finish().map_err(|error| unfit(&error))?;
+        self.write_coded(&left)
+    }
+
+    /// Says with the last rows of a chunk where a reader who has them goes on.
+    fn say_where_to_resume(&mut self, next_chunk: u64) -> Result<(), Failure> {
+        self.flush()?;
+        if let Some(last) = self.written.last_mut() {
+            last.app_metadata = json!({ "next_chunk": next_chunk }).to_string().into();
+        }
+        Ok(())
+    }
+
     /// Writes what still waits, and the columns if there was no row.
     fn finish(&mut self) -> Result<(), Failure> {
-        if let Some(grown) = &mut self.dictionaries {
-            let left = grown.finish().map_err(|error| unfit(&error))?;
-            self.write_coded(&left)?;
-        }
+        self.flush()?;
         if self.written.is_empty() {
             self.encode(&RecordBatch::new_empty(Arc::clone(&self.schema)))?;
         }
@@ -180,9 +204,9 @@ impl FlightWriter {
         }
     }
 
-    /// What was written since the last time.
-    fn take(&mut self) -> Vec<RowMessage> {
-        std::mem::take(&mut self.written)
+    /// What was written since the last time, framed.
+    fn take(&mut self) -> Vec<Bytes> {
+        self.written.drain(..).map(|message| message.framed()).collect()
     }
 }
 
@@ -191,7 +215,7 @@ fn unfit(error: &ArrowError) -> Failure {
 }
 
 /// A batch that was made here.
-pub fn of_batch(rows: &RecordBatch) -> Result<FlightStream<RowMessage>, Failure> {
+pub fn of_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> {
     let mut writer = FlightWriter::new(&rows.schema(), false)?;
     writer.write(rows)?;
     writer.finish()?;
@@ -199,21 +223,27 @@ pub fn of_batch(rows: &RecordBatch) -> Result<FlightStream<RowMessage>, Failure>
 }
 
 /// The answer to a query, or a part of it. What goes wrong after the first rows is the status that the stream ends with,
-/// so no client takes them for all.
-pub fn of_query(service: &Service, ticket: QueryTicket) -> FlightStream<RowMessage> {
-    let start = Some((AnswerRows::open(service, ticket.id, ticket.chunks), None));
+/// so no client takes them for all. With `from_chunk` it says on its way where it can be resumed.
+pub fn of_query(
+    service: &Service,
+    ticket: QueryTicket,
+    from_chunk: Option<u64>,
+) -> Result<FlightStream<Bytes>, Failure> {
+    let resumed = from_chunk.map(|from| ticket.chunks_from(from)).transpose()?;
+    let is_resumable = resumed.is_some();
+    let start = Some((AnswerRows::open(service, ticket.id, resumed.or(ticket.chunks)), None));
     let messages = stream::unfold(start, move |state| async move {
         let (mut rows, writer) = state?;
-        Some(match next_messages(&mut rows, writer, ticket.dictionaries).await {
+        Some(match next_messages(&mut rows, writer, ticket.dictionaries, is_resumable).await {
             Ok((messages, writer)) => {
-                rows.bill_sent(messages.iter().map(RowMessage::encoded_len).sum());
+                rows.bill_sent(messages.iter().map(Bytes::len).sum::<usize>() * BILLED_PERCENT / 100);
                 let messages: VecDeque<_> = messages.into_iter().map(Ok).collect();
                 (messages, writer.map(|writer| (rows, Some(writer))))
             }
             Err(failure) => ([Err(to_status(failure))].into(), None),
         })
     });
-    one_ahead(messages.boxed()).flat_map(stream::iter).boxed()
+    Ok(one_ahead(messages.boxed()).flat_map(stream::iter).boxed())
 }
 
 /// Some messages, and their writer unless they are the last.
@@ -221,7 +251,8 @@ async fn next_messages(
     rows: &mut AnswerRows,
     writer: Option<FlightWriter>,
     dictionaries: bool,
-) -> Result<(Vec<RowMessage>, Option<FlightWriter>), Failure> {
+    is_resumable: bool,
+) -> Result<(Vec<Bytes>, Option<FlightWriter>), Failure> {
     let write = move |part: AnswerPart| {
         let mut writer = writer.map_or_else(|| FlightWriter::new(part.rows.schema_ref(), dictionaries), Ok)?;
         if part.rows.num_rows() > 0 {
@@ -229,6 +260,8 @@ async fn next_messages(
         }
         if part.is_last {
             writer.finish()?;
+        } else if let Some(next_chunk) = part.next_chunk.filter(|_| is_resumable) {
+            writer.say_where_to_resume(next_chunk)?;
         }
         if let Some(footer) = &part.footer {
             writer.say_how_it_ended(footer);
