@@ -1,8 +1,12 @@
 //! Which figure is to reach what.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
-use crate::measures::{Costs, Equal, Grouping, NoisyNeighbor, Overload, Protocols, Runs, Strangers, Weights};
+use crate::measures::{
+    Costs, Equal, Grouping, NoisyNeighbor, Overload, Protocol, ProtocolShares, Runs, Strangers, Weights,
+};
 
 /// What was measured beside the requests of a slow reader.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -20,7 +24,7 @@ pub struct StrategyFigures {
     pub equal_100x: Option<Equal>,
     pub grouping: Option<Grouping>,
     pub weights: Option<Weights>,
-    pub protocols: Option<Protocols>,
+    pub protocols: BTreeMap<Protocol, ProtocolShares>,
     pub overload: Option<Overload>,
     pub slow_reader: Option<NoisyNeighbor>,
     pub costly_sql: Option<NoisyNeighbor>,
@@ -61,7 +65,7 @@ impl StrategyFigures {
         add("equal_100x", json!(self.equal_100x));
         add("grouping", json!(self.grouping));
         add("weights", json!(self.weights));
-        add("protocols", json!(self.protocols));
+        add("protocols", json!(Some(&self.protocols).filter(|found| !found.is_empty())));
         add("overload", json!(self.overload));
         let mut slow_reader = json!(self.slow_reader);
         if let (Some(memory), Some(fields)) = (self.memory, slow_reader.as_object_mut()) {
@@ -108,9 +112,14 @@ impl StrategyFigures {
         if let Some(weights) = &self.weights {
             goals.push(Goal::at_most("weights", "max_share_error", weights.max_share_error, 0.05));
         }
-        if let Some(protocols) = &self.protocols {
-            goals.push(Goal::at_least("protocols", "jain_1s", protocols.jain_1s, 0.98));
-            goals.push(Goal::at_least("protocols", "min_max_share", protocols.min_max_share, 0.95));
+        for (protocol, shares) in &self.protocols {
+            let [jain, min_max] = match protocol {
+                Protocol::Own => ["own.jain_1s", "own.min_max_share"],
+                Protocol::Http => ["http.jain_1s", "http.min_max_share"],
+                Protocol::FlightSql => ["flight_sql.jain_1s", "flight_sql.min_max_share"],
+            };
+            goals.push(Goal::at_least("protocols", jain, shares.jain_1s, 0.98));
+            goals.push(Goal::at_least("protocols", min_max, shares.min_max_share, 0.95));
         }
         if let Some(overload) = &self.overload {
             let recovery = overload.recovery_s.unwrap_or(f64::INFINITY);

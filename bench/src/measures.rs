@@ -5,14 +5,13 @@
 //! who refuses the slow ones does not become quick.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::latency::Latencies;
 use crate::record::{Record, Status};
-use crate::shares::{evenness, ideal, received};
+use crate::shares::{PerWindow, evenness, ideal, received};
 
 /// The time of every request of a scenario but those of the overload.
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -34,13 +33,11 @@ pub const FIVEFOLD: &str = "scan_5x";
 /// quicker, now slower, by a fifth and more, so what is compared has to be measured side by side.
 pub const PEAK_SCAN: &str = "peak_scan";
 pub const OVERLOAD_PEAKS: [&str; 2] = ["peak_before_overload", "peak_after_overload"];
-/// Two teams that ask over two protocols, and what each of them can do alone, in turn before and after: one such run is off
-/// by more than the shares may be.
+/// Two teams that ask over two protocols: see [`Protocol`].
 pub const PROTOCOLS: &str = "protocols";
-pub const PEAKS_OWN: [&str; 4] = ["peak_own_1", "peak_own_2", "peak_own_3", "peak_own_4"];
-pub const PEAKS_HTTP: [&str; 4] = ["peak_http_1", "peak_http_2", "peak_http_3", "peak_http_4"];
-/// A scan that is asked for over HTTP: what it costs is its own.
-pub const HTTP_SCAN: &str = "scan_http";
+/// How often they do. Before and after each time every protocol is measured alone: one such run is off by more than the
+/// shares may be.
+pub const PROTOCOL_ROUNDS: usize = 3;
 /// One team groups everything, the other asks for points; how many groupings can be done; the points alone.
 pub const GROUPING: &str = "grouping";
 pub const PEAK_GROUPING: &str = "peak_grouping";
@@ -97,14 +94,49 @@ pub struct Equal {
     pub victim_scan_p99_ratio: f64,
 }
 
-/// Two equal teams that want more than there is, each over a protocol of its own.
+/// How the greedy team asks, beside a modest one that has our own protocol and wants more than there is as well.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Protocol {
+    /// The same as the other team: what the figures come to where no protocol makes a difference.
+    Own,
+    Http,
+    FlightSql,
+}
+
+impl Protocol {
+    pub const ALL: [Protocol; 3] = [Protocol::Own, Protocol::Http, Protocol::FlightSql];
+
+    /// The kind of its scans, each of which has a cost of its own.
+    pub fn scan(self) -> &'static str {
+        match self {
+            Protocol::Own => SCAN,
+            Protocol::Http => "scan_http",
+            Protocol::FlightSql => "scan_flight_sql",
+        }
+    }
+
+    /// The run in which it has the nodes to itself; rounds are 0 to [`PROTOCOL_ROUNDS`].
+    pub fn alone(self, round: usize) -> String {
+        format!("peak_{}_{round}", self.scan())
+    }
+
+    /// The run of both teams; rounds are 1 to [`PROTOCOL_ROUNDS`].
+    pub fn shared(self, round: usize) -> String {
+        format!("{PROTOCOLS}_{}_{round}", self.scan())
+    }
+}
+
+/// Two equal teams that want more than there is, one of them over some [`Protocol`].
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Protocols {
+pub struct ProtocolShares {
     /// As in [`Equal`].
     pub jain_1s: f64,
     pub jain_1s_worst: f64,
     pub min_max_share: f64,
     pub min_max_share_worst: f64,
+    /// What that team received in all seconds together, by what the other did.
+    pub received_ratio: f64,
 }
 
 /// A team that asks for points, beside one that offers ten times its share in groupings of all rows.
@@ -197,8 +229,8 @@ impl<'a> Runs<'a> {
     }
 
     /// Of those of these closed loops that were run.
-    fn mean_peak(&self, scenarios: &[&str]) -> Option<f64> {
-        let peaks: Vec<f64> = scenarios.iter().filter_map(|name| self.peak(name)).collect();
+    fn mean_peak(&self, scenarios: impl IntoIterator<Item: AsRef<str>>) -> Option<f64> {
+        let peaks: Vec<f64> = scenarios.into_iter().filter_map(|name| self.peak(name.as_ref())).collect();
         (!peaks.is_empty()).then(|| peaks.iter().sum::<f64>() / peaks.len() as f64)
     }
 
@@ -241,25 +273,35 @@ impl<'a> Runs<'a> {
         Some(Grouping { jain_1s, min_max_share, victim_small_p99_ms, victim_small_alone_p99_ms })
     }
 
-    /// What two teams got that ask over different protocols.
-    pub fn protocols(&self) -> Option<Protocols> {
-        let run = self.run(PROTOCOLS)?;
-        let [own, http] = [self.mean_peak(&PEAKS_OWN)?, self.mean_peak(&PEAKS_HTTP)?];
-        let cost = |record: &Record| 1.0 / if &*record.kind == HTTP_SCAN { http } else { own };
-        let windows = windows(run);
-        let mut received = received(run, cost, windows);
-        for team in [MODEST, GREEDY] {
-            received.entry(team.into()).or_insert_with(|| vec![0.0; windows]);
+    /// What two teams got, for each protocol that one of them was measured with.
+    pub fn protocols(&self) -> BTreeMap<Protocol, ProtocolShares> {
+        Protocol::ALL.into_iter().filter_map(|protocol| Some((protocol, self.protocol_shares(protocol)?))).collect()
+    }
+
+    fn protocol_shares(&self, protocol: Protocol) -> Option<ProtocolShares> {
+        let peak = |protocol: Protocol| self.mean_peak((0..=PROTOCOL_ROUNDS).map(|round| protocol.alone(round)));
+        let (own, other) = (peak(Protocol::Own)?, peak(protocol)?);
+        let cost = |record: &Record| 1.0 / if &*record.team == GREEDY { other } else { own };
+        // The seconds of all rounds, one after the other.
+        let (mut modest, mut greedy) = (Vec::new(), Vec::new());
+        for run in (1..=PROTOCOL_ROUNDS).filter_map(|round| self.run(&protocol.shared(round))) {
+            let windows = windows(run);
+            let mut received = received(run, cost, windows);
+            for (team, all) in [(MODEST, &mut modest), (GREEDY, &mut greedy)] {
+                all.extend(received.remove(team).unwrap_or_else(|| vec![0.0; windows]));
+            }
         }
         // Both always want more, so each is due as much as the other.
-        let mean = |window: usize| received.values().map(|shares| shares[window]).sum::<f64>() / received.len() as f64;
-        let due: Vec<f64> = (0..windows).map(mean).collect();
-        let even = evenness(&received, &received.keys().map(|team| (Arc::clone(team), due.clone())).collect());
-        Some(Protocols {
+        let due: Vec<f64> = modest.iter().zip(&greedy).map(|(modest, greedy)| (modest + greedy) / 2.0).collect();
+        let received_ratio = greedy.iter().sum::<f64>() / modest.iter().sum::<f64>();
+        let of_teams = |modest, greedy| PerWindow::from([(MODEST.into(), modest), (GREEDY.into(), greedy)]);
+        let even = (!due.is_empty()).then(|| evenness(&of_teams(modest, greedy), &of_teams(due.clone(), due)))?;
+        Some(ProtocolShares {
             jain_1s: even.jain,
             jain_1s_worst: even.jain_worst,
             min_max_share: even.min_max,
             min_max_share_worst: even.min_max_worst,
+            received_ratio,
         })
     }
 
@@ -281,7 +323,7 @@ impl<'a> Runs<'a> {
     /// Goodput under five times the peak, and what comes after.
     pub fn overload(&self) -> Option<Overload> {
         let run = self.run("overload")?;
-        let peak = self.mean_peak(&OVERLOAD_PEAKS).or_else(|| self.peak(PEAK_SCAN))?;
+        let peak = self.mean_peak(OVERLOAD_PEAKS).or_else(|| self.peak(PEAK_SCAN))?;
         let due = |kind: &str| {
             let of_kind = run.iter().filter(|record| &*record.kind == kind).map(|record| record.due_us);
             Some((of_kind.clone().min()?, of_kind.max()?))
@@ -462,23 +504,25 @@ mod tests {
     #[test]
     fn protocols_are_compared_by_what_their_scans_cost() {
         // Alone one team does 100 scans a second, the other 50.
-        let mut records: Vec<Record> = (0..=100).map(|n| of("s/peak_own_1", SCAN, n * 10, n * 10 + 10)).collect();
-        records.extend((0..=50).map(|n| of("s/peak_http_1", HTTP_SCAN, n * 20, n * 20 + 20)));
+        let mut records: Vec<Record> = (0..=100).map(|n| of("s/peak_scan_0", SCAN, n * 10, n * 10 + 10)).collect();
+        records.extend((0..=50).map(|n| of("s/peak_scan_http_3", Protocol::Http.scan(), n * 20, n * 20 + 20)));
         // Eight are under way at any time, and one ends every so many milliseconds.
         let both = |each_http_ms: i64| {
             let mut records = records.clone();
-            for (team, kind, each_ms) in [(MODEST, SCAN, 20), (GREEDY, HTTP_SCAN, each_http_ms)] {
+            for (team, kind, each_ms) in [(MODEST, SCAN, 20), (GREEDY, Protocol::Http.scan(), each_http_ms)] {
                 records.extend((0..3000 / each_ms).map(|n| Record {
-                    run: "s/protocols".into(),
+                    run: "s/protocols_scan_http_2".into(),
                     run_us: each_ms as u64 * 1000,
                     ..ended(team, kind, (n - 8) * each_ms, (n + 1) * each_ms)
                 }));
             }
-            Runs::of("s", &records).protocols().unwrap()
+            let found = Runs::of("s", &records).protocols();
+            assert_eq!(found.len(), 1, "what was not measured has no figure");
+            found[&Protocol::Http].clone()
         };
         let (fair, unfair) = (both(40), both(80));
         assert!(fair.jain_1s > 0.99 && fair.min_max_share > 0.95, "{fair:?}");
-        assert!(unfair.min_max_share < 0.6, "{unfair:?}");
+        assert!(unfair.min_max_share < 0.6 && unfair.received_ratio < 0.6, "{unfair:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Calls of any service that mean nothing to it, as a stranger would make them.
+//! Calls that no client of ours makes: of Flight SQL as a driver would, and such as mean nothing, as a stranger would.
 
 use std::io;
 
@@ -8,6 +8,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
+use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::api::query_id::QueryId;
+
 /// A connection for them.
 pub struct ForeignCalls(Channel);
 
@@ -15,7 +18,43 @@ impl ForeignCalls {
     /// It is made with the first call, on the runtime of now. Fails for what is no address.
     pub fn new(address: &str) -> io::Result<ForeignCalls> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(io::Error::other)?;
-        Ok(ForeignCalls(endpoint.connect_lazy()))
+        let endpoint = endpoint.initial_stream_window_size(STREAM_WINDOW_BYTES);
+        Ok(ForeignCalls(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES).connect_lazy()))
+    }
+
+    /// Asks by Flight SQL in the name of a team, and reads the answer to its end. Gives its query and its bytes, of which
+    /// nothing is decoded.
+    #[cfg(feature = "flight-sql")]
+    pub async fn read_statement(&self, query: String, team: &'static str) -> io::Result<(QueryId, u64)> {
+        use arrow_flight::FlightDescriptor;
+        use arrow_flight::flight_service_client::FlightServiceClient;
+        use arrow_flight::sql::{Any, CommandStatementQuery, ProstMessageExt, TicketStatementQuery};
+        use prost::Message;
+        use tonic::metadata::MetadataValue;
+
+        let mut flight = FlightServiceClient::new(self.0.clone());
+        let command = CommandStatementQuery { query, transaction_id: None }.as_any().encode_to_vec();
+        let mut request = Request::new(FlightDescriptor::new_cmd(command));
+        request.metadata_mut().insert("overlay-team", MetadataValue::from_static(team));
+        let info = flight.get_flight_info(request).await.map_err(io::Error::other)?.into_inner();
+        let (mut id, mut bytes) = (None, 0);
+        for ticket in info.endpoint.into_iter().filter_map(|endpoint| endpoint.ticket) {
+            let handle = Any::decode(&ticket.ticket[..])?.unpack::<TicketStatementQuery>().map_err(io::Error::other)?;
+            // Each begins with its query.
+            let handle = handle.unwrap_or_default().statement_handle;
+            id = String::from_utf8_lossy(&handle).split(' ').next().and_then(|id| id.parse().ok());
+            let mut messages = flight.do_get(ticket).await.map_err(io::Error::other)?.into_inner();
+            while let Some(message) = messages.message().await.map_err(io::Error::other)? {
+                bytes += message.encoded_len() as u64;
+            }
+        }
+        Ok((id.ok_or_else(|| io::Error::other("no ticket names a query"))?, bytes))
+    }
+
+    /// This build cannot.
+    #[cfg(not(feature = "flight-sql"))]
+    pub async fn read_statement(&self, _: String, _: &'static str) -> io::Result<(QueryId, u64)> {
+        std::future::ready(Err(io::ErrorKind::Unsupported.into())).await
     }
 
     /// Calls the method at this path with an empty message. Fails unless it is refused as the caller's fault.

@@ -281,7 +281,7 @@ async fn one(
     if is_wanted("weights") {
         records.extend(play(&nodes, scenarios.weights(costs)).await);
     }
-    if is_wanted(PROTOCOLS) && cfg!(feature = "http") {
+    if is_wanted(PROTOCOLS) {
         records.extend(protocols::run(&nodes, &scenarios, &arguments.parameter).await);
     }
     if is_wanted("overload") {

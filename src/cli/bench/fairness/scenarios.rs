@@ -133,10 +133,11 @@ impl Scenarios {
         SCANS_AT_ONCE
     }
 
-    /// The modest team, which now wants more than there is, for beside another one that does.
-    pub fn one_of_two(&self, name: &str) -> LoadRun {
+    /// Teams each of which wants more than there is.
+    pub fn wanting_more(&self, name: &str, teams: &[&str]) -> LoadRun {
         let pace = Pace::Closed { at_once: self.at_once(), requests: None };
-        self.run(name, vec![self.source(MODEST, pace, WeightedChoice::one(Arc::clone(&self.scan)))])
+        let scans = || WeightedChoice::one(Arc::clone(&self.scan));
+        self.run(name, teams.iter().map(|team| self.source(team, pace, scans())).collect())
     }
 
     /// The modest team beside one that always wants more, to see what is done in all.
