@@ -243,6 +243,13 @@ engine = duckdb.connect(config={"threads": int(sys.argv[2])})
 engine.execute(f"CREATE TABLE observations AS SELECT * FROM '{sys.argv[1]}'")
 class Server(flight.FlightServerBase):
     computed = (None, None)
+    columns = engine.sql("SELECT * FROM observations LIMIT 0").to_arrow_table().schema
+    # As much of Flight SQL as ADBC needs for whole rows. The statement is the last field of its command; nothing is prepared.
+    def get_flight_info(self, context, descriptor):
+        _, begin, rest = descriptor.command.partition(b"SELECT * ")
+        if not begin:
+            raise NotImplementedError
+        return flight.FlightInfo(Server.columns, descriptor, [flight.FlightEndpoint(b"ask " + begin + rest, [])], -1, -1)
     def do_get(self, context, ticket):
         kind, text = ticket.ticket.decode().split(" ", 1)
         if kind == "again":
@@ -250,7 +257,8 @@ class Server(flight.FlightServerBase):
             return flight.RecordBatchStream(Server.computed[1])
         table = engine.cursor().sql(text).to_arrow_table()
         Server.computed = (text, table)
-        return flight.RecordBatchStream(table)
+        # ADBC takes a quarter longer for one large batch.
+        return flight.RecordBatchStream(table.to_reader(8192))
 server = Server("grpc://127.0.0.1:0")
 print(server.port, flush=True)
 server.serve()
@@ -266,7 +274,8 @@ class Flight:
         self.flight = pyarrow.flight
         command = [sys.executable, "-c", FLIGHT_SERVER, parquet, str(THREADS)]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-        self.client = self.flight.connect(f"grpc://127.0.0.1:{self.process.stdout.readline().strip()}")
+        self.address = f"grpc://127.0.0.1:{self.process.stdout.readline().strip()}"
+        self.client = self.flight.connect(self.address)
 
     def get(self, kind, text):
         return self.client.do_get(self.flight.Ticket(f"{kind} {text}".encode())).read_all().num_rows

@@ -7,6 +7,7 @@
 
 Everybody answers the same question, PM2.5 from 5 to 35 with every column, from the same files, and must have as many rows as DuckDB
 finds. The peers: Arrow Flight in C++ before DuckDB, and ClickHouse in a process of its own behind Python's HTTP server, for the formats.
+Servers are compared through the same client: pyarrow's, on which our package stands, and ADBC, whose gRPC is that of Go.
 Ours are the six processes of configs/one_host.json, then the one of configs/embedded.json. A round goes through all of them in turn;
 round 0 warms up. Points are single rows into pyarrow, 1,000 of them by each protocol in turn, both through Python's gRPC: ours is one call,
 Flight SQL two. `overlay bench`, which has no Python to go through, asks for them as well.
@@ -94,7 +95,7 @@ def body(url):
         return answer.read()
 
 
-def doors(address, binary, environment, database, flight, house):
+def doors(address, binary, environment, databases, flight, house):
     """For each way to ask what it is called, who else answers so, and the call; each gives the number of rows."""
     import overlay_client
     import pandas
@@ -106,7 +107,7 @@ def doors(address, binary, environment, database, flight, house):
     ours = f"http://{address}/api/v1/query?parameter={name}&min={low}&max={high}&format="
     theirs = f"{house}/?sql={urllib.parse.quote(sql.format('d.o'))}&format="
 
-    def by_driver():
+    def by_driver(database):
         with database.cursor() as cursor:
             cursor.execute(sql.format("observations"))
             return cursor.fetch_arrow_table().num_rows
@@ -123,7 +124,8 @@ def doors(address, binary, environment, database, flight, house):
     return [
         ("Flight", "C++ Flight before DuckDB", lambda: flight.get("ask", sql.format("observations"))),
         ("Flight", "ours, the package", lambda: client.query(*QUESTION).to_arrow().num_rows),
-        ("Flight", "ours, ADBC", by_driver),
+        ("Flight, ADBC", "C++ Flight before DuckDB", lambda: by_driver(databases[1])),
+        ("Flight, ADBC", "ours", lambda: by_driver(databases[0])),
         ("HTTP Arrow", "ClickHouse", lambda: arrow(theirs + "ArrowStream")),
         ("HTTP Arrow", "ours", lambda: arrow(ours + "arrow")),
         ("HTTP Parquet", "ClickHouse", lambda: parquet(theirs + "Parquet")),
@@ -205,8 +207,9 @@ def measure(rounds, rows, shipped, nodes, flight, house):
     import adbc_driver_flightsql.dbapi
 
     times = peers.Times()
-    with adbc_driver_flightsql.dbapi.connect(f"grpc://{nodes[0]}", autocommit=True) as database:
-        asked = doors(*nodes, database, flight, house)
+    connect = lambda address: adbc_driver_flightsql.dbapi.connect(address, autocommit=True)
+    with connect(f"grpc://{nodes[0]}") as ours, connect(flight.address) as theirs:
+        asked = doors(*nodes, (ours, theirs), flight, house)
         for turn in range(rounds + 1):
             for protocol, who, call in asked:
                 times.take(protocol, who, rows, call, turn > 0)
