@@ -20,6 +20,7 @@ import tempfile
 import threading
 import time
 import unittest
+import unittest.mock
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -284,6 +285,19 @@ class Manners(unittest.TestCase):
             pairs = "SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi * b.aqi * c.aqi = -1"
             self.interrupted(lambda: overlay.sql(pairs))
             self.interrupted(lambda: overlay.sql(WhenNodesDie.LARGE.replace("(1)", "(1),(1),(1),(1),(1)")).to_arrow())
+
+    def test_a_notebook_is_shown_how_many_rows_have_come(self) -> None:
+        ipython = unittest.mock.Mock(TextDisplayObject=object)
+        ipython.get_ipython.return_value = type("ZMQInteractiveShell", (), {})()
+        with (
+            overlay_client.connect(node("A", "address")) as overlay,
+            unittest.mock.patch.dict(sys.modules, {"IPython": ipython, "IPython.display": ipython}),
+            unittest.mock.patch("overlay_client.progress.SECONDS", 0),
+        ):
+            rows = overlay.query("PM2.5", 5, 35).to_arrow().num_rows
+        ipython.display.assert_called_once()
+        self.assertRegex(repr(ipython.display.call_args.args[0]), r"^[\d,]+( of [\d,]+)? rows …$")
+        self.assertEqual(repr(ipython.display.return_value.update.call_args.args[0]), f"{rows:,} rows")
 
     def test_errors_travel_between_processes(self) -> None:
         for kind in [
