@@ -104,6 +104,7 @@
 //! | admission control | who may start, who waits, who is sent away | `scheduling/admission/mod.rs` |
 //! | allow-list | the plan nodes and functions that a statement may have, at holders too | `engine/planning/allow_list.rs` |
 //! | assignment | which holder scans which partition for one query | `routing/assignment.rs` |
+//! | backlog | queries of a flow that wait, and work on its answers, which may linger a moment once it is done | `scheduling/fairness/account.rs` |
 //! | backpressure | a reader that stops holds up its own stream, by windows and one message ahead | `transport/mod.rs` |
 //! | catalog | the manifests of all data sets | `leader/catalog.rs` |
 //! | copy | a partition's file in the folder of a node that holds it | `overlay_ingest::copies` |
@@ -134,6 +135,7 @@
 //! | short-circuit evaluation | a condition guards the ones beside it | `engine/scan/guarded.rs` |
 //! | single flight | what many ask at once runs once | `node/host_cache.rs` |
 //! | sliding-window aggregation | what a window that moves comes to | `engine/functions/moving.rs` |
+//! | spare result | one of which all parts were sent: kept like a cache entry, and the first to go | `delivery/store/mod.rs` |
 //! | spill | rows of results that wait on disk | `delivery/spool.rs` |
 //! | succession | who leads while others are away | `routing/succession.rs` |
 //! | top-k | the first rows of an order, of each zone | `engine/scan/zone_stage.rs` |
