@@ -159,7 +159,7 @@ pub(crate) fn encoded(partition: &Partition, sources: Vec<SourceEntry>) -> Resul
 
 /// The name of a partition's file. It has the digest of the file besides the id, which names only the rows: another
 /// release of the encoder may write the same rows otherwise, and must not write over a file that is in use.
-fn partition_file_name(id: PartitionId, file_digest: &str) -> String {
+pub(crate) fn partition_file_name(id: PartitionId, file_digest: &str) -> String {
     format!("{id}.{}.parquet", &file_digest[..16])
 }
 

@@ -21,13 +21,13 @@ use arrow::array::RecordBatch;
 use parking_lot::RwLock;
 
 use crate::cache::{Cache, check_file};
-use crate::cache_writer::{CacheWriter, create_folder, encoded, sync_folder};
+use crate::cache_writer::{CacheWriter, create_folder, encoded, partition_file_name, sync_folder};
 use crate::dataset::Dataset;
 use crate::date::Date;
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
 use crate::manifest::{Manifest, PartitionEntry};
-use crate::parquet_file::decode;
+use crate::parquet_file::{decode, encode};
 use crate::partition::parse_date;
 use crate::partition_id::PartitionId;
 use crate::schema::{LAYOUT_VERSION, Layout};
@@ -75,6 +75,36 @@ impl PartitionCopy {
     /// What it is of.
     pub fn id(&self) -> PartitionId {
         self.manifest.partitions[0].id
+    }
+
+    /// Returns the partition's size, digest and statistics.
+    pub fn entry(&self) -> &PartitionEntry {
+        &self.manifest.partitions[0]
+    }
+
+    /// Encodes `batch`, sorted by row key, as a partition with this one's date and layout. It has no source files, so
+    /// its id is a digest of its Parquet file.
+    pub(crate) fn with_rows(&self, batch: RecordBatch, csv_bytes: u64) -> Result<PartitionCopy, Error> {
+        let (date, zone_rows) = (self.id().date, self.manifest.zone_rows);
+        let file = encode(&batch, zone_rows).map_err(|source| Error::Encode { date, source })?;
+        let file_hash = blake3::hash(&file);
+        let mut digest = [0; 16];
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(file_hash.as_bytes()).update(&(zone_rows as u64).to_le_bytes()).finalize_xof().fill(&mut digest);
+        let (id, file_digest) = (PartitionId { date, digest: u128::from_be_bytes(digest) }, file_hash.to_hex());
+        let stats = PartitionStats::of(&batch);
+        let entry = PartitionEntry {
+            id,
+            file: partition_file_name(id, &file_digest),
+            file_bytes: file.len() as u64,
+            file_digest: file_digest.to_string(),
+            rows: stats.rows,
+            csv_bytes,
+            sources: Vec::new(),
+            rejects: None,
+            stats,
+        };
+        Ok(PartitionCopy::new(ADDED, Layout { zone_rows }, entry, file))
     }
 
     /// Its rows.

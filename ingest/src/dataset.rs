@@ -135,6 +135,14 @@ impl Dataset {
         self
     }
 
+    /// Keeps only the dated files for which `keep` returns true.
+    pub fn retain_files(&mut self, keep: impl Fn(&SourceFile) -> bool) {
+        self.days.retain(|_, files| {
+            files.retain(&keep);
+            !files.is_empty()
+        });
+    }
+
     /// The days in the range that have a file, in order.
     pub fn dates(&self, range: DateRange) -> impl Iterator<Item = Date> {
         self.days.keys().copied().filter(move |&date| range.contains(date))

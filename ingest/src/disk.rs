@@ -4,6 +4,7 @@
 //! Reading stays with the system: what was written has a digest, and damage is found by it.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -55,6 +56,16 @@ impl Disk {
         file.write_all(content)?;
         self.allow(FileChange::Rename, path)?;
         file.commit()
+    }
+
+    /// Appends `content` to an existing file and syncs it. After an error or a power loss, the file may end with a
+    /// prefix of `content`.
+    pub fn append(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        self.allow(FileChange::Write, path)?;
+        let mut file = File::options().append(true).open(path)?;
+        file.write_all(content)?;
+        self.allow(FileChange::Sync, path)?;
+        file.sync_data()
     }
 }
 

@@ -13,6 +13,8 @@
 //! 6. [`manifest`] is the one point of commit; [`run`] decides what must be redone; [`cache`] loads what was committed;
 //!    [`copies`] are caches of one day each. All that they change on disk, [`disk`] lets through.
 //!
+//! [`merge`] combines two partitions of one day by row key, for writes to a running cluster.
+//!
 //! [`air_quality`] says what concentrations mean: for generated rows, and for the functions of queries.
 //!
 //! Invariant: every record is either a row of a partition or a rejected row with a reason, never both and never
@@ -39,6 +41,7 @@ pub mod generate;
 mod key_hasher;
 pub mod lengths;
 pub mod manifest;
+pub mod merge;
 mod number;
 mod other_content;
 mod parquet_file;

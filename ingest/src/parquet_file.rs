@@ -91,7 +91,8 @@ fn decode_batches(file: Bytes) -> Result<RecordBatch, ParquetError> {
     }
 }
 
-fn canonical_column(column: &ArrayRef) -> Option<ArrayRef> {
+/// Sorts and deduplicates the dictionary of a string column; returns other columns unchanged.
+pub(crate) fn canonical_column(column: &ArrayRef) -> Option<ArrayRef> {
     match column.data_type() {
         DataType::Dictionary(_, _) => Some(Arc::new(canonical(column.as_dictionary_opt::<Int32Type>()?)?)),
         _ => Some(Arc::clone(column)),
