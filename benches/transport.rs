@@ -24,7 +24,7 @@ use overlay::api::reason::Reason;
 use overlay::api::request::QuerySpec;
 use overlay::api::status::NodeStatus;
 use overlay::columnar::encoding::checksum;
-use overlay::datasets::DatasetEntry;
+use overlay::datasets::{ChangeId, DatasetEntry};
 use overlay::delivery::message::ChunkMessage;
 use overlay::engine::exchange::scan_relay::ScanStream;
 use overlay::engine::message::ScanRequest;
@@ -200,8 +200,8 @@ impl PeerService for NoPeers {
 
 #[async_trait]
 impl DatasetService for NoPeers {
-    fn list(&self) -> Vec<(String, DatasetEntry)> {
-        Vec::new()
+    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        not_here()
     }
 
     async fn offer(&self, _: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
@@ -216,7 +216,7 @@ impl DatasetService for NoPeers {
         not_here()
     }
 
-    async fn edit(&self, _: &str, _: DatasetEdit) -> Result<u32, Failure> {
+    async fn edit(&self, _: &str, _: DatasetEdit, _: ChangeId) -> Result<u32, Failure> {
         not_here()
     }
 

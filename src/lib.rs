@@ -89,9 +89,10 @@
 //! them in its topology. A node without a configuration file joins others or begins an overlay of its own, and writes down
 //! what it made up (`cli::unconfigured`).
 //!
-//! Data sets that clients add are the Leader's to take (`node::datasets`): files first (`node::uploads`), then placed
-//! and fetched like all others, then a change of the replicated [`datasets::catalog`], which neighbours compare
-//! whenever their digests differ. The Leader's [`leader::catalog`] has them behind those of the configuration.
+//! The Leader executes dataset writes (`node::datasets`). It merges the uploads (`node::uploads`) by row key, waits for
+//! their replicas, and commits a change of the replicated [`datasets::catalog`] in two rounds. A node serves neither
+//! queries nor writes before it has caught up with the members that it can reach (`node::membership::synchronization`).
+//! `docs/consistency.md` states the guarantees. The Leader's [`leader::catalog`] lists added datasets after configured ones.
 //!
 //! A query that was refused comes back when the Leader said, within its time (`client::retry`), and an answer whose
 //! Leader dies in the middle of it is gone on with by the next one (`client::handed_out`). `overlay bench` and
@@ -117,6 +118,7 @@
 //! | flow | a team, or all who name none: what gets a share | `scheduling/share.rs` |
 //! | frame of reference | numbers as small differences from a base | `columnar/encoding/row_block/numbers.rs` |
 //! | incarnation | the number of a node's start, so that old words do not count | `routing/announcements.rs` |
+//! | journal | a snapshot followed by a log of changes; stores the catalog, the manifest and the placement | `node/journal.rs` |
 //! | leaf | the plan node that reads observations | `engine/planning/leaf.rs` |
 //! | link state | announcements, passed on by everybody; by their digest neighbours find what got lost (anti-entropy) | `routing/announcements.rs` |
 //! | manifest | the partitions that there are of a data set, of one version | `leader/manifest.rs` |
@@ -125,6 +127,8 @@
 //! | placement | which node holds which partition | `routing/placement.rs` |
 //! | pre-aggregate | a zone's totals by parameter, kept beside it | `engine/storage/pre_aggregates.rs` |
 //! | predicate pushdown | conditions travel to where the rows are | `engine/wire_predicate.rs` |
+//! | proposal | a change that is replicated but not yet committed | `datasets/catalog.rs` |
+//! | receipt | the stored outcome of a write, by which a retry is recognised | `datasets/entry.rs` |
 //! | registry of queries | every query from its arrival to its end | `leader/query_registry/mod.rs` |
 //! | repair | a partition gets a new holder in place of one that is gone | `routing/placement.rs` |
 //! | reservation | memory that a query is going to need | `scheduling/result_reservations.rs` |
@@ -138,6 +142,7 @@
 //! | spare result | one of which all parts were sent: kept like a cache entry, and the first to go | `delivery/store/mod.rs` |
 //! | spill | rows of results that wait on disk | `delivery/spool.rs` |
 //! | succession | who leads while others are away | `routing/succession.rs` |
+//! | term | a period in which a node has neither restarted, paused nor taken over as Leader | `node/membership/synchronization.rs` |
 //! | top-k | the first rows of an order, of each zone | `engine/scan/zone_stage.rs` |
 //! | tombstone | the trace of a removed data set, so that older words do not bring it back | `datasets/entry.rs` |
 //! | topology | who is in the overlay, as what, and which links there should be | `routing/topology.rs` |

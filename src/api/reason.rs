@@ -219,6 +219,11 @@ reasons! {
     NoCopy = "NO_COPY", Unavailable, 503, "58000", FAILED;
     /// Those who should hold what is to be added do not have it yet.
     NotHeld = "NOT_HELD", Unavailable, 503, "58000", FAILED, "look with `overlay status`, then do the same again";
+    /// The node has started or resumed, and has not yet caught up with the members that it can reach.
+    NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
+    /// A write was interrupted and may or may not have taken effect.
+    OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable, 503, "40003", FAILED,
+        "check `overlay dataset list`; repeating `dataset add` is safe";
     /// A link went while it was needed.
     NoLink = "NO_LINK", Unavailable, 503, "08006", FAILED;
     /// The Leader was started again, and has lost the query.

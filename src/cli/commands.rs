@@ -217,9 +217,10 @@ pub enum ControlCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum DatasetCommand {
-    /// Make a data set of a folder, or add its days to one; days that are there already are not sent again
+    /// Create a dataset from a directory, or merge the directory's rows into one
     ///
-    /// It can be asked as soon as this ends: all of it, on as many nodes as the configuration wants. When it fails, nothing was changed.
+    /// Rows are matched by parameter, site and time: new rows are inserted, and existing rows are updated. No row is
+    /// removed without --replace. The write is atomic, and it is safe to repeat after a failure.
     Add(DatasetAddArgs),
     /// Show the data sets that were added
     List {
@@ -269,12 +270,15 @@ pub enum DatasetCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Decide what a data set is that was changed on both sides of a split: the days of both, or one side's
+    /// End a conflict by merging the rows of all sides
     Resolve {
         name: String,
-        /// The node whose change stays, as `conflicts` shows it behind the @
+        /// The side whose values win where a row differs, as `conflicts` shows it after the @
         #[arg(long, value_name = "NODE")]
         keep: Option<String>,
+        /// Keep only that side, and discard the rows of the others
+        #[arg(long, requires = "keep")]
+        replace: bool,
     },
 }
 

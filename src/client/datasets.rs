@@ -1,23 +1,26 @@
-//! Sends a data set to the Leader, and gets one back.
+//! Writes datasets through the Leader, and downloads their partitions.
 //!
-//! Only what the overlay lacks is sent. When the Leader is lost on the way, all begins anew with the next one: what was
-//! sent and made a data set of is there, and the rest is sent again.
+//! Only partitions that the cluster lacks are uploaded. An interrupted write is repeated with the same change id, so the
+//! next Leader either applies it or returns the outcome of the earlier attempt.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_ingest::{Cache, CopyHead, PartitionCopy, PartitionEntry, PartitionId};
+use tokio::time::Instant;
 
 use super::Client;
-use super::leader_search::LeaderSearch;
+use super::leader_search::{LeaderSearch, is_elsewhere};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
+use crate::datasets::ChangeId;
 use crate::routing::Team;
 use crate::transport::datasets::DatasetConnection;
 use crate::transport::leader::NodeConnection;
-use crate::transport::services::{AddOutcome, DatasetAddition, UploadedPiece};
+use crate::transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadedPiece};
 
 /// A few milliseconds of a fast link.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -25,6 +28,18 @@ const PIECE_BYTES: u64 = 256 << 10;
 const SENT_AT_ONCE: usize = 4;
 /// How often a file begins anew that the Leader has forgotten.
 const RESTARTS_MAX: u32 = 3;
+/// How long a write is retried after its first failure: enough for a failover and the next Leader's synchronisation.
+const WRITE_RETRY_TIME: Duration = Duration::from_secs(30);
+const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Draws the id of a new write.
+///
+/// # Errors
+/// `RANDOM` if the system provides no random bytes.
+pub fn new_change_id() -> Result<ChangeId, Failure> {
+    let random = getrandom::u64().map_err(|error| Failure::new(Reason::Random, format!("no random bytes: {error}")))?;
+    Ok(ChangeId(random.max(1)))
+}
 
 /// What went over the network for a data set that was added.
 #[derive(Debug, Default)]
@@ -47,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Makes a data set of those days of a cache that `addition` names, or adds them to one.
+    /// Uploads the partitions of `cache` that `addition` names, and creates the dataset or merges them into it.
     pub async fn add_dataset(
         &self,
         cache: &Arc<Cache>,
@@ -55,16 +70,69 @@ impl Client {
         sent: &UploadCount,
     ) -> Result<AddOutcome, Failure> {
         let entries = &cache.manifest().partitions;
-        self.at_leader(async |node| {
-            let datasets = node.datasets();
+        let upload = async |datasets: &DatasetConnection| {
             let wanted = datasets.offer(&addition.partitions).await?;
             let wanted = entries.iter().filter_map(|entry| Some((entry, *wanted.get(&entry.id)?)));
             let team = &addition.team;
             let sending = wanted.map(|(entry, received)| send(datasets, cache, entry, received, team, sent));
-            stream::iter(sending).buffer_unordered(SENT_AT_ONCE).try_collect::<()>().await?;
-            datasets.add(&addition).await
-        })
-        .await
+            stream::iter(sending).buffer_unordered(SENT_AT_ONCE).try_collect::<()>().await
+        };
+        self.write(upload, async |datasets| datasets.add(&addition).await).await
+    }
+
+    /// Removes, renames, tags or resolves a dataset. Returns how many nodes have stored the change.
+    pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
+        // An empty offer finds the Leader, so that a connection failure before the edit is not an unknown outcome.
+        let locate = async |datasets: &DatasetConnection| datasets.offer(&[]).await.map(drop);
+        self.write(locate, async |datasets| datasets.edit(name, edit.clone(), change).await).await
+    }
+
+    /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.
+    ///
+    /// # Errors
+    /// `OUTCOME_UNKNOWN` if an attempt may have been committed. After any other error nothing was changed.
+    async fn write<T>(
+        &self,
+        prepare: impl AsyncFn(&DatasetConnection) -> Result<(), Failure>,
+        commit: impl AsyncFn(&DatasetConnection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let is_uncertain = AtomicBool::new(false);
+        let attempt = async |node: &NodeConnection| {
+            self.while_leading(self.candidates.index(), async {
+                prepare(node.datasets()).await?;
+                let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
+                let outcome = commit(node.datasets()).await;
+                // A Leader that gives any other reason has not proposed the change.
+                let reason = outcome.as_ref().err().and_then(|failure| failure.reason);
+                if reason.is_some_and(|reason| reason != Reason::OutcomeUnknown) {
+                    is_uncertain.store(was_uncertain, Ordering::Relaxed);
+                }
+                outcome
+            })
+            .await
+        };
+        let mut first_failure = None;
+        loop {
+            let failure = match self.at_leader(&attempt).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(failure) => failure,
+            };
+            let is_uncertain = is_uncertain.load(Ordering::Relaxed);
+            let is_transient = match failure.reason {
+                Some(Reason::NotSynchronized | Reason::OutcomeUnknown | Reason::NoCopy) => true,
+                None => is_uncertain,
+                Some(_) => is_uncertain && is_elsewhere(&failure),
+            };
+            if is_transient && first_failure.get_or_insert_with(Instant::now).elapsed() < WRITE_RETRY_TIME {
+                tokio::time::sleep(WRITE_RETRY_PAUSE).await;
+            } else if is_uncertain && failure.reason != Some(Reason::OutcomeUnknown) {
+                let message =
+                    format!("the write was interrupted and may have taken effect; retrying failed: {failure}");
+                return Err(Failure::new(Reason::OutcomeUnknown, message));
+            } else {
+                return Err(failure);
+            }
+        }
     }
 
     /// The file of a partition, checked.

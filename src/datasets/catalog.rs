@@ -1,373 +1,321 @@
-//! All data sets that were added, as one node knows them: what is kept on its disk, compared with neighbours, and asked.
+//! One node's replica of the catalog, and how two replicas converge.
 //!
-//! Invariant: of the entries under one name none has seen all changes of another. Where there are several, the changes
-//! that made them knew nothing of each other.
+//! Invariants:
+//! - No entry of a dataset includes another. Several entries are the results of concurrent changes.
+//! - The proposal, if there is one, includes every committed entry of the datasets that it changes. Otherwise it is
+//!   discarded, so a change that was never committed cannot cause a conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use overlay_ingest::Date;
-use serde::{Deserialize, Serialize};
+use overlay_ingest::PartitionId;
+use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::entry::{ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion};
-use super::version_vector::VersionVector;
-use crate::routing::{self, NodeId};
+use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
+use super::patch::EntryPatch;
+use super::version_vector::{Stamp, VersionVector};
+use crate::routing::NodeId;
 
-/// Data sets that there can be at the same time. Every query is pinned to all of them.
-const DATASETS_MAX: usize = 1000;
-/// Traces of removed ones; then those go that were removed longest ago. A node that was away since, and knows such a
-/// data set, would bring it back.
-const TOMBSTONES_MAX: usize = 10_000;
-/// Days of all data sets and versions: nodes tell each other which they hold.
-const DAYS_MAX: usize = 10_000;
-/// As it is written to disk.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
-const CATALOG_BYTES_MAX: usize = 32 << 20;
-const TAGS_MAX: usize = 32;
-/// Bytes of a tag.
-const TAG_MAX: usize = 64;
-/// What one message to a neighbour has of entries; the rest goes with the next.
+/// Tombstones retained; beyond this the oldest is dropped. A node that was offline since then would restore its dataset.
+pub(super) const TOMBSTONES_MAX: usize = 10_000;
+/// Patches in one message to a neighbour, in bytes. The rest follow in the next message.
 const EXCHANGED_BYTES_MAX: usize = 8 << 20;
 
-/// What somebody has seen of each data set.
-pub type DatasetClocks = BTreeMap<String, Vec<VersionVector>>;
-
-/// Why a data set cannot be changed so.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DatasetFault {
-    #[error("there is no data set {0:?} among those that were added")]
-    Unknown(String),
-    #[error("a data set {0:?} is there already")]
-    Taken(String),
-    #[error("data set {name:?} was changed on both sides of a split, by {by}")]
-    Conflict { name: String, by: String },
-    #[error("data set {0:?} has no changes that contradict each other")]
-    Settled(String),
-    #[error("{by} did not change data set {name:?}; {known} did")]
-    NotBy { name: String, by: NodeId, known: String },
-    #[error("the changes of data set {name:?} have different rows for {dates}; say whose stays, of {by}")]
-    Contradiction { name: String, dates: String, by: String },
-    #[error("{0}")]
-    Full(String),
+/// All datasets that were added, by name. Clones share their entries.
+#[derive(Debug, Clone, Default)]
+pub struct DatasetCatalog {
+    /// Committed entries, sorted by node and stamp.
+    entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
+    /// The entry that each dataset's last change replaced: the base of the patch for a node that is one change behind.
+    replaced: BTreeMap<String, Arc<DatasetEntry>>,
+    /// Held in memory only, and invisible to queries.
+    proposal: Option<Proposal>,
 }
 
-/// The data sets, by name.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct DatasetCatalog(BTreeMap<String, Vec<DatasetEntry>>);
+/// A change that is not committed yet: the new entry of each dataset that it affects. Never empty.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Proposal(pub(super) Vec<(String, Arc<DatasetEntry>)>);
 
-/// Who changes something, and when.
-#[derive(Debug, Clone, Copy)]
-pub struct Author<'a> {
-    pub node: &'a NodeId,
-    /// Its clock, in milliseconds of Unix time.
-    pub unix_ms: u64,
+/// Orders proposals. Of two, a node retains the later one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProposalId {
+    /// Milliseconds of Unix time.
+    pub changed_at: u64,
+    pub stamp: Stamp,
+}
+
+/// Describes a replica, so that a neighbour can work out what it lacks.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CatalogSummary {
+    /// The stamps of each dataset's entries.
+    pub stamps: BTreeMap<String, Vec<Stamp>>,
+    pub proposal: Option<ProposalId>,
+}
+
+impl Proposal {
+    fn id(&self) -> ProposalId {
+        let (_, entry) = &self.0[0];
+        ProposalId { changed_at: entry.changed_at, stamp: entry.stamp.clone() }
+    }
 }
 
 impl DatasetCatalog {
-    /// Each data set with what is known of it: one entry, or several that contradict each other. Removed ones too.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &[DatasetEntry])> {
-        self.0.iter().map(|(name, entries)| (name.as_str(), entries.as_slice()))
+    /// Returns each dataset with its committed entries, including tombstones.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &[Arc<DatasetEntry>])> {
+        self.entries.iter().map(|(name, entries)| (name.as_str(), entries.as_slice()))
     }
 
-    /// Equal digests are equal catalogs: changes are numbered, so what was seen of them says what there is.
-    pub fn digest(&self) -> u64 {
-        let mut hash = Xxh3::new();
-        for (name, entries) in &self.0 {
-            hash.update(name.as_bytes());
-            for (node, count) in entries.iter().flat_map(|entry| entry.clock.counts()) {
-                hash.update(&[0]);
-                hash.update(node.as_str().as_bytes());
-                hash.update(&count.to_le_bytes());
-            }
-            hash.update(&[1]);
-        }
-        hash.digest()
+    pub(super) fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
+        self.entries.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Those that there are, with one entry or, where changes contradict each other, what each left.
+    /// Returns the datasets that exist. A dataset in conflict appears once for each side.
     pub fn present(&self) -> Vec<(&str, &DatasetEntry)> {
         let mut present = Vec::new();
-        for (name, entries) in self.iter().filter(|(_, entries)| entries.iter().any(|entry| !entry.versions.is_empty()))
-        {
-            match latest(entries).filter(|_| is_one(entries)) {
+        for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
+            match settled(entries) {
                 Some(entry) => present.push((name, entry)),
-                None => present.extend(entries.iter().map(|entry| (name, entry))),
+                None => present.extend(entries.iter().map(|entry| (name, &**entry))),
             }
         }
         present
     }
 
-    /// What can be asked, by the name under which it is: the current version of a data set by its own, an older one as
-    /// `name@2`, and where changes contradict each other what each left, as `name@NODE`.
+    /// Returns the tables that can be queried: `name` for a current version, `name@2` for an older one, and
+    /// `name@SIDE` for each side of a conflict (see [`side_names`]).
     pub fn tables(&self) -> Vec<(String, &DatasetVersion)> {
         let mut tables = Vec::new();
-        for (name, entries) in &self.0 {
-            if let Some(entry) = latest(entries).filter(|_| is_one(entries)) {
-                let versions = entry.versions.iter().rev().enumerate();
-                tables.extend(versions.map(|(age, version)| match age {
-                    0 => (name.clone(), version),
+        for (name, entries) in self.iter() {
+            if let Some(entry) = settled(entries) {
+                tables.extend(entry.versions.iter().rev().enumerate().map(|(age, version)| match age {
+                    0 => (name.to_owned(), version),
                     _ => (format!("{name}@{}", version.number), version),
                 }));
             } else {
-                let left = entries.iter().filter_map(|entry| Some((&entry.changed_by, entry.current()?)));
-                tables.extend(left.map(|(by, version)| (format!("{name}@{by}"), version)));
-                // Of one that has lost its disk there may be two.
-                tables.dedup_by(|next, one| next.0 == one.0);
+                let sides = side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries);
+                tables.extend(sides.filter_map(|(side, entry)| Some((format!("{name}@{side}"), entry.current()?))));
             }
         }
         tables
     }
 
-    // --- changes ---
-
-    /// Adds days to a data set, or makes it. They take the place of those of the same dates; with `replace`, of all.
-    /// At most `kept` versions stay.
-    pub fn add(
-        &mut self,
-        name: &str,
-        partitions: Vec<DatasetPartition>,
-        tags: &BTreeSet<String>,
-        replace: bool,
-        kept: usize,
-        by: Author,
-    ) -> Result<ChangeSummary, DatasetFault> {
-        let is_new = self.settled(name)?.is_none_or(|entry| entry.versions.is_empty());
-        let live = self.0.values().filter(|entries| entries.iter().any(|entry| !entry.versions.is_empty())).count();
-        if is_new && live >= DATASETS_MAX {
-            return Err(DatasetFault::Full(format!("there are {live} data sets, and there can be no more")));
-        }
-        self.change(name, by, |entry| {
-            entry.tags.extend(tags.iter().cloned());
-            Ok(entry.with_partitions(partitions, replace, kept, by.unix_ms))
-        })
+    /// Returns every partition that a committed entry or the proposal refers to.
+    pub fn referenced_partitions(&self) -> BTreeSet<PartitionId> {
+        let proposed = self.proposal.iter().flat_map(|proposal| &proposal.0).map(|(_, entry)| entry);
+        let entries = self.entries.values().flatten().chain(proposed);
+        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.known.id).collect()
     }
 
-    /// Removes a data set with all its versions.
-    pub fn remove(&mut self, name: &str, by: Author) -> Result<(), DatasetFault> {
-        self.existing(name)?;
-        self.change(name, by, |entry| {
-            entry.versions.clear();
-            entry.tags.clear();
-            Ok(())
-        })?;
-        self.forget_oldest();
-        Ok(())
+    /// Returns the receipt of a committed change.
+    pub fn receipt(&self, change: ChangeId) -> Option<&Receipt> {
+        self.entries.values().flatten().flat_map(|entry| &entry.receipts).find(|receipt| receipt.change == change)
     }
 
-    /// Gives a data set tags and takes others from it.
-    pub fn tag(
-        &mut self,
-        name: &str,
-        added: &BTreeSet<String>,
-        removed: &BTreeSet<String>,
-        by: Author,
-    ) -> Result<(), DatasetFault> {
-        self.existing(name)?;
-        self.change(name, by, |entry| {
-            entry.tags.extend(added.iter().cloned());
-            entry.tags.retain(|tag| !removed.contains(tag));
-            Ok(())
-        })
-    }
-
-    /// Calls a data set otherwise, if nothing is called that yet.
-    pub fn rename(&mut self, name: &str, to: &str, by: Author) -> Result<(), DatasetFault> {
-        let DatasetEntry { tags, versions, .. } = self.existing(name)?.clone();
-        if self.settled(to)?.is_some_and(|entry| !entry.versions.is_empty()) {
-            return Err(DatasetFault::Taken(to.to_owned()));
-        }
-        self.change(to, by, |entry| {
-            (entry.tags, entry.versions) = (tags, versions);
-            Ok(())
-        })?;
-        self.remove(name, by)
-    }
-
-    /// Ends a conflict: what that node's change left stays or, without one, the days of all, if no two have different
-    /// rows. A removal on one side does not take away what the other has.
-    pub fn resolve(&mut self, name: &str, keep: Option<&NodeId>, by: Author) -> Result<(), DatasetFault> {
-        let entries = self.0.get(name).ok_or_else(|| DatasetFault::Unknown(name.to_owned()))?;
-        if is_one(entries) {
-            return Err(DatasetFault::Settled(name.to_owned()));
-        }
-        let (mut tags, mut partitions) = (BTreeSet::new(), BTreeMap::<Date, &DatasetPartition>::new());
-        let mut differing = BTreeSet::new();
-        let kept: Vec<&DatasetEntry> =
-            entries.iter().filter(|entry| keep.is_none_or(|keep| entry.changed_by == *keep)).collect();
-        if let (true, Some(keep)) = (kept.is_empty(), keep) {
-            let (name, by) = (name.to_owned(), keep.clone());
-            return Err(DatasetFault::NotBy { name, by, known: authors(entries) });
-        }
-        for entry in &kept {
-            tags.extend(entry.tags.iter().cloned());
-            for partition in entry.current().into_iter().flat_map(|version| &version.partitions) {
-                let date = partition.known.id.date;
-                if partitions.insert(date, partition).is_some_and(|other| other.known.id != partition.known.id) {
-                    differing.insert(date);
-                }
+    /// Returns a digest of the entries and the proposal. A stamp identifies its entry, so only stamps are hashed.
+    pub fn digest(&self) -> u64 {
+        let mut hash = Xxh3::new();
+        let proposed = self.proposal.iter().map(|proposal| ("", &proposal.0[0].1));
+        let committed = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        for (name, entry) in committed.chain(proposed) {
+            for text in [name, entry.stamp.writer.as_str()] {
+                hash.update(text.as_bytes());
+                hash.update(&[0]);
             }
+            hash.update(&entry.stamp.counter.to_le_bytes());
         }
-        if !differing.is_empty() {
-            let dates = differing.iter().map(Date::to_string).collect::<Vec<_>>().join(" ");
-            return Err(DatasetFault::Contradiction { name: name.to_owned(), dates, by: authors(entries) });
-        }
-        let number = entries.iter().filter_map(|entry| Some(entry.current()?.number)).max().unwrap_or(0) + 1;
-        let partitions: Vec<DatasetPartition> = partitions.into_values().cloned().collect();
-        let version = DatasetVersion { number, made_at: by.unix_ms, partitions };
-        self.change(name, by, |entry| {
-            entry.tags = tags;
-            entry.versions = if version.partitions.is_empty() { Vec::new() } else { vec![version] };
-            Ok(())
-        })
+        hash.digest()
     }
 
-    /// The one entry of a name, the trace of a removed one too; `None` if there is nothing of that name.
-    fn settled(&self, name: &str) -> Result<Option<&DatasetEntry>, DatasetFault> {
-        match self.0.get(name).map(Vec::as_slice) {
-            None | Some([]) => Ok(None),
-            Some([entry]) => Ok(Some(entry)),
-            Some(entries) if is_one(entries) => Ok(latest(entries)),
-            Some(entries) => Err(DatasetFault::Conflict { name: name.to_owned(), by: authors(entries) }),
+    /// Returns the change that awaits its commit.
+    pub fn proposal(&self) -> Option<&Proposal> {
+        self.proposal.as_ref()
+    }
+
+    /// Retains `proposal` unless it is outdated or a later one is retained. Returns whether it did.
+    pub fn propose(&mut self, proposal: Proposal) -> bool {
+        let is_accepted = self.is_open(&proposal) && self.proposal.as_ref().is_none_or(|own| own.id() < proposal.id());
+        if is_accepted {
+            self.proposal = Some(proposal);
         }
+        is_accepted
     }
 
-    /// The entry of a data set that is there, and not in conflict.
-    pub fn existing(&self, name: &str) -> Result<&DatasetEntry, DatasetFault> {
-        let entry = self.settled(name)?.filter(|entry| !entry.versions.is_empty());
-        entry.ok_or_else(|| DatasetFault::Unknown(name.to_owned()))
+    /// Returns the catalog with `proposal` committed.
+    pub fn with_committed(&self, proposal: &Proposal) -> DatasetCatalog {
+        let mut next = self.clone();
+        for (name, entry) in &proposal.0 {
+            next.merge(name, Arc::clone(entry));
+        }
+        next
     }
 
-    /// A change that has seen all before it. Nothing is changed if it fails or what is left is too large.
-    fn change<T>(
-        &mut self,
-        name: &str,
-        by: Author,
-        change: impl FnOnce(&mut DatasetEntry) -> Result<T, DatasetFault>,
-    ) -> Result<T, DatasetFault> {
-        let before = self.0.get(name).map_or(&[][..], Vec::as_slice);
-        let mut clock = VersionVector::default();
-        before.iter().for_each(|entry| clock.merge(&entry.clock));
-        clock.advance(by.node, by.unix_ms);
-        let mut entry = DatasetEntry {
-            clock,
-            changed_by: by.node.clone(),
-            changed_at: by.unix_ms,
-            tags: before.first().map(|entry| entry.tags.clone()).unwrap_or_default(),
-            versions: before.first().map(|entry| entry.versions.clone()).unwrap_or_default(),
+    /// Returns whether `proposal` was committed.
+    pub fn has_committed(&self, proposal: &Proposal) -> bool {
+        proposal.0.iter().all(|(name, entry)| self.includes(name, &entry.stamp))
+    }
+
+    /// Returns whether `proposal` can still be committed without a conflict.
+    fn is_open(&self, proposal: &Proposal) -> bool {
+        let fits = |(name, entry): &(String, Arc<DatasetEntry>)| {
+            self.includes(name, &entry.stamp) || self.entries(name).iter().all(|own| entry.clock.includes(&own.stamp))
         };
-        let outcome = change(&mut entry)?;
-        let is_long = |tag: &String| tag.is_empty() || tag.len() > TAG_MAX;
-        if entry.tags.len() > TAGS_MAX || entry.tags.iter().any(is_long) {
-            let bounds = format!("a data set has at most {TAGS_MAX} tags of 1 to {TAG_MAX} bytes");
-            return Err(DatasetFault::Full(bounds));
-        }
-        let days_of =
-            |entry: &DatasetEntry| entry.versions.iter().map(|version| version.partitions.len()).sum::<usize>();
-        let others = self.0.iter().filter(|(other, _)| *other != name).flat_map(|(_, entries)| entries);
-        let days = others.map(days_of).sum::<usize>() + days_of(&entry);
-        if days > DAYS_MAX {
-            let message = format!("all data sets together would have {days} days; there is room for {DAYS_MAX}");
-            return Err(DatasetFault::Full(message));
-        }
-        let (bytes, of_others) = (bytes_of(&entry), self.0.iter().filter(|(other, _)| *other != name));
-        let all = of_others.flat_map(|(_, entries)| entries).map(bytes_of).sum::<usize>() + bytes;
-        if bytes > ENTRY_BYTES_MAX || all > CATALOG_BYTES_MAX {
-            let message = format!("what is known of the data set would take {bytes} bytes, and of all {all}");
-            let bounds = format!("; there is room for {ENTRY_BYTES_MAX} and {CATALOG_BYTES_MAX}");
-            return Err(DatasetFault::Full(message + &bounds));
-        }
-        self.0.insert(name.to_owned(), vec![entry]);
-        Ok(outcome)
+        !self.has_committed(proposal) && proposal.0.iter().all(fits)
     }
 
-    fn forget_oldest(&mut self) {
-        let is_removed = |entries: &[DatasetEntry]| entries.iter().all(|entry| entry.versions.is_empty());
-        let removed = self.iter().filter(|(_, entries)| is_removed(entries));
-        let mut removed: Vec<(u64, String)> =
-            removed.map(|(name, entries)| (entries[0].changed_at, name.to_owned())).collect();
-        removed.sort_unstable();
-        for (_, name) in removed.iter().rev().skip(TOMBSTONES_MAX) {
-            self.0.remove(name);
-        }
+    fn includes(&self, name: &str, stamp: &Stamp) -> bool {
+        self.entries(name).iter().any(|entry| entry.clock.includes(stamp))
     }
 
-    // --- exchange with neighbours ---
-
-    /// What this node has seen.
-    pub fn clocks(&self) -> DatasetClocks {
-        let clocks = |entries: &Vec<DatasetEntry>| entries.iter().map(|entry| entry.clock.clone()).collect();
-        self.0.iter().map(|(name, entries)| (name.clone(), clocks(entries))).collect()
-    }
-
-    /// What somebody lacks who has seen that, and nothing else, some at a time.
-    pub fn lacked_by(&self, theirs: &DatasetClocks) -> Vec<(String, DatasetEntry)> {
-        self.lacked(theirs, |_| true)
-    }
-
-    /// The same of the data sets alone that are named there; see [`DatasetCatalog::lacks_of`].
-    pub fn lacked_of(&self, theirs: &DatasetClocks) -> Vec<(String, DatasetEntry)> {
-        self.lacked(theirs, |name| theirs.contains_key(name))
-    }
-
-    fn lacked(&self, theirs: &DatasetClocks, is_meant: impl Fn(&str) -> bool) -> Vec<(String, DatasetEntry)> {
-        let is_lacking = |name: &str, entry: &DatasetEntry| {
-            !theirs.get(name).is_some_and(|clocks| clocks.iter().any(|clock| entry.clock.is_seen_by(clock)))
-        };
-        let meant = self.0.iter().filter(|(name, _)| is_meant(name));
-        let all = meant.flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
-        let mut bytes = 0;
-        let some = all.filter(|(name, entry)| is_lacking(name, entry)).take_while(|(_, entry)| {
-            let is_first = bytes == 0;
-            bytes += bytes_of(entry);
-            is_first || bytes <= EXCHANGED_BYTES_MAX
-        });
-        some.map(|(name, entry)| (name.clone(), entry.clone())).collect()
-    }
-
-    /// What this node has seen of the data sets of which somebody with these clocks has seen more; to be answered with
-    /// what is lacking here.
-    pub fn lacks_of(&self, theirs: &DatasetClocks) -> DatasetClocks {
-        let own = |name: &String| self.0.get(name).map_or(&[][..], Vec::as_slice);
-        let is_known = |name: &String, clock: &VersionVector| own(name).iter().any(|own| clock.is_seen_by(&own.clock));
-        let more = theirs.iter().filter(|(name, clocks)| !clocks.iter().all(|clock| is_known(name, clock)));
-        more.map(|(name, _)| (name.clone(), own(name).iter().map(|entry| entry.clock.clone()).collect())).collect()
-    }
-
-    /// Takes in an entry that a neighbour has; true if it is news. It takes the place of those whose changes it has all
-    /// seen, and stands beside others.
-    pub fn merge(&mut self, name: &str, entry: DatasetEntry) -> bool {
-        let entries = self.0.entry(name.to_owned()).or_default();
-        if entries.iter().any(|own| entry.clock.is_seen_by(&own.clock)) {
+    /// Adds a committed entry, which replaces the entries that it includes. Returns whether it was new.
+    pub(super) fn merge(&mut self, name: &str, entry: Arc<DatasetEntry>) -> bool {
+        if self.includes(name, &entry.stamp) {
             return false;
         }
-        entries.retain(|own| !own.clock.is_seen_by(&entry.clock));
+        let is_tombstone = entry.versions.is_empty();
+        let entries = self.entries.entry(name.to_owned()).or_default();
+        if let Some(replaced) = entries.extract_if(.., |own| entry.clock.includes(&own.stamp)).last() {
+            self.replaced.insert(name.to_owned(), replaced);
+        }
         entries.push(entry);
-        // In one order on all nodes.
-        entries.sort_by(|one, other| (&one.changed_by, &one.clock).cmp(&(&other.changed_by, &other.clock)));
-        self.forget_oldest();
+        entries.sort_by(|a, b| (&a.changed_by, &a.stamp).cmp(&(&b.changed_by, &b.stamp)));
+        if is_tombstone {
+            self.replaced.remove(name);
+            self.drop_old_tombstones();
+        }
+        self.proposal = self.proposal.take().filter(|proposal| self.is_open(proposal));
         true
+    }
+
+    fn drop_old_tombstones(&mut self) {
+        if self.entries.len() <= TOMBSTONES_MAX {
+            return;
+        }
+        let removed = self.iter().filter(|(_, entries)| is_removed(entries));
+        let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
+        removed.sort_unstable();
+        let oldest: Vec<String> = removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
+        for name in oldest {
+            self.entries.remove(&name);
+        }
+    }
+
+    // --- replication ---
+
+    /// Returns the summary of this replica.
+    pub fn summary(&self) -> CatalogSummary {
+        let stamps = |entries: &[Arc<DatasetEntry>]| entries.iter().map(|entry| entry.stamp.clone()).collect();
+        CatalogSummary {
+            stamps: self.iter().map(|(name, entries)| (name.to_owned(), stamps(entries))).collect(),
+            proposal: self.proposal.as_ref().map(Proposal::id),
+        }
+    }
+
+    /// Returns patches for committed entries that a neighbour lacks, up to the size of one message.
+    pub fn patches_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
+        let mut bytes = 0;
+        let fits = |patch: &EntryPatch| {
+            let is_first = bytes == 0;
+            bytes += patch.encoded_bytes();
+            is_first || bytes <= EXCHANGED_BYTES_MAX
+        };
+        // A later entry that is unknown here may include this one. The neighbour sends its entry first.
+        let is_lacked = |name: &str, entry: &DatasetEntry| {
+            let may_include = |stamp: &Stamp| {
+                *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
+            };
+            !theirs.stamps.get(name).is_some_and(|stamps| stamps.iter().any(may_include))
+        };
+        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let lacked = all.filter(|(name, entry)| is_lacked(name, entry));
+        lacked.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
+    }
+
+    /// Returns the patches of the proposal, unless the neighbour has it or a later one.
+    pub fn proposal_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
+        let proposal = self.proposal.iter().filter(|proposal| Some(proposal.id()) > theirs.proposal);
+        proposal.flat_map(|proposal| &proposal.0).map(|(name, entry)| self.patch(name, entry, theirs)).collect()
+    }
+
+    /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.
+    pub fn patches_since(&self, earlier: &DatasetCatalog) -> Vec<EntryPatch> {
+        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let patch = |(name, entry): (&str, &Arc<DatasetEntry>)| {
+            // Another patch in the list may replace any of several entries, so only a sole successor has a base.
+            let base = earlier.entries(name).iter().find(|base| entry.clock.includes(&base.stamp));
+            EntryPatch::new(name, entry, base.filter(|_| self.entries(name).len() == 1).map(Arc::as_ref))
+        };
+        all.filter(|(name, entry)| !earlier.includes(name, &entry.stamp)).map(patch).collect()
+    }
+
+    fn patch(&self, name: &str, entry: &DatasetEntry, theirs: &CatalogSummary) -> EntryPatch {
+        let stamps = theirs.stamps.get(name).into_iter().flatten();
+        let base = stamps.filter(|stamp| entry.clock.includes(stamp)).find_map(|stamp| self.find(name, stamp));
+        EntryPatch::new(name, entry, base)
+    }
+
+    fn find(&self, name: &str, stamp: &Stamp) -> Option<&DatasetEntry> {
+        self.entries(name).iter().chain(self.replaced.get(name)).map(Arc::as_ref).find(|entry| entry.stamp == *stamp)
+    }
+
+    fn decode(&self, patch: &EntryPatch) -> Option<Arc<DatasetEntry>> {
+        patch.apply(patch.base.as_ref().and_then(|base| self.find(&patch.name, base))).map(Arc::new)
+    }
+
+    /// Merges a committed entry. Returns false if it is known, malformed, or based on an entry that is not here.
+    pub fn merge_patch(&mut self, patch: &EntryPatch) -> bool {
+        !self.includes(&patch.name, &patch.stamp)
+            && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
+    }
+
+    /// Decodes a neighbour's proposal and offers it to [`DatasetCatalog::propose`].
+    pub fn merge_proposal(&mut self, patches: &[EntryPatch]) -> bool {
+        let entries: Option<Vec<_>> =
+            patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
+        entries.is_some_and(|entries| !entries.is_empty() && self.propose(Proposal(entries)))
+    }
+
+    /// Reads the catalog format of release 0.1.0, in which each node was one writer.
+    pub fn from_legacy(json: serde_json::Value) -> Result<DatasetCatalog, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct LegacyEntry {
+            clock: VersionVector,
+            changed_by: NodeId,
+            changed_at: u64,
+            tags: BTreeSet<String>,
+            versions: Vec<DatasetVersion>,
+        }
+        let mut catalog = DatasetCatalog::default();
+        for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
+            for LegacyEntry { clock, changed_by, changed_at, tags, versions } in entries {
+                let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
+                let stamp = stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
+                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, versions, receipts: Vec::new() };
+                catalog.merge(&name, Arc::new(entry));
+            }
+        }
+        Ok(catalog)
     }
 }
 
-/// Whether all say the same: who did the same on both sides of a split has no conflict.
-fn is_one(entries: &[DatasetEntry]) -> bool {
-    entries.first().is_some_and(|first| entries.iter().all(|entry| entry.is_same(first)))
+/// Names the sides of a conflict after the nodes that wrote them. A node that was restored from a backup can have
+/// written several; they are named `A`, `A.2` and so on.
+pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Vec<String> {
+    let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
+    let name = |entry: &'a DatasetEntry| match *counts.entry(&entry.changed_by).and_modify(|n| *n += 1).or_insert(1) {
+        1 => entry.changed_by.to_string(),
+        count => format!("{}.{count}", entry.changed_by),
+    };
+    entries.into_iter().map(name).collect()
 }
 
-fn latest(entries: &[DatasetEntry]) -> Option<&DatasetEntry> {
-    entries.iter().max_by_key(|entry| (entry.changed_at, &entry.changed_by))
+/// Returns the entry that represents a dataset, or `None` if it is unknown or in conflict. Concurrent changes with the
+/// same result are not a conflict.
+pub(super) fn settled(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
+    let latest = entries.iter().max_by_key(|entry| &entry.stamp)?;
+    entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.is_same(latest)).then_some(latest)
 }
 
-fn authors(entries: &[DatasetEntry]) -> String {
-    routing::names(entries.iter().map(|entry| &entry.changed_by), ", ")
+pub(super) fn is_removed(entries: &[Arc<DatasetEntry>]) -> bool {
+    entries.iter().all(|entry| entry.versions.is_empty())
 }
-
-fn bytes_of(entry: &DatasetEntry) -> usize {
-    // A map with other keys than text could not be written, and there is none.
-    serde_json::to_vec(entry).map_or(0, |text| text.len())
-}
-
-#[cfg(test)]
-#[path = "catalog_tests.rs"]
-mod tests;

@@ -1,147 +1,173 @@
-//! One data set that was added: its tags, and what it was made of after each change.
+//! The state of one dataset after a change: its versions, its tags, and the receipts of recent changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_ingest::{Date, PartitionId};
+use overlay_ingest::Date;
+use overlay_ingest::merge::RowCounts;
 use serde::{Deserialize, Serialize};
 
-use super::version_vector::VersionVector;
+use super::version_vector::{Stamp, VersionVector};
 use crate::routing::{KnownPartition, NodeId, Team};
 
-/// A data set as one change left it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// Receipts retained per dataset. A retry is recognised unless this many later changes to the dataset precede it.
+pub(super) const RECEIPTS_MAX: usize = 256;
+
+/// A dataset as one change left it.
+#[derive(Debug, Clone, PartialEq)]
 pub struct DatasetEntry {
-    /// Which changes it has seen.
+    /// The change that produced this entry.
+    pub stamp: Stamp,
+    /// All changes that this entry includes, `stamp` among them.
     pub clock: VersionVector,
-    /// Who made the last of them.
     pub changed_by: NodeId,
-    /// When, in milliseconds of Unix time on that node's clock. For people, and for which trace of a removed data set
-    /// is forgotten first.
+    /// Milliseconds of Unix time on `changed_by`. Never decides whether a committed change is retained.
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
-    /// Ascending; the last one is what is asked. None: the data set was removed, and this is the trace of it that keeps
-    /// older words from bringing it back (a tombstone).
+    /// Ascending; the last is current. Empty in a tombstone, which keeps older entries from restoring a removed dataset.
     pub versions: Vec<DatasetVersion>,
+    /// Oldest first.
+    pub receipts: Vec<Receipt>,
 }
 
-/// What there was of a data set from one change of its rows to the next.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// The rows of a dataset between two writes.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct DatasetVersion {
     /// Counted from 1.
     pub number: u32,
     /// Milliseconds of Unix time.
     pub made_at: u64,
-    /// One a day, by date.
+    /// One per day, sorted by date.
     pub partitions: Vec<DatasetPartition>,
 }
 
-/// A day of it.
+/// One day of a dataset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DatasetPartition {
     pub known: KnownPartition,
-    /// Whose nodes hold it, if that was said; else the dates decide.
+    /// The team that stores it, if one was specified; otherwise the date decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
+    /// The change that wrote it. `None` before it is written, and in catalogs of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<Stamp>,
 }
 
-/// What adding partitions came to.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// Identifies a write across retries. The client draws it at random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ChangeId(pub u64);
+
+/// Records that a write was applied, so that a retry returns the same outcome instead of applying it again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    pub change: ChangeId,
+    /// All zero unless the write was an addition.
+    pub summary: ChangeSummary,
+}
+
+/// The effect of an addition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
-    /// The version that there is now.
+    /// The current version after the addition.
     pub version: u32,
     pub days_added: u64,
-    /// Days of which there were other rows.
+    /// Days whose rows or team changed.
     pub days_replaced: u64,
     pub days_removed: u64,
     pub days: u64,
     pub rows_before: u64,
     pub rows: u64,
+    pub written: RowCounts,
 }
 
 impl ChangeSummary {
-    /// Whether no partition is another one than before.
+    /// Returns whether the addition left every partition as it was.
     pub fn is_unchanged(&self) -> bool {
         self.days_added + self.days_replaced + self.days_removed == 0
+    }
+
+    /// Returns the number of rows that were removed; nonzero only with `--replace`.
+    pub fn rows_removed(&self) -> u64 {
+        self.rows_before.saturating_add(self.written.inserted).saturating_sub(self.rows)
+    }
+}
+
+impl DatasetPartition {
+    /// Returns its number of rows.
+    pub fn rows(&self) -> u64 {
+        self.known.stats.as_ref().map_or(0, |stats| stats.rows)
+    }
+
+    /// Returns whether both have the same rows and team, whichever change wrote them.
+    pub(super) fn is_same(&self, other: &DatasetPartition) -> bool {
+        self.known.id == other.known.id && self.team == other.team
+    }
+
+    /// Returns an upper bound on its size in a message, in bytes.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        // Id, team, stamp and the bounds of seven columns.
+        const FIXED_BYTES: usize = 320;
+        let parameters = self.known.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
+        FIXED_BYTES + parameters.map(|name| name.len() + 4).sum::<usize>()
     }
 }
 
 impl DatasetVersion {
-    /// Rows of all days.
+    /// Returns the number of rows in all partitions.
     pub fn rows(&self) -> u64 {
-        rows(&self.partitions)
+        self.partitions.iter().map(DatasetPartition::rows).fold(0, u64::saturating_add)
     }
 
-    /// Bytes of CSV that it was made from.
+    /// Returns the size of the rows as CSV, in bytes; estimated for merged partitions.
     pub fn csv_bytes(&self) -> u64 {
         self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.known.csv_bytes))
     }
 
-    /// The first and the last day; `None` if it has none.
+    /// Returns the first and the last day, or `None` without partitions.
     pub fn dates(&self) -> Option<(Date, Date)> {
         let date = |partition: &DatasetPartition| partition.known.id.date;
         Some((self.partitions.first().map(date)?, self.partitions.last().map(date)?))
     }
-}
 
-fn rows(partitions: &[DatasetPartition]) -> u64 {
-    let rows = partitions.iter().filter_map(|partition| partition.known.stats.as_ref()).map(|stats| stats.rows);
-    rows.fold(0, u64::saturating_add)
+    /// Returns the partition of a day.
+    pub fn partition(&self, date: Date) -> Option<&DatasetPartition> {
+        let index = self.partitions.binary_search_by_key(&date, |partition| partition.known.id.date).ok()?;
+        self.partitions.get(index)
+    }
+
+    pub(super) fn by_date(&self) -> BTreeMap<Date, DatasetPartition> {
+        self.partitions.iter().map(|partition| (partition.known.id.date, partition.clone())).collect()
+    }
 }
 
 impl DatasetEntry {
-    /// Whether the other has the same days and tags, however they came about.
-    pub(super) fn is_same(&self, other: &DatasetEntry) -> bool {
-        let days = |entry: &DatasetEntry| -> Vec<(PartitionId, Option<Team>)> {
-            let partitions = entry.current().into_iter().flat_map(|version| &version.partitions);
-            partitions.map(|partition| (partition.known.id, partition.team.clone())).collect()
-        };
-        self.tags == other.tags && days(self) == days(other)
-    }
-
-    /// What is asked now; `None` if the data set was removed.
+    /// Returns the current version, or `None` for a tombstone.
     pub fn current(&self) -> Option<&DatasetVersion> {
         self.versions.last()
     }
 
-    /// The same with these days, in place of those of the same dates or, with `replace`, of all. At most `kept`
-    /// versions stay, at least one. If nothing is another than before there is no new version.
-    pub(super) fn with_partitions(
-        &mut self,
-        partitions: Vec<DatasetPartition>,
-        replace: bool,
-        kept: usize,
-        unix_ms: u64,
-    ) -> ChangeSummary {
-        let by_date = |partitions: &[DatasetPartition]| -> BTreeMap<Date, DatasetPartition> {
-            partitions.iter().map(|partition| (partition.known.id.date, partition.clone())).collect()
-        };
-        let before = self.current().map(|version| by_date(&version.partitions)).unwrap_or_default();
-        let mut after = if replace { BTreeMap::new() } else { before.clone() };
-        after.extend(by_date(&partitions));
-        // The same day with another team is moved, which is a change too.
-        let id = |partition: Option<&DatasetPartition>| partition.map(|of| (of.known.id, of.team.clone()));
-        type Day = Option<(PartitionId, Option<Team>)>;
-        let count = |is_counted: &dyn Fn(Day, Day) -> bool| {
-            let dates: BTreeSet<&Date> = before.keys().chain(after.keys()).collect();
-            let counted = dates.into_iter().filter(|date| is_counted(id(before.get(date)), id(after.get(date))));
-            counted.count() as u64
-        };
-        let mut summary = ChangeSummary {
-            version: self.current().map_or(0, |version| version.number),
-            days_added: count(&|before, after| before.is_none() && after.is_some()),
-            days_replaced: count(&|before, after| before.is_some() && after.is_some() && before != after),
-            days_removed: count(&|before, after| before.is_some() && after.is_none()),
-            days: after.len() as u64,
-            rows_before: self.current().map_or(0, DatasetVersion::rows),
-            rows: 0,
-        };
-        let partitions: Vec<DatasetPartition> = after.into_values().collect();
-        summary.rows = rows(&partitions);
-        if !summary.is_unchanged() {
-            summary.version += 1;
-            self.versions.push(DatasetVersion { number: summary.version, made_at: unix_ms, partitions });
-            self.versions.drain(..self.versions.len().saturating_sub(kept.max(1)));
+    /// Returns the partitions of all retained versions. A partition appears once for each version that has it.
+    pub fn partitions(&self) -> impl Iterator<Item = &DatasetPartition> {
+        self.versions.iter().flat_map(|version| &version.partitions)
+    }
+
+    pub(super) fn current_partitions(&self) -> &[DatasetPartition] {
+        self.current().map_or(&[], |version| &version.partitions)
+    }
+
+    /// Returns whether both have the same tags and current partitions, whatever their histories.
+    pub(super) fn is_same(&self, other: &DatasetEntry) -> bool {
+        let (ours, theirs) = (self.current_partitions(), other.current_partitions());
+        self.tags == other.tags && ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(a, b)| a.is_same(b))
+    }
+
+    /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].
+    pub(super) fn add_receipts(&mut self, receipts: impl IntoIterator<Item = Receipt>) {
+        for receipt in receipts {
+            if !self.receipts.iter().any(|known| known.change == receipt.change) {
+                self.receipts.push(receipt);
+                self.receipts.drain(..self.receipts.len().saturating_sub(RECEIPTS_MAX));
+            }
         }
-        summary
     }
 }

@@ -1,16 +1,26 @@
-//! Data sets that were added while the overlay runs, as all nodes come to know them.
+//! The replicated catalog of datasets that are added at run time.
 //!
-//! Each node has the whole [`catalog`], and takes in what its neighbours know. Leaders change it; on both sides of a
-//! split there is one, so two changes may know nothing of each other. A [`version_vector`] tells that from one change
-//! after the other, and then both stay to be seen until somebody decides: nothing that was acknowledged is lost.
+//! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then commits
+//! it; `docs/consistency.md` describes the protocol. During a split each side has a Leader, so two writes can be
+//! concurrent. The [`version_vector`] detects that, and both results are retained until an operator resolves them.
 //!
-//! Plain synchronous code: the time of day goes in. Who sends what to whom is the node's; where partitions should be is
-//! decided by [`crate::routing::placement`], as for those of the configuration.
+//! - [`entry`]: the state of one dataset after a change.
+//! - [`writes`]: validates a write and builds its proposal.
+//! - [`patch`]: the incremental encoding used on disk and on the wire.
+//!
+//! This module is synchronous and performs no I/O. Placement is decided by [`crate::routing::placement`].
 
 pub mod catalog;
 pub mod entry;
+pub mod patch;
 pub mod version_vector;
+pub mod writes;
 
-pub use catalog::{DatasetCatalog, DatasetClocks, DatasetFault};
-pub use entry::{ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion};
-pub use version_vector::{Causality, VersionVector};
+pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, ProposalId, side_names};
+pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
+pub use patch::{EntryPatch, VersionPatch};
+pub use version_vector::{Stamp, VersionVector, WriterId};
+pub use writes::{Addition, Author, DatasetFault};
+
+#[cfg(test)]
+mod tests;

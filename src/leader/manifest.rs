@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ingest::{Date, DateRange, PartitionId};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::left_out::{LeftOut, LeftOutDay};
 use crate::datasets::{DatasetPartition, DatasetVersion};
-use crate::routing::known::UNLISTED;
+use crate::routing::known::{Inventory, ListVersion, UNLISTED, toggled};
 use crate::routing::{Announcement, DatasetId, KnownPartition, NodeId, PartitionStats, Team};
 
 /// What the configuration says about data.
@@ -192,12 +192,15 @@ struct Word<'a> {
 /// `None` if the node's list is not known. A live node whose list has not arrived yet counts with its stored list only
 /// if that is the one it means; while it has not listed its files, what it last said stands as if it were dead.
 fn word_of<'a>(said: Option<&'a Announcement>, stored: Option<&'a StoredNode>) -> Option<Word<'a>> {
-    let as_stored = |alive| stored.map(|stored| Word { known: &stored.known, alive, changed: stored.changed });
+    let as_stored =
+        |alive| stored.map(|stored| Word { known: &stored.inventory.known, alive, changed: stored.changed });
     match said {
         None => as_stored(false),
         Some(said) if said.known_digest == UNLISTED => as_stored(false),
         Some(Announcement { known: Some(known), .. }) => Some(Word { known, alive: true, changed: 0 }),
-        Some(said) if stored.is_some_and(|stored| stored.known_digest == said.known_digest) => as_stored(true),
+        Some(said) if stored.is_some_and(|stored| stored.inventory.known_digest == said.known_digest) => {
+            as_stored(true)
+        }
         Some(_) => None,
     }
 }
@@ -245,48 +248,87 @@ pub struct StoredManifest {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StoredNode {
-    incarnation: u64,
-    sequence: u64,
-    known_digest: u64,
     /// The count of changes when its list last changed.
     changed: u64,
-    known: Vec<KnownPartition>,
-    holds: Vec<PartitionId>,
+    #[serde(flatten)]
+    inventory: Inventory,
+}
+
+/// One change of a [`StoredManifest`], as it is journalled.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoredChange {
+    /// The node has a new partition list.
+    Inventory { node: NodeId, inventory: Inventory },
+    /// The node has started or stopped serving these partitions.
+    Holds { node: NodeId, toggled: Vec<PartitionId> },
 }
 
 impl StoredManifest {
-    /// Takes in what a node says now, in place of all it said before. True if there is something new to be written to
-    /// disk: that the node is still there is not. An announcement whose list has not arrived changes nothing; its
-    /// holds come with the list.
-    pub fn replace(&mut self, announcement: &Announcement) -> bool {
-        if announcement.known_digest == UNLISTED {
-            return false;
-        }
-        let before = self.nodes.get_mut(&announcement.origin);
-        let same_list = before.as_ref().is_some_and(|before| before.known_digest == announcement.known_digest);
-        if let Some(before) = before
-            && same_list
-        {
-            (before.incarnation, before.sequence) = announcement.number();
-            if before.holds == *announcement.holds {
-                return false;
+    /// Replaces a node's inventory by the one that it announces, and returns the change, if there is one. An
+    /// announcement whose list has not arrived changes nothing.
+    pub fn replace(&mut self, announcement: &Announcement) -> Option<StoredChange> {
+        let Announcement { origin, incarnation, sequence, known_digest, holds, .. } = announcement.clone();
+        let change = match self.nodes.get_mut(&origin).map(|node| &mut node.inventory) {
+            _ if known_digest == UNLISTED => return None,
+            Some(before) if before.known_digest == known_digest => {
+                (before.incarnation, before.sequence) = (incarnation, sequence);
+                let toggled = Some(toggled(&holds, &before.holds)).filter(|toggled| !toggled.is_empty())?;
+                StoredChange::Holds { node: origin, toggled }
             }
-            before.holds = announcement.holds.to_vec();
-            self.changes += 1;
-            return true;
-        }
-        let Some(known) = &announcement.known else { return false };
-        self.changes += 1;
-        let node = StoredNode {
-            incarnation: announcement.incarnation,
-            sequence: announcement.sequence,
-            known_digest: announcement.known_digest,
-            changed: self.changes,
-            known: known.to_vec(),
-            holds: announcement.holds.to_vec(),
+            _ => {
+                let (known, holds) = (announcement.known.as_ref()?.to_vec(), holds.to_vec());
+                let inventory = Inventory { incarnation, sequence, known_digest, known, holds };
+                StoredChange::Inventory { node: origin, inventory }
+            }
         };
-        self.nodes.insert(announcement.origin.clone(), node);
-        true
+        self.apply(&change);
+        Some(change)
+    }
+
+    /// Takes an inventory that another node stored if it has a newer list, and returns the change.
+    pub fn import(&mut self, node: NodeId, inventory: Inventory) -> Option<StoredChange> {
+        let before = self.nodes.get(&node).map(|node| node.inventory.version());
+        let change =
+            inventory.version().supersedes(before.as_ref()).then_some(StoredChange::Inventory { node, inventory });
+        change.inspect(|change| self.apply(change))
+    }
+
+    /// Applies a change that [`StoredManifest::replace`] or [`StoredManifest::import`] returned.
+    pub fn apply(&mut self, change: &StoredChange) {
+        self.changes += 1;
+        match change {
+            StoredChange::Inventory { node, inventory } => {
+                self.nodes.insert(node.clone(), StoredNode { changed: self.changes, inventory: inventory.clone() });
+            }
+            StoredChange::Holds { node, toggled: changed } => {
+                if let Some(StoredNode { inventory, .. }) = self.nodes.get_mut(node) {
+                    inventory.holds = toggled(changed, &inventory.holds);
+                }
+            }
+        }
+    }
+
+    /// Returns all inventories, the least recently changed first. Importing them in this order preserves it.
+    pub fn inventories(&self) -> Vec<(&NodeId, &Inventory)> {
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
+        nodes.sort_by_key(|(_, node)| node.changed);
+        nodes.into_iter().map(|(id, node)| (id, &node.inventory)).collect()
+    }
+
+    /// Returns the version of each node's list.
+    pub fn list_versions(&self) -> BTreeMap<NodeId, ListVersion> {
+        self.nodes.iter().map(|(id, node)| (id.clone(), node.inventory.version())).collect()
+    }
+
+    /// Returns a digest of the lists of `members`.
+    pub fn lists_digest<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> u64 {
+        let mut hash = Xxh3::new();
+        for (id, node) in members.filter_map(|id| self.nodes.get_key_value(id)) {
+            hash.update(id.as_str().as_bytes());
+            hash.update(&node.inventory.known_digest.to_le_bytes());
+        }
+        hash.digest()
     }
 
     /// Counts the changes that this process and those before it have seen: as long as it stays, so does what is stored,
@@ -297,26 +339,30 @@ impl StoredManifest {
 
     /// What the node said last that it knows; `None` if it never did.
     pub fn known_by(&self, node: &NodeId) -> Option<&[KnownPartition]> {
-        self.nodes.get(node).map(|node| node.known.as_slice())
+        self.nodes.get(node).map(|node| node.inventory.known.as_slice())
     }
 
     /// What the node held when it was heard last.
     pub fn held_by(&self, node: &NodeId) -> &[PartitionId] {
-        self.nodes.get(node).map_or(&[], |node| &node.holds)
+        self.nodes.get(node).map_or(&[], |node| &node.inventory.holds)
     }
 
     /// Who held each partition when last heard, by id.
     pub fn last_held(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let mut held: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            node.holds.iter().for_each(|partition| held.entry(*partition).or_default().push(id.clone()));
+            node.inventory.holds.iter().for_each(|partition| held.entry(*partition).or_default().push(id.clone()));
         }
         held
     }
 
     /// Who held the partition when last heard, by id: to name whose loss made a hole.
     pub fn last_holders(&self, partition: &PartitionId) -> Vec<NodeId> {
-        self.nodes.iter().filter(|(_, node)| node.holds.contains(partition)).map(|(id, _)| id.clone()).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.inventory.holds.binary_search(partition).is_ok())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 }
 

@@ -57,13 +57,14 @@ fn says(node: &str, known: &str) -> Announcement {
         gossip_port: None,
         load: Load::default(),
         placement: None,
+        sync: Default::default(),
     }
 }
 
 fn stored(said: &[Announcement]) -> StoredManifest {
     let mut stored = StoredManifest::default();
     for announcement in said {
-        assert!(stored.replace(announcement));
+        assert!(stored.replace(announcement).is_some());
     }
     stored
 }
@@ -174,15 +175,15 @@ fn an_announcement_replaces_all_that_was_stored_of_its_node() {
     let mut stored = stored(&[says("B", "10:1 11:1"), says("C", "10:1")]);
     assert_eq!(stored.last_holders(&id("10:1")), ["B", "C"].map(NodeId::from));
     let later = Announcement { sequence: 9, ..says("B", "10:1 11:1") };
-    assert!(!stored.replace(&later), "being alive is not worth a write");
+    assert!(stored.replace(&later).is_none(), "being alive is not worth a write");
     let moved = Announcement { known: None, holds: Arc::new(ids("11:1")), ..later };
-    assert!(stored.replace(&moved), "holds changed");
+    assert!(stored.replace(&moved).is_some(), "holds changed");
     assert_eq!(stored.last_holders(&id("10:1")), [NodeId::from("C")]);
     let pending = Announcement { known: None, ..says("B", "12:1") };
-    assert!(!stored.replace(&pending), "its list is not here yet");
-    assert!(!stored.replace(&Announcement { known_digest: UNLISTED, ..pending }));
+    assert!(stored.replace(&pending).is_none(), "its list is not here yet");
+    assert!(stored.replace(&Announcement { known_digest: UNLISTED, ..pending }).is_none());
     assert_eq!(stored.last_holders(&id("11:1")), [NodeId::from("B")]);
-    assert!(stored.replace(&says("B", "12:1")));
+    assert!(stored.replace(&says("B", "12:1")).is_some());
     assert!(stored.last_holders(&id("11:1")).is_empty());
     let text = serde_json::to_string(&stored).unwrap();
     assert_eq!(serde_json::from_str::<StoredManifest>(&text).unwrap(), stored);

@@ -106,7 +106,8 @@ impl ClientService for ClientApi {
 
     fn data_version(&self) -> Result<Option<u128>, Failure> {
         self.node.check_leads("the version of the data is told")?;
-        Ok(self.node.membership.catalog().data_version())
+        let membership = &self.node.membership;
+        Ok(membership.is_synchronized().then(|| membership.catalog().data_version()).flatten())
     }
 
     fn metrics(&self) -> Metrics {

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::environment::Entropy;
-use super::membership::Membership;
+use super::membership::{AGREEMENT_TIMEOUT, Membership};
 use super::traffic::Traffic;
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
@@ -56,6 +56,13 @@ impl NodeContext {
         let leader = self.membership.leader().id;
         let message = format!("{what} by the Leader, {leader} at {}", self.address_of(&leader));
         Err(self.fail(Reason::NotTheLeader, message))
+    }
+
+    /// Like [`NodeContext::check_leads`], but also waits until this node has synchronised with the cluster.
+    pub async fn until_leading(&self, what: &str) -> Result<(), Failure> {
+        self.check_leads(what)?;
+        self.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
+        self.check_leads(what)
     }
 
     /// Whether it was asked to end.

@@ -10,13 +10,12 @@ use super::context::NodeContext;
 use super::lessons::LessonsInForce;
 use super::membership::Membership;
 use super::os;
-use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
-use crate::routing::{JoinedNodes, NodeId};
+use crate::routing::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::SharedConnector;
 use crate::transport::peer::{PeerLink, PeerLinks};
-use crate::transport::services::{Hello, LinkKind, SharedNews};
+use crate::transport::services::{Hello, LinkKind};
 
 /// How often a node speaks when there is nothing to say.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +25,8 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The pause after a refusal, which only a person can mend.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+/// Round trips in one catalog exchange. More would delay the link's heartbeat.
+const SHARED_ROUNDS_MAX: usize = 4;
 
 /// Makes links to the processes of the configuration, with this node's greeting.
 #[derive(Clone)]
@@ -166,25 +167,20 @@ pub async fn keep_link(
     }
 }
 
-/// Tells each other what one of both does not know of the data sets that were added, and of the nodes that joined. What
-/// does not get through now is told with the next news.
+/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is exchanged after
+/// the next announcement.
 async fn exchange_shared(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
-    let seen = membership.datasets().clocks();
-    let asked = SharedNews { seen, entries: Vec::new(), joined: membership.joined() };
-    let exchanged = async {
-        let news = link.exchange_shared(asked, EXCHANGE_TIMEOUT).await?;
-        membership.merge_joined(news.joined);
-        membership.merge_datasets(news.entries);
-        if !news.seen.is_empty() {
-            let own = membership.datasets();
-            let (seen, entries) = (own.clocks(), own.lacked_of(&news.seen));
-            let told = SharedNews { seen, entries, joined: JoinedNodes::default() };
-            membership.merge_datasets(link.exchange_shared(told, EXCHANGE_TIMEOUT).await?.entries);
+    let mut request = membership.shared_summary();
+    for _ in 0..SHARED_ROUNDS_MAX {
+        let response = match link.exchange_shared(request, EXCHANGE_TIMEOUT).await {
+            Ok(response) => response,
+            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot exchange the catalog"),
+        };
+        let may_have_more = response.has_payload();
+        request = membership.exchange_shared(response);
+        if !may_have_more && !request.has_payload() {
+            return;
         }
-        Ok::<(), Failure>(())
-    };
-    if let Err(failure) = exchanged.await {
-        tracing::debug!(%neighbor, %failure, "what both know was not compared");
     }
 }
 
@@ -205,6 +201,6 @@ pub async fn keep_announcing(membership: Arc<Membership>) {
         if let Ok(Some(space)) = os::disk_space(membership.state_dir().path()) {
             membership.set_disk_bytes_free(space.free);
         }
-        membership.announce_self();
+        membership.tick();
     }
 }

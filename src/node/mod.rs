@@ -19,6 +19,7 @@ mod forwarded_queries;
 pub mod host_cache;
 mod host_data;
 mod joining;
+mod journal;
 mod key_rotation;
 mod known_hosts;
 pub mod lessons;
@@ -78,7 +79,7 @@ use query_runner::QueryRunner;
 use threads::SideRuntime;
 
 /// Changes with every change of the wire that old nodes do not understand.
-pub const PROTOCOL_VERSION: u32 = 6;
+pub const PROTOCOL_VERSION: u32 = 7;
 
 /// How long a draining node lets running queries end.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);

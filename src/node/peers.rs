@@ -160,12 +160,7 @@ impl PeerService for Peers {
     }
 
     fn exchange_shared(&self, news: SharedNews) -> SharedNews {
-        let membership = &self.node.membership;
-        membership.merge_joined(news.joined);
-        membership.merge_datasets(news.entries);
-        let own = membership.datasets();
-        let (seen, entries) = (own.lacks_of(&news.seen), own.lacked_by(&news.seen));
-        SharedNews { seen, entries, joined: membership.joined() }
+        self.node.membership.exchange_shared(news)
     }
 }
 

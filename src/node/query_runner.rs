@@ -209,6 +209,7 @@ impl QueryRunner {
         stop: &Stop,
         deadline: Moment,
     ) -> Result<Footer, Failure> {
+        self.until_synchronized(deadline).await?;
         let recorder = match self.look_up(&spec, deadline).await {
             AnswerLookup::Miss(recorder) => recorder,
             // Its blocks go on as they are.

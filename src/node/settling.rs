@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use overlay_ingest::PartitionId;
 
-use super::membership::STARTUP_GRACE;
+use super::membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use super::query_failure::{expired, plan_failure};
 use super::query_runner::{QueryRunner, ReadyPlan};
 use crate::api::failure::Failure;
@@ -46,6 +46,12 @@ enum WaitReason {
 }
 
 impl QueryRunner {
+    /// Waits until this node's catalog is current, so that neither a plan nor a cached result is stale.
+    pub(super) async fn until_synchronized(&self, deadline: Moment) -> Result<(), Failure> {
+        let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
+        self.node.membership.until_synchronized(time_left.min(AGREEMENT_TIMEOUT)).await
+    }
+
     /// Plans the query as soon as what it touches has settled, or there is no time left to wait.
     ///
     /// Errors: those of planning; `NEVER_ANNOUNCED` and `CONFLICT` if it is still not known what there is.

@@ -20,7 +20,7 @@ use super::adopted::{self, AdoptedLinks};
 use super::clients::ClientApi;
 use super::context::NodeContext;
 use super::copies::{CopyExchange, keep_copies};
-use super::datasets::DatasetKeeper;
+use super::datasets::{DatasetKeeper, expire_uploads};
 use super::environment::Environment;
 use super::forwarded_queries::ForwardedQueries;
 use super::host_cache::HostCache;
@@ -41,7 +41,7 @@ use super::sql_threads::SqlThreads;
 use super::state_dir::StateDir;
 use super::threads::{SideRuntime, thread_budget};
 use super::trace::Tracer;
-use super::uploads::{self, Uploads, keep_uploads};
+use super::uploads::{self, Uploads};
 use super::view::StatusView;
 use super::{Node, NodeError, cluster_key, fingerprint, loading, os};
 use crate::config::{Config, HttpPort, ProcessConfig, join_host_port};
@@ -128,7 +128,7 @@ impl Node {
             node: Arc::clone(&node),
             links: Arc::clone(&links),
             data: data.clone(),
-            uploads: Arc::clone(&uploads),
+            uploads,
             pool: runner.pool.clone(),
             threads: environment.threads,
             given: Arc::default(),
@@ -163,7 +163,7 @@ impl Node {
             node: Arc::clone(&node),
             copies: Arc::clone(&copies),
             runner: Arc::clone(&runner),
-            adding: Default::default(),
+            writing: Default::default(),
         };
         let key_keeper = KeyKeeper { connector: Arc::clone(&environment.connector), key: key.clone() };
         let members = MemberKeeper {
@@ -206,7 +206,7 @@ impl Node {
             tasks.spawn(async move { match lessons.follow(config).await {} });
         }
         keep_queries_going(&mut tasks, &runner, port.places);
-        let keeper = keep_uploads(uploads, Arc::clone(&node.membership), data.clone());
+        let keeper = expire_uploads(Arc::clone(&copies));
         tasks.spawn(async move { match keeper.await {} });
         if let Some(data) = &data {
             let store = &runner.relay.store;

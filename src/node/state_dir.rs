@@ -12,8 +12,8 @@
 //! runs can still be found and ended. The port tells it from a node of another cluster that runs beside it, from the
 //! same place; with port 0 there is none.
 //!
-//! Files are replaced whole (written beside, synced, renamed), so that a kill leaves the old or the new. A lock on the
-//! folder refuses a second process with the same id on this host.
+//! Files are replaced whole (written beside, synced, renamed), so that a kill leaves the old or the new. The catalog, the
+//! manifest and the placement are journals (`super::journal`). A lock on the folder refuses a second process with the same id on this host.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -216,9 +216,14 @@ impl StateDir {
         }
     }
 
-    /// Keeps a value about partitions of the configured data sets under a file name.
-    pub fn store<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
-        self.store_at(self.of_data.join(name), value)
+    /// Returns the path of a file that is valid only for the configured datasets, members and dates.
+    pub fn data_file(&self, name: &str) -> PathBuf {
+        self.of_data.join(name)
+    }
+
+    /// Returns the disk that the directory is on.
+    pub fn disk(&self) -> &Disk {
+        &self.disk
     }
 
     /// Keeps a value that holds whatever the configuration says.
@@ -232,12 +237,7 @@ impl StateDir {
         self.disk.replace(&path, &bytes).map_err(io_error(&path))
     }
 
-    /// The value that [`StateDir::store`] kept under a file name, if there is one.
-    pub fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
-        load_from(self.of_data.join(name))
-    }
-
-    /// The same of [`StateDir::store_own`].
+    /// Returns the value that [`StateDir::store_own`] stored under a file name, if there is one.
     pub fn load_own<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
         load_from(self.folder.join(name))
     }
@@ -335,6 +335,16 @@ mod tests {
 
     use super::*;
     use crate::routing::Replicas;
+
+    impl StateDir {
+        fn store<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
+            self.store_at(self.data_file(name), value)
+        }
+
+        fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
+            load_from(self.data_file(name))
+        }
+    }
 
     /// Six processes, whose state is in this folder.
     fn config(root: &TempDir) -> Config {

@@ -2,7 +2,6 @@
 //! those have it who should hold it, or for an hour; what is not whole yet is in memory, and goes when nobody sends on.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use overlay_ingest::partition::DAY_BYTES_MAX;
 use overlay_ingest::{Copies, CopyHead, Disk, Error, PartitionCopy, PartitionEntry, PartitionId};
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::environment::Threads;
 use super::host_data::HostData;
@@ -18,17 +17,15 @@ use super::membership::Membership;
 use super::query_runner::QueryRunner;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
+use crate::routing::KnownPartition;
 use crate::transport::services::UploadedPiece;
 
-/// For how long what was sent waits to be made a data set of.
-const KEPT: Duration = Duration::from_secs(3600);
 /// For how long a file that is not whole waits for its next piece.
 const PIECE_MAX: Duration = Duration::from_secs(60);
 /// What the files come to that are not whole yet.
 const PARTIAL_BYTES_MAX: u64 = 256 << 20;
 /// What the whole ones come to.
 const WHOLE_BYTES_MAX: u64 = 16 << 30;
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What was sent to one node.
 pub struct Uploads {
@@ -96,11 +93,34 @@ impl Uploads {
         };
         let kept = async move { threads.blocking(keep).await };
         match runner.in_turn_with_queries(&id, team.as_ref(), kept).await {
-            Ok(Ok(())) => Ok(received),
-            Ok(Err(error)) if error.is_damage() => Err(Failure::new(Reason::Damaged, error.to_string())),
-            Ok(Err(error)) => Err(Failure::new(Reason::Storage, describe(&error))),
+            Ok(kept) => kept.map(|()| received).map_err(to_failure),
             Err(error) => Err(Failure::new(Reason::Ending, error.to_string())),
         }
+    }
+
+    /// Stores a partition that this node computed.
+    pub fn insert(&self, copy: &PartitionCopy) -> Result<KnownPartition, Failure> {
+        if self.whole.bytes() + copy.entry().file_bytes > WHOLE_BYTES_MAX {
+            let message =
+                format!("partitions awaiting replication exceed {WHOLE_BYTES_MAX} bytes; see `overlay status`");
+            return Err(Failure::new(Reason::Datasets, message));
+        }
+        self.whole.keep(copy).map_err(to_failure)?;
+        Ok(known_of(copy.entry()))
+    }
+
+    /// Deletes a complete upload, if it exists. A failure is logged.
+    pub fn remove(&self, id: &PartitionId) {
+        if self.whole.get(id).is_some()
+            && let Err(error) = self.whole.remove(id)
+        {
+            tracing::warn!(partition = %id, %error, "cannot delete an uploaded partition");
+        }
+    }
+
+    /// Discards incomplete uploads whose client has stopped sending.
+    pub fn expire_partial(&self) {
+        self.partial.lock().retain(|_, partial| partial.last.elapsed() < PIECE_MAX);
     }
 
     /// How much is here with the piece; and the file, if that was its end.
@@ -139,39 +159,19 @@ fn describe(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Tells others what they can have from this node, and lets go of what they have, until the node ends.
-pub async fn keep_uploads(
-    uploads: Arc<Uploads>,
-    membership: Arc<Membership>,
-    data: Option<Arc<HostData>>,
-) -> Infallible {
-    // Since when each whole one is here, as far as this process knows.
-    let mut since: BTreeMap<PartitionId, Instant> = BTreeMap::new();
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        looks.tick().await;
-        uploads.partial.lock().retain(|_, partial| partial.last.elapsed() < PIECE_MAX);
-        let (ids, placement, catalog) = (uploads.ids(), membership.placement(), membership.catalog());
-        since.retain(|id, _| ids.contains(id));
-        // Who does not know of a data set yet gives its days up again.
-        let others = membership.who_knows_the_same();
-        let is_alone = membership.topology().members.len() == 1;
-        let is_known = (is_alone || !others.is_empty()) && others.iter().all(|(_, knows)| *knows);
-        for id in ids {
-            let is_old = since.entry(id).or_insert_with(Instant::now).elapsed() >= KEPT;
-            let holders = placement.as_ref().and_then(|placement| placement.holders.get(&id));
-            let is_held = holders.is_some_and(|holders| membership.is_held_by_all(&id, holders));
-            let is_of_dataset = catalog.entry(&id).is_some();
-            // One that is placed and not held may be the only one there is.
-            if (is_held && is_of_dataset && is_known || (is_old && holders.is_none()))
-                && let Err(error) = uploads.whole.remove(&id)
-            {
-                tracing::warn!(partition = %id, %error, "a partition that was sent cannot be removed");
-            }
-        }
-        tell(&uploads, &membership, data.as_deref());
+/// Converts an error in reading, merging or storing a partition.
+pub fn to_failure(error: Error) -> Failure {
+    match error {
+        Error::DayTooLarge { .. } => Failure::new(Reason::Datasets, error.to_string()),
+        _ if error.is_damage() => Failure::new(Reason::Damaged, error.to_string()),
+        _ => Failure::new(Reason::Storage, describe(&error)),
     }
+}
+
+/// Returns the catalog metadata of a partition of an added dataset.
+pub fn known_of(entry: &PartitionEntry) -> KnownPartition {
+    let stats = Some(entry.stats.clone());
+    KnownPartition { id: entry.id, dataset: Default::default(), csv_bytes: entry.csv_bytes, stats }
 }
 
 /// Says which partitions of added data sets others can have from this node.

@@ -26,7 +26,7 @@ use overlay_ingest::PartitionId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::known::UNLISTED;
+use super::known::{UNLISTED, toggled};
 use super::{Graph, KnownPartition, Link, NodeId, Placement};
 
 use crate::moment::Moment;
@@ -130,9 +130,39 @@ pub struct Announcement {
     pub disk_bytes_free: u64,
     /// Where partitions should be; only the Leader says so.
     pub placement: Option<Arc<Placement>>,
+    pub sync: SyncReport,
+}
+
+/// The part of an announcement from which a Leader learns whether the members agree with it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SyncReport {
+    /// Changes whenever the node starts, resumes after a pause, or begins to lead. Terms are not ordered.
+    pub term: u64,
+    /// The term of the Leader that it follows; 0 if it has not heard that node.
+    pub leader_term: u64,
+    /// Digest of the partition lists that it has stored for all members.
+    pub lists_digest: u64,
+    /// The members that it considers down.
+    pub down: Vec<NodeId>,
+    /// Whether it has failed to write its dataset catalog to disk.
+    pub is_catalog_unstored: bool,
 }
 
 impl Announcement {
+    /// Converts the partition lists and the placement to their differences from those of `base`, or back again.
+    pub fn toggled(mut self, base: &Announcement) -> Announcement {
+        let lists =
+            [(&mut self.holds, &base.holds), (&mut self.on_disk, &base.on_disk), (&mut self.copies, &base.copies)];
+        for (list, base) in lists {
+            // Sharing an unchanged list saves memory on nodes with many links.
+            *list = if list.is_empty() { Arc::clone(base) } else { Arc::new(toggled(list, base)) };
+        }
+        if let (Some(placement), Some(base)) = (&mut self.placement, &base.placement) {
+            *placement = Arc::new(placement.toggled(base));
+        }
+        self
+    }
+
     /// Announcements of one origin are ordered by this.
     pub fn number(&self) -> (u64, u64) {
         (self.incarnation, self.sequence)
@@ -198,6 +228,11 @@ impl Announcements {
         self.last.retain(|node, _| members.contains(node));
         self.configured = members;
         self.graph_version += 1;
+    }
+
+    /// Returns whether announcements of this node are accepted.
+    pub fn accepts(&self, origin: &NodeId) -> bool {
+        self.configured.contains(origin)
     }
 
     /// Replaces what this node says of itself, and gives what to flood: the list of the known goes along only if it

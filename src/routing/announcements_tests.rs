@@ -31,6 +31,7 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         gossip_port: None,
         load: Load::default(),
         placement: None,
+        sync: Default::default(),
     }
 }
 
@@ -169,6 +170,7 @@ struct Message {
     body: Body,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most messages are announcements")]
 enum Body {
     Said(Announcement),
     AskFull(NodeId),

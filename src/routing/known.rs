@@ -4,6 +4,8 @@
 //!
 //! Invariant: equal digests of two lists mean equal lists, and no list has the digest `UNLISTED`.
 
+use std::collections::BTreeSet;
+
 use overlay_ingest::PartitionId;
 pub use overlay_ingest::PartitionStats;
 use serde::{Deserialize, Serialize};
@@ -52,4 +54,48 @@ pub fn known_digest(known: &[KnownPartition]) -> u64 {
         UNLISTED => 1,
         digest => digest,
     }
+}
+
+/// The partitions of a node when it was last heard.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Inventory {
+    /// With `sequence`, the number of the announcement that this is from.
+    pub incarnation: u64,
+    pub sequence: u64,
+    pub known_digest: u64,
+    /// The partitions of configured datasets whose files it had.
+    pub known: Vec<KnownPartition>,
+    /// The partitions that it served, ascending.
+    pub holds: Vec<PartitionId>,
+}
+
+/// Identifies the `known` list of an [`Inventory`] and orders it by age.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListVersion {
+    pub incarnation: u64,
+    pub sequence: u64,
+    pub digest: u64,
+}
+
+impl Inventory {
+    /// Returns the version of its list.
+    pub fn version(&self) -> ListVersion {
+        ListVersion { incarnation: self.incarnation, sequence: self.sequence, digest: self.known_digest }
+    }
+}
+
+impl ListVersion {
+    /// Returns whether this list should replace `other`: it is newer and different, or there is no other.
+    pub fn supersedes(&self, other: Option<&ListVersion>) -> bool {
+        other.is_none_or(|other| self.digest != other.digest && self > other)
+    }
+}
+
+/// Returns the ids that are in exactly one of the lists, ascending. Toggling the result by `base` restores `ids`, so
+/// this both encodes and decodes a list as its difference from another.
+pub fn toggled(ids: &[PartitionId], base: &[PartitionId]) -> Vec<PartitionId> {
+    if ids == base {
+        return Vec::new();
+    }
+    BTreeSet::from_iter(ids).symmetric_difference(&BTreeSet::from_iter(base)).map(|id| **id).collect()
 }

@@ -18,15 +18,21 @@
 //! somebody has to answer meanwhile. The others go by the score alone, so that who joined later gets its share of them, and
 //! few move when members come and go.
 //!
+//! While the members and the configured partitions stay the same, every partition keeps its holders. A write therefore
+//! moves no partition other than those that it adds.
+//!
 //! Invariant: the same input gives the same placement, on every host; a partition is held only by members of its team,
 //! each at most once, of which none is gone unless nobody else could hold it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use overlay_ingest::PartitionId;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::known::toggled;
 use super::{Graph, NodeId, Team};
 
 /// On how many members each partition is kept.
@@ -39,7 +45,7 @@ pub enum Replicas {
 }
 
 /// One partition of the manifest, as placement sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ToPlace {
     pub id: PartitionId,
     /// Its weight. Known before it is parsed, which rows are not.
@@ -72,6 +78,8 @@ pub struct PlacementInput {
     /// The links as configured, up or not.
     pub graph: Graph,
     pub replicas: Replicas,
+    /// The placement in force, whichever Leader computed it.
+    pub previous: Option<Arc<Placement>>,
 }
 
 /// Who should hold what.
@@ -88,9 +96,26 @@ pub struct Placement {
     /// Those of data sets that were added.
     #[serde(default)]
     pub added: BTreeSet<PartitionId>,
+    /// Digest of the input without the partitions of added datasets. Partitions are rebalanced when it changes.
+    #[serde(default)]
+    pub basis: u64,
 }
 
 impl Placement {
+    /// Converts the placement to its difference from `base`, or back again. In a difference, an entry of `holders` that
+    /// equals the one in `base` stands for its removal.
+    pub fn toggled(&self, base: &Placement) -> Placement {
+        let changed = self.holders.iter().filter(|(id, holders)| base.holders.get(id) != Some(holders));
+        let absent = base.holders.iter().filter(|(id, _)| !self.holders.contains_key(id));
+        Placement {
+            leader: self.leader.clone(),
+            holders: changed.chain(absent).map(|(id, holders)| (*id, holders.clone())).collect(),
+            homeless: toggled(&self.homeless, &base.homeless),
+            added: &self.added ^ &base.added,
+            ..*self
+        }
+    }
+
     /// What a node should hold, by id.
     pub fn holds(&self, node: &NodeId) -> Vec<PartitionId> {
         self.holders.iter().filter(|(_, holders)| holders.contains(node)).map(|(id, _)| *id).collect()
@@ -107,6 +132,11 @@ pub fn place(input: &PlacementInput) -> Placement {
     let mut partitions: Vec<&ToPlace> = input.partitions.iter().collect();
     // Days of several data sets stay in the order in which these are named, whatever their digests have become.
     partitions.sort_by_key(|partition| hash(&[partition.id.date.days()], ""));
+    let basis = basis(input);
+    let previous = input.previous.as_deref().filter(|previous| previous.basis == basis);
+    let previous_holders = |partition: &ToPlace| previous.and_then(|previous| previous.holders.get(&partition.id));
+    // New partitions come last, when the load of the others is known.
+    partitions.sort_by_key(|partition| previous_holders(partition).is_none());
     let mut bytes_held: BTreeMap<&NodeId, u64> = BTreeMap::new();
     let mut holders = BTreeMap::new();
     let mut homeless = Vec::new();
@@ -122,6 +152,12 @@ pub fn place(input: &PlacementInput) -> Placement {
         };
         let fair_share = fair_shares.get(&partition.team).copied().unwrap_or(0);
         let mut chosen: Vec<NodeId> = Vec::with_capacity(wanted);
+        let is_valid =
+            |holders: &&Vec<NodeId>| holders.len() == wanted && holders.iter().all(|id| eligible.contains(id));
+        for holder in previous_holders(partition).filter(is_valid).into_iter().flatten() {
+            *bytes_held.entry(holder).or_default() += partition.csv_bytes;
+            chosen.push(holder.clone());
+        }
         // The cut nodes that stand between the Leader and every replica chosen so far.
         let mut shared: Option<BTreeSet<NodeId>> = None;
         while chosen.len() < wanted {
@@ -157,7 +193,17 @@ pub fn place(input: &PlacementInput) -> Placement {
         holders,
         homeless,
         added,
+        basis,
     }
+}
+
+/// Computes [`Placement::basis`]. Platforms may disagree on it, which costs one rebalancing when the Leader changes.
+fn basis(input: &PlacementInput) -> u64 {
+    let mut hasher = Xxh3::new();
+    (&input.center, &input.members, &input.gone, &input.hosts, input.replicas).hash(&mut hasher);
+    input.graph.links().for_each(|link| link.hash(&mut hasher));
+    input.partitions.iter().filter(|partition| !partition.is_added).for_each(|partition| partition.hash(&mut hasher));
+    hasher.finish()
 }
 
 /// Who may hold it: the members of its team that are there, if they have its files or can fetch them. If none is, those

@@ -28,6 +28,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         hosts: BTreeMap::new(),
         graph: graph_of(links),
         replicas,
+        previous: None,
     }
 }
 
@@ -234,4 +235,28 @@ fn copies_that_move_when_nodes_come_and_go() {
     }
     println!("{moved} copies moved, {least} had to: {:.2} times", moved as f64 / least as f64);
     assert!(moved * 10 <= least * 18, "{moved} copies moved, {least} had to");
+}
+
+#[test]
+fn a_write_moves_no_other_partition() {
+    let mut all = input(COMPLETE, "A", "B C D E", 300, Replicas::Count(2));
+    all.partitions.iter_mut().for_each(|partition| partition.is_added = true);
+    let mut growing = PlacementInput { partitions: Vec::new(), ..all.clone() };
+    let mut placement = place(&growing);
+    for partition in &all.partitions {
+        growing.partitions.push(partition.clone());
+        growing.previous = Some(Arc::new(placement.clone()));
+        let next = place(&growing);
+        let difference = next.toggled(&placement);
+        assert_eq!(Vec::from_iter(difference.holders.keys()), [&partition.id]);
+        assert_eq!(
+            (difference.toggled(&placement), placement.toggled(&next).toggled(&next)),
+            (next.clone(), placement)
+        );
+        placement = next;
+    }
+    let bytes: Vec<u64> = all.members.keys().map(|member| bytes_of(&all, &placement, member)).collect();
+    assert!(bytes.iter().all(|held| held.abs_diff(bytes[0]) < 4 * 1_100_000), "{bytes:?}");
+    growing.members.insert("F".into(), "t".into());
+    assert!(place(&growing).holds(&"F".into()).len() > 100, "a new member gets its share");
 }

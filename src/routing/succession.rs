@@ -110,6 +110,7 @@ mod tests {
             gossip_port: None,
             load: Load::default(),
             placement: None,
+            sync: Default::default(),
         }
     }
 

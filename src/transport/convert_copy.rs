@@ -15,12 +15,18 @@ pub(super) fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchReques
         path: names(request.path.nodes()),
         partition: Some(partition_ref(&request.partition)),
         offset: request.offset,
+        confirm_only: request.confirm_only,
     }
 }
 
 pub(super) fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<FetchRequest, Failure> {
     let path = Path::try_from(nodes(request.path)).map_err(|error| malformed(error.to_string()))?;
-    Ok(FetchRequest { path, partition: partition_id(request.partition)?, offset: request.offset })
+    Ok(FetchRequest {
+        path,
+        partition: partition_id(request.partition)?,
+        offset: request.offset,
+        confirm_only: request.confirm_only,
+    })
 }
 
 pub(super) fn copy_piece_to_wire(piece: CopyPiece) -> wire::CopyPiece {

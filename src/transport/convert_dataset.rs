@@ -4,94 +4,180 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ingest::PartitionId;
 use overlay_ingest::lengths::in_32_bits;
+use overlay_ingest::merge::RowCounts;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bounds::each_once;
-use super::convert_peer::{is_address, known_from_wire, known_to_wire, names, nodes, partition_id, partition_ref};
+use super::convert_peer::{
+    ascending, incarnation, is_address, known_from_wire, known_to_wire, names, nodes, partition_id, partition_ids,
+    partition_ref,
+};
 use super::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedNews, UploadedPiece};
 use super::status::malformed;
 use super::wire;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::datasets::{ChangeSummary, DatasetClocks, DatasetEntry, DatasetPartition, DatasetVersion, VersionVector};
+use crate::datasets::{
+    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, ProposalId, Receipt, Stamp,
+    VersionPatch,
+};
+use crate::routing::known::{Inventory, ListVersion, UNLISTED};
 use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Team};
 
-fn clock_to_wire(clock: &VersionVector) -> wire::VersionVector {
-    wire::VersionVector { counts: clock.counts().iter().map(|(node, count)| (node.to_string(), *count)).collect() }
+/// No writer reaches this counter, and the next ones cannot overflow.
+const COUNTER_MAX: u64 = 1 << 62;
+
+fn stamp_to_wire(stamp: &Stamp) -> wire::Stamp {
+    wire::Stamp { counter: stamp.counter, writer: stamp.writer.as_str().to_owned() }
 }
 
-fn clock_from_wire(clock: wire::VersionVector) -> VersionVector {
-    let counts = clock.counts.into_iter().map(|(node, count)| (NodeId::from(node.as_str()), count));
-    VersionVector::from_counts(counts.collect())
+fn stamp_from_wire(stamp: wire::Stamp) -> Result<Stamp, Failure> {
+    if stamp.counter > COUNTER_MAX {
+        return Err(malformed(format!("the change counter {} exceeds {COUNTER_MAX}", stamp.counter)));
+    }
+    Ok(Stamp { counter: stamp.counter, writer: stamp.writer.as_str().into() })
+}
+
+fn each<W, T>(items: Vec<W>, from_wire: impl Fn(W) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
+    items.into_iter().map(from_wire).collect()
 }
 
 pub(super) fn entry_to_wire((name, entry): (String, DatasetEntry)) -> wire::DatasetEntry {
-    let partition = |partition: &DatasetPartition| wire::DatasetPartition {
-        known: Some(known_to_wire(&partition.known)),
-        team: partition.team.as_ref().map(Team::to_string).unwrap_or_default(),
-    };
-    let version = |version: &DatasetVersion| wire::DatasetVersion {
-        number: version.number,
-        made_at_ms: version.made_at,
-        partitions: version.partitions.iter().map(partition).collect(),
-    };
-    wire::DatasetEntry {
-        name,
-        clock: Some(clock_to_wire(&entry.clock)),
-        changed_by: entry.changed_by.to_string(),
-        changed_at_ms: entry.changed_at,
-        tags: entry.tags.into_iter().collect(),
-        versions: entry.versions.iter().map(version).collect(),
-    }
+    patch_to_wire(&EntryPatch::new(&name, &entry, None))
 }
 
 pub(super) fn entry_from_wire(entry: wire::DatasetEntry) -> Result<(String, DatasetEntry), Failure> {
+    let patch = patch_from_wire(entry)?;
+    let entry = patch.apply(None).ok_or_else(|| malformed("a dataset entry is incomplete"))?;
+    Ok((patch.name, entry))
+}
+
+fn patch_to_wire(patch: &EntryPatch) -> wire::DatasetEntry {
+    let partition = |partition: &DatasetPartition| wire::DatasetPartition {
+        known: Some(known_to_wire(&partition.known)),
+        team: partition.team.as_ref().map(Team::to_string).unwrap_or_default(),
+        stamp: partition.stamp.as_ref().map(stamp_to_wire),
+    };
+    let version = |version: &VersionPatch| wire::DatasetVersion {
+        number: version.number,
+        made_at_ms: version.made_at,
+        from: version.from,
+        partitions: version.written.iter().map(partition).collect(),
+        removed: refs(&version.removed),
+    };
+    let receipt = |receipt: &Receipt| wire::Receipt {
+        change: receipt.change.0,
+        summary: Some(summary_to_wire(&receipt.summary)),
+    };
+    wire::DatasetEntry {
+        name: patch.name.clone(),
+        base: patch.base.as_ref().map(stamp_to_wire),
+        stamp: Some(stamp_to_wire(&patch.stamp)),
+        clock: patch.clock.iter().map(stamp_to_wire).collect(),
+        changed_by: patch.changed_by.to_string(),
+        changed_at_ms: patch.changed_at,
+        tags: patch.tags.iter().cloned().collect(),
+        versions: patch.versions.iter().map(version).collect(),
+        receipts: patch.receipts.iter().map(receipt).collect(),
+    }
+}
+
+fn patch_from_wire(entry: wire::DatasetEntry) -> Result<EntryPatch, Failure> {
     let partition = |partition: wire::DatasetPartition| {
-        let known = partition.known.ok_or_else(|| malformed("a day of a data set is not named"))?;
-        Ok(DatasetPartition { known: known_from_wire(known)?, team: team(&partition.team) })
+        Ok(DatasetPartition {
+            known: known_from_wire(partition.known.ok_or_else(|| malformed("a dataset partition has no id"))?)?,
+            team: team(&partition.team),
+            stamp: partition.stamp.map(stamp_from_wire).transpose()?,
+        })
     };
     let version = |version: wire::DatasetVersion| {
-        let partitions = version.partitions.into_iter().map(partition).collect::<Result<Vec<_>, Failure>>()?;
-        if !partitions.is_sorted_by(|one, next| one.known.id.date < next.known.id.date) {
-            return Err(malformed("the days of a data set are not in their order, each once"));
-        }
-        Ok(DatasetVersion { number: version.number, made_at: version.made_at_ms, partitions })
+        Ok(VersionPatch {
+            number: version.number,
+            made_at: version.made_at_ms,
+            from: version.from,
+            written: each(version.partitions, partition)?,
+            removed: partition_ids(version.removed)?,
+        })
     };
-    let of = DatasetEntry {
-        clock: clock_from_wire(entry.clock.unwrap_or_default()),
+    let receipt = |receipt: wire::Receipt| Receipt {
+        change: ChangeId(receipt.change),
+        summary: summary_from_wire(receipt.summary.unwrap_or_default()),
+    };
+    Ok(EntryPatch {
+        name: entry.name,
+        base: entry.base.map(stamp_from_wire).transpose()?,
+        stamp: stamp_from_wire(entry.stamp.ok_or_else(|| malformed("a dataset entry has no stamp"))?)?,
+        clock: each(entry.clock, stamp_from_wire)?,
         changed_by: NodeId::from(entry.changed_by.as_str()),
         changed_at: entry.changed_at_ms,
         tags: entry.tags.into_iter().collect(),
-        versions: entry.versions.into_iter().map(version).collect::<Result<_, Failure>>()?,
-    };
-    Ok((entry.name, of))
+        versions: each(entry.versions, version)?,
+        receipts: entry.receipts.into_iter().map(receipt).collect(),
+    })
 }
 
 fn team(name: &str) -> Option<Team> {
     (!name.is_empty()).then(|| Team::from(name))
 }
 
+fn list_version_to_wire(node: &NodeId, version: ListVersion) -> wire::ListVersion {
+    let ListVersion { incarnation, sequence, digest } = version;
+    wire::ListVersion { node: node.to_string(), incarnation, sequence, digest }
+}
+
+fn list_version_from_wire(version: wire::ListVersion) -> Result<(NodeId, ListVersion), Failure> {
+    let wire::ListVersion { node, incarnation: number, sequence, digest } = version;
+    if digest == UNLISTED {
+        return Err(malformed("a partition list has no digest"));
+    }
+    Ok((NodeId::from(node.as_str()), ListVersion { incarnation: incarnation(number, &node)?, sequence, digest }))
+}
+
 pub(super) fn news_to_wire(news: SharedNews) -> wire::SharedNews {
-    let seen = news.seen.into_iter();
-    let clocks =
-        seen.map(|(name, clocks)| wire::DatasetClocks { name, clocks: clocks.iter().map(clock_to_wire).collect() });
+    let stamps = |(name, stamps): (String, Vec<Stamp>)| wire::DatasetStamps {
+        name,
+        stamps: stamps.iter().map(stamp_to_wire).collect(),
+    };
+    let inventory = |(node, inventory): &(NodeId, Inventory)| wire::Inventory {
+        version: Some(list_version_to_wire(node, inventory.version())),
+        known: inventory.known.iter().map(known_to_wire).collect(),
+        holds: refs(&inventory.holds),
+    };
     wire::SharedNews {
-        seen: clocks.collect(),
-        entries: news.entries.into_iter().map(entry_to_wire).collect(),
+        stamps: news.catalog.stamps.into_iter().map(stamps).collect(),
+        proposed: news.catalog.proposal.as_ref().map(|id| stamp_to_wire(&id.stamp)),
+        proposed_at_ms: news.catalog.proposal.map_or(0, |id| id.changed_at),
+        lists: news.lists.iter().map(|(node, version)| list_version_to_wire(node, *version)).collect(),
         joined: news.joined.iter().map(joined_to_wire).collect(),
+        entries: news.entries.iter().map(patch_to_wire).collect(),
+        proposal: news.proposal.iter().map(patch_to_wire).collect(),
+        inventories: news.inventories.iter().map(inventory).collect(),
     }
 }
 
 pub(super) fn news_from_wire(news: wire::SharedNews) -> Result<SharedNews, Failure> {
-    let clocks = |of: wire::DatasetClocks| (of.name, of.clocks.into_iter().map(clock_from_wire).collect());
-    let seen: DatasetClocks = news.seen.into_iter().map(clocks).collect();
     let mut joined = JoinedNodes::default();
     for node in news.joined {
         let (id, node) = joined_from_wire(node)?;
         joined.merge(id, node);
     }
-    let entries = news.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
-    Ok(SharedNews { seen, entries, joined })
+    let stamps = each(news.stamps, |dataset| Ok((dataset.name, each(dataset.stamps, stamp_from_wire)?)))?;
+    let proposed = news.proposed.map(stamp_from_wire).transpose()?;
+    let proposal = proposed.map(|stamp| ProposalId { changed_at: news.proposed_at_ms, stamp });
+    let inventory = |inventory: wire::Inventory| {
+        let (node, ListVersion { incarnation, sequence, digest }) =
+            list_version_from_wire(inventory.version.unwrap_or_default())?;
+        let (known, holds) = (each(inventory.known, known_from_wire)?, ascending(partition_ids(inventory.holds)?));
+        Ok((node, Inventory { incarnation, sequence, known_digest: digest, known, holds }))
+    };
+    Ok(SharedNews {
+        catalog: CatalogSummary { stamps: stamps.into_iter().collect(), proposal },
+        lists: each(news.lists, list_version_from_wire)?.into_iter().collect(),
+        joined,
+        entries: each(news.entries, patch_from_wire)?,
+        proposal: each(news.proposal, patch_from_wire)?,
+        inventories: each(news.inventories, inventory)?,
+    })
 }
 
 const JOIN_STATES: [JoinState; 3] = [JoinState::Member, JoinState::Leaving, JoinState::Left];
@@ -178,6 +264,7 @@ pub(super) fn addition_to_wire(addition: &DatasetAddition) -> wire::DatasetAddRe
         tags: addition.tags.iter().cloned().collect(),
         team: addition.team.as_ref().map(Team::to_string).unwrap_or_default(),
         replace: addition.replace,
+        change: addition.change.0,
     }
 }
 
@@ -188,12 +275,20 @@ pub(super) fn addition_from_wire(request: wire::DatasetAddRequest) -> Result<Dat
         tags: request.tags.into_iter().collect(),
         team: team(&request.team),
         replace: request.replace,
+        change: change_from_wire(request.change)?,
     })
 }
 
-pub(super) fn outcome_to_wire(outcome: &AddOutcome) -> wire::DatasetAddReply {
-    let summary = &outcome.summary;
-    wire::DatasetAddReply {
+/// Rejects the default value, which all clients that omit the id would share.
+fn change_from_wire(change: u64) -> Result<ChangeId, Failure> {
+    match change {
+        0 => Err(malformed("the write has no change id; set `change` to a random number other than 0")),
+        change => Ok(ChangeId(change)),
+    }
+}
+
+fn summary_to_wire(summary: &ChangeSummary) -> wire::ChangeSummary {
+    wire::ChangeSummary {
         version: summary.version,
         days_added: summary.days_added,
         days_replaced: summary.days_replaced,
@@ -201,25 +296,40 @@ pub(super) fn outcome_to_wire(outcome: &AddOutcome) -> wire::DatasetAddReply {
         days: summary.days,
         rows_before: summary.rows_before,
         rows: summary.rows,
-        copies: outcome.copies,
-        nodes_told: outcome.nodes_told,
+        rows_inserted: summary.written.inserted,
+        rows_updated: summary.written.updated,
+        rows_unchanged: summary.written.unchanged,
     }
 }
 
+fn summary_from_wire(summary: wire::ChangeSummary) -> ChangeSummary {
+    ChangeSummary {
+        version: summary.version,
+        days_added: summary.days_added,
+        days_replaced: summary.days_replaced,
+        days_removed: summary.days_removed,
+        days: summary.days,
+        rows_before: summary.rows_before,
+        rows: summary.rows,
+        written: RowCounts {
+            inserted: summary.rows_inserted,
+            updated: summary.rows_updated,
+            unchanged: summary.rows_unchanged,
+        },
+    }
+}
+
+pub(super) fn outcome_to_wire(outcome: &AddOutcome) -> wire::DatasetAddReply {
+    let summary = Some(summary_to_wire(&outcome.summary));
+    wire::DatasetAddReply { summary, copies: outcome.copies, nodes_told: outcome.nodes_told }
+}
+
 pub(super) fn outcome_from_wire(reply: wire::DatasetAddReply) -> AddOutcome {
-    let summary = ChangeSummary {
-        version: reply.version,
-        days_added: reply.days_added,
-        days_replaced: reply.days_replaced,
-        days_removed: reply.days_removed,
-        days: reply.days,
-        rows_before: reply.rows_before,
-        rows: reply.rows,
-    };
+    let summary = summary_from_wire(reply.summary.unwrap_or_default());
     AddOutcome { summary, copies: reply.copies, nodes_told: reply.nodes_told }
 }
 
-pub(super) fn edit_to_wire(name: &str, edit: DatasetEdit) -> wire::DatasetEditRequest {
+pub(super) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> wire::DatasetEditRequest {
     use wire::dataset_edit_request::Edit;
     let edit = match edit {
         DatasetEdit::Remove => Edit::Remove(true),
@@ -228,15 +338,14 @@ pub(super) fn edit_to_wire(name: &str, edit: DatasetEdit) -> wire::DatasetEditRe
             let (added, removed) = (added.into_iter().collect(), removed.into_iter().collect());
             Edit::Tags(wire::DatasetTags { added, removed })
         }
-        DatasetEdit::Resolve(keep) => {
-            let keep = keep.as_ref().map(NodeId::to_string).unwrap_or_default();
-            Edit::Resolve(wire::DatasetResolution { keep })
+        DatasetEdit::Resolve { keep, replace } => {
+            Edit::Resolve(wire::DatasetResolution { keep: keep.unwrap_or_default(), replace })
         }
     };
-    wire::DatasetEditRequest { name: name.to_owned(), edit: Some(edit) }
+    wire::DatasetEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
 }
 
-pub(super) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(String, DatasetEdit), Failure> {
+pub(super) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(String, DatasetEdit, ChangeId), Failure> {
     use wire::dataset_edit_request::Edit;
     let set = |tags: Vec<String>| tags.into_iter().collect::<BTreeSet<String>>();
     let edit = match request.edit.ok_or_else(|| malformed("it is not said what is to become of the data set"))? {
@@ -245,9 +354,9 @@ pub(super) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(Strin
         Edit::Tags(wire::DatasetTags { added, removed }) => {
             DatasetEdit::Tag { added: set(added), removed: set(removed) }
         }
-        Edit::Resolve(wire::DatasetResolution { keep }) => {
-            DatasetEdit::Resolve((!keep.is_empty()).then(|| NodeId::from(keep.as_str())))
+        Edit::Resolve(wire::DatasetResolution { keep, replace }) => {
+            DatasetEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
         }
     };
-    Ok((request.name, edit))
+    Ok((request.name, edit, change_from_wire(request.change)?))
 }

@@ -1,6 +1,6 @@
 //! Messages between neighbours, in our words and back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,7 +22,7 @@ use crate::engine::message::{
     ZoneAnswer, ZonePayload, ZoneScan,
 };
 use crate::engine::wire_predicate::WirePredicate;
-use crate::routing::announcements::{Announcement, Load, NodeState, incarnation_max};
+use crate::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use crate::routing::assignment::Order;
 use crate::routing::known::{DatasetId, KnownPartition};
 use crate::routing::path::Path;
@@ -356,6 +356,11 @@ pub(super) fn announcement_to_wire(announcement: &Announcement) -> wire::Announc
         disk_bytes_free: announcement.disk_bytes_free,
         load: Some(load_to_wire(announcement.load)),
         placement: announcement.placement.as_ref().map(|placement| placement_to_wire(placement)),
+        term: announcement.sync.term,
+        leader_term: announcement.sync.leader_term,
+        lists_digest: announcement.sync.lists_digest,
+        down: names(&announcement.sync.down),
+        catalog_unstored: announcement.sync.is_catalog_unstored,
     }
 }
 
@@ -427,11 +432,18 @@ pub(super) fn announcement_from_wire(announcement: wire::Announcement) -> Result
         disk_bytes_free: announcement.disk_bytes_free,
         load,
         placement: announcement.placement.map(placement_from_wire).transpose()?.map(Arc::new),
+        sync: SyncReport {
+            term: announcement.term,
+            leader_term: announcement.leader_term,
+            lists_digest: announcement.lists_digest,
+            down: nodes(announcement.down),
+            is_catalog_unstored: announcement.catalog_unstored,
+        },
     })
 }
 
 /// Others look things up in it.
-fn ascending(mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
+pub(super) fn ascending(mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
     ids.sort_unstable();
     ids
 }
@@ -453,42 +465,34 @@ pub(super) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartit
 }
 
 fn placement_to_wire(placement: &Placement) -> wire::Placement {
-    let place = |id: &PartitionId, holders: &[NodeId]| wire::PlacedPartition {
+    let placed = |(id, holders): (&PartitionId, &Vec<NodeId>)| wire::PlacedPartition {
         partition: Some(partition_ref(id)),
         holders: names(holders),
-        added: placement.added.contains(id),
     };
-    let placed = placement.holders.iter().map(|(id, holders)| place(id, holders));
-    let homeless = placement.homeless.iter().map(|id| place(id, &[]));
     wire::Placement {
         leader: placement.leader.to_string(),
         incarnation: placement.incarnation,
         version: placement.version,
-        partitions: placed.chain(homeless).collect(),
+        partitions: placement.holders.iter().map(placed).collect(),
+        homeless: placement.homeless.iter().map(partition_ref).collect(),
+        added: placement.added.iter().map(partition_ref).collect(),
+        basis: placement.basis,
     }
 }
 
 fn placement_from_wire(placement: wire::Placement) -> Result<Placement, Failure> {
-    let mut holders = BTreeMap::new();
-    let (mut homeless, mut added) = (Vec::new(), BTreeSet::new());
-    for placed in placement.partitions {
-        let id = partition_id(placed.partition)?;
-        if placed.added {
-            added.insert(id);
-        }
-        if placed.holders.is_empty() {
-            homeless.push(id);
-        } else {
-            holders.insert(id, nodes(placed.holders));
-        }
-    }
+    let placed = |placed: wire::PlacedPartition| match placed.holders.is_empty() {
+        true => Err(malformed("a placed partition has no holder")),
+        false => Ok((partition_id(placed.partition)?, nodes(placed.holders))),
+    };
     Ok(Placement {
         leader: NodeId::from(placement.leader.as_str()),
         incarnation: placement.incarnation,
         version: placement.version,
-        holders,
-        homeless,
-        added,
+        holders: placement.partitions.into_iter().map(placed).collect::<Result<_, _>>()?,
+        homeless: partition_ids(placement.homeless)?,
+        added: partition_ids(placement.added)?.into_iter().collect(),
+        basis: placement.basis,
     })
 }
 

@@ -25,7 +25,7 @@ use super::wire::datasets_client::DatasetsClient;
 use super::wire::datasets_server::{Datasets, DatasetsServer};
 use super::{MESSAGE_BYTES_MAX, wire};
 use crate::api::failure::Failure;
-use crate::datasets::DatasetEntry;
+use crate::datasets::{ChangeId, DatasetEntry};
 
 /// Largest message that a client may send: a piece, or the days of some decades.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -50,7 +50,7 @@ impl Datasets for DatasetWire {
         &self,
         _: Request<wire::DatasetListRequest>,
     ) -> Result<Response<Self::ListDatasetsStream>, Status> {
-        let entries = self.datasets.list().into_iter().map(|entry| Ok(entry_to_wire(entry)));
+        let entries = self.datasets.list().await.map_err(to_status)?.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))
     }
 
@@ -84,8 +84,8 @@ impl Datasets for DatasetWire {
         request: Request<wire::DatasetEditRequest>,
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
         self.key.check(request.metadata())?;
-        let (name, edit) = edit_from_wire(request.into_inner()).map_err(to_status)?;
-        let nodes_told = self.datasets.edit(&name, edit).await.map_err(to_status)?;
+        let (name, edit, change) = edit_from_wire(request.into_inner()).map_err(to_status)?;
+        let nodes_told = self.datasets.edit(&name, edit, change).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))
     }
 
@@ -141,8 +141,8 @@ impl DatasetConnection {
     }
 
     /// Changes a data set; gives how many nodes know of it.
-    pub async fn edit(&self, name: &str, edit: DatasetEdit) -> Result<u32, Failure> {
-        let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit)).await.map_err(failed)?;
+    pub async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
+        let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit, change)).await.map_err(failed)?;
         Ok(reply.into_inner().nodes_told)
     }
 

@@ -128,6 +128,7 @@ impl PeerLink {
             from: news.from.to_string(),
             incarnation: news.incarnation,
             announcements: news.announcements.iter().map(announcement_to_wire).collect(),
+            bases: news.bases.iter().map(|(origin, sequence)| (origin.to_string(), *sequence)).collect(),
         };
         let mut client = self.client.clone();
         let reply = within(timeout, client.announce(message)).await?;
@@ -173,8 +174,7 @@ impl PeerLink {
         Ok(within(timeout, self.client.clone().delete_partition(partition_ref(partition))).await?.changed)
     }
 
-    /// Compares what both know of added data sets: gives what the neighbour has beyond what was seen here, and what it
-    /// has seen less of.
+    /// Sends one message of a catalog exchange and returns the neighbour's response.
     pub async fn exchange_shared(&self, news: SharedNews, timeout: Duration) -> Result<SharedNews, Failure> {
         let mut client = self.client.clone();
         convert_dataset::news_from_wire(
@@ -300,6 +300,7 @@ pub(super) fn news_from_wire(request: wire::AnnounceRequest) -> Result<News, Fai
         from: NodeId::from(request.from.as_str()),
         incarnation: request.incarnation,
         announcements: request.announcements.into_iter().map(announcement_from_wire).collect::<Result<_, _>>()?,
+        bases: request.bases.iter().map(|(origin, sequence)| (NodeId::from(origin.as_str()), *sequence)).collect(),
     })
 }
 

@@ -19,11 +19,12 @@ use crate::api::metrics::Metrics;
 use crate::api::query_id::QueryId;
 use crate::api::request::QuerySpec;
 use crate::api::status::NodeStatus;
-use crate::datasets::{ChangeSummary, DatasetClocks, DatasetEntry};
+use crate::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch};
 use crate::delivery::message::ChunkMessage;
 use crate::engine::exchange::scan_relay::ScanStream;
 use crate::engine::message::ScanRequest;
 use crate::routing::announcements::{Announcement, Load};
+use crate::routing::known::{Inventory, ListVersion};
 use crate::routing::path::Path;
 use crate::routing::trace::{Trace, TraceHop, TraceRequest};
 use crate::routing::{JoinedNodes, NodeId, Team};
@@ -71,12 +72,15 @@ pub struct News {
     pub from: NodeId,
     pub incarnation: u64,
     pub announcements: Vec<Announcement>,
+    /// For each origin whose announcement is a difference ([`Announcement::toggled`]), the sequence number of its base:
+    /// the previous announcement of that origin on this link.
+    pub bases: BTreeMap<NodeId, u64>,
 }
 
 /// The reply to news.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NewsAnswer {
-    /// Origins whose list of known partitions is wanted in full.
+    /// Origins whose announcement must be sent again in full.
     pub wanted: Vec<NodeId>,
     /// A random number of this process: tells two processes with one id apart, whatever they count.
     pub nonce: u64,
@@ -94,6 +98,8 @@ pub struct FetchRequest {
     pub partition: PartitionId,
     /// Bytes of the file that are there already.
     pub offset: u64,
+    /// Asks the holder to verify that it stores and serves the partition, and to send nothing.
+    pub confirm_only: bool,
 }
 
 /// A piece of a copy, the next one of its file.
@@ -104,16 +110,28 @@ pub struct CopyPiece {
     pub file: Bytes,
 }
 
-/// What two neighbours tell each other of what all nodes should know alike: the data sets that were added, and the
-/// nodes that joined.
+/// A request or response with which two neighbours reconcile their replicated state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SharedNews {
-    /// What the sender has seen: of all, or in a reply of those of which the caller has seen more.
-    pub seen: DatasetClocks,
-    /// What the receiver lacks, or some of it.
-    pub entries: Vec<(String, DatasetEntry)>,
-    /// All that the sender knows of.
+    /// The sender's dataset catalog.
+    pub catalog: CatalogSummary,
+    /// The sender's stored partition lists.
+    pub lists: BTreeMap<NodeId, ListVersion>,
+    /// The sender's whole member table.
     pub joined: JoinedNodes,
+    /// Committed entries that the receiver lacks.
+    pub entries: Vec<EntryPatch>,
+    /// The entries of a proposal that the receiver lacks.
+    pub proposal: Vec<EntryPatch>,
+    /// Inventories of dead members that the receiver lacks.
+    pub inventories: Vec<(NodeId, Inventory)>,
+}
+
+impl SharedNews {
+    /// Returns whether it carries more than summaries and the member table.
+    pub fn has_payload(&self) -> bool {
+        !(self.entries.is_empty() && self.proposal.is_empty() && self.inventories.is_empty())
+    }
 }
 
 /// The pieces of a copy as they come.
@@ -170,8 +188,10 @@ pub struct DatasetAddition {
     pub tags: BTreeSet<String>,
     /// Whose nodes hold them; `None`: the dates decide.
     pub team: Option<Team>,
-    /// All other days of the data set go.
+    /// Removes all rows of the dataset that are not in `partitions`.
     pub replace: bool,
+    /// The same in every retry of this write.
+    pub change: ChangeId,
 }
 
 /// What became of them.
@@ -193,8 +213,13 @@ pub enum DatasetEdit {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,
     },
-    /// Ends a conflict: the change of that node stays, or the days of all.
-    Resolve(Option<NodeId>),
+    /// Ends a conflict by merging the rows of all sides.
+    Resolve {
+        /// The side whose values win where a row differs.
+        keep: Option<String>,
+        /// Discards all sides other than `keep`.
+        replace: bool,
+    },
 }
 
 /// A node that wants to join.
@@ -260,7 +285,7 @@ pub trait MemberService: Send + Sync + 'static {
 #[async_trait]
 pub trait DatasetService: Send + Sync + 'static {
     /// All data sets that were added, by name; removed ones are none.
-    fn list(&self) -> Vec<(String, DatasetEntry)>;
+    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
     /// Which of these partitions have to be sent, and how much of each is here.
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure>;
@@ -272,7 +297,7 @@ pub trait DatasetService: Send + Sync + 'static {
     async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure>;
 
     /// Gives how many nodes know of the change.
-    async fn edit(&self, name: &str, edit: DatasetEdit) -> Result<u32, Failure>;
+    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure>;
 
     /// The file of a partition, from whoever has it.
     async fn download(&self, partition: PartitionId) -> Result<CopyStream, Failure>;

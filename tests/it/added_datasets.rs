@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use overlay::api::failure::Failure;
 use overlay::client::Client;
-use overlay::client::datasets::UploadCount;
+use overlay::client::datasets::{UploadCount, new_change_id};
 use overlay::datasets::DatasetEntry;
 use overlay::transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadedPiece};
 use overlay_ingest::generate::{GenerateOptions, generate};
@@ -43,7 +43,14 @@ fn made(folder: &Path, name: &str, from: &str, days: u32, seed: u64) -> Made {
 
 fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-    DatasetAddition { name: name.to_owned(), partitions: Vec::new(), tags, team: None, replace: false }
+    DatasetAddition {
+        name: name.to_owned(),
+        partitions: Vec::new(),
+        tags,
+        team: None,
+        replace: false,
+        change: new_change_id().expect("an id"),
+    }
 }
 
 async fn add(client: &Client, made: &Made, addition: DatasetAddition) -> Result<(AddOutcome, UploadCount), Failure> {
@@ -54,7 +61,7 @@ async fn add(client: &Client, made: &Made, addition: DatasetAddition) -> Result<
 }
 
 async fn edit(client: &Client, name: &str, edit: DatasetEdit) -> Result<u32, Failure> {
-    client.at_leader(async |node| node.datasets().edit(name, edit.clone()).await).await
+    client.edit_dataset(name, &edit, new_change_id()?).await
 }
 
 async fn list(client: &Client) -> Vec<(String, DatasetEntry)> {
@@ -177,7 +184,9 @@ async fn an_answer_is_wholly_of_one_version() {
     };
     let changing = async {
         for made in [&other, &one].into_iter().cycle() {
-            let (outcome, _) = add(&cluster.client(), made, addition("fire", &[])).await.expect("added");
+            let (outcome, _) = add(&cluster.client(), made, DatasetAddition { replace: true, ..addition("fire", &[]) })
+                .await
+                .expect("added");
             assert_eq!(outcome.summary.days_replaced, 5);
         }
     };
@@ -315,13 +324,26 @@ async fn what_both_sides_of_a_split_added_stays_until_somebody_decides() {
     until_led_by(&cluster, "E", "DEF").await;
     add(&cluster.client_of("C"), &west, addition("fire", &[])).await.expect("C leads itself");
     add(&cluster.client_of("E"), &east, addition("fire", &[])).await.expect("E leads the others");
+    // Both sides also write one day of another dataset, and disagree about some of its rows.
+    let (ours, theirs) = (made(cluster.folder(), "ours", "20200812", 1, 14), cluster.folder().join("theirs"));
+    let line = |root: &Path| std::fs::read_to_string(root.join("data/20200812/20200812-01.csv")).expect("a file");
+    let first = line(&ours.root).lines().next().expect("a row").to_owned();
+    let moved = format!("\"1.5\",{}", first.split_once(',').expect("fields").1);
+    let other_site = format!("{},\"840\"", first.rsplit_once(',').expect("fields").0);
+    std::fs::create_dir_all(theirs.join("data/20200812")).expect("a directory");
+    std::fs::write(theirs.join("data/20200812/20200812-01.csv"), format!("{moved}\n{other_site}\n")).expect("written");
+    ingest(&theirs, ZONES);
+    let theirs = Made { oracle: Oracle::read(&theirs), root: theirs };
+    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("added");
+    let on_pink = DatasetAddition { team: Some("pink".into()), ..addition("smoke", &[]) };
+    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("added");
     cluster.start_node(&"B".into()).await;
     cluster.start_node(&"A".into()).await;
     until_led_by(&cluster, "A", "ABCDEF").await;
     cluster.until_complete().await;
     let asking = cluster.client();
     until("A knows both", async || match list(&asking).await.len() {
-        2 => Ok(()),
+        4 => Ok(()),
         known => Err(format!("{known} entries")),
     })
     .await;
@@ -331,8 +353,35 @@ async fn what_both_sides_of_a_split_added_stays_until_somebody_decides() {
     check_rows(&asking, "fire@E", &[&east.oracle], "the other").await;
     let hidden = read(&asking, sql("SELECT count(*) FROM fire")).await.err().expect("which one?");
     assert!(hidden.message.contains("fire@"), "{hidden:?}");
-    edit(&asking, "fire", DatasetEdit::Resolve(None)).await.expect("the days of both");
+    edit(&asking, "fire", DatasetEdit::Resolve { keep: None, replace: false }).await.expect("the days of both");
     check_rows(&asking, "fire", &[&west.oracle, &east.oracle], "both").await;
+
+    let resolve = |keep: Option<&str>| DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
+    let refused = edit(&asking, "smoke", resolve(None)).await.expect_err("one row differs");
+    assert_eq!((refused.word(), refused.dates.as_slice()), ("DATASET_CONFLICT", &["20200812".to_owned()][..]));
+    edit(&asking, "smoke", resolve(Some("E"))).await.expect("E decides that row");
+    let merged = read(&asking, sql("SELECT count(*), min(latitude) FROM smoke")).await.expect("a result");
+    assert_eq!(merged.rows, [format!("{}|1.5", ours.oracle.rows.len() + 1)]);
+}
+
+/// The first attempt of each write is committed, but its response never reaches the client.
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_at_the_next_leader_returns_the_original_outcome() {
+    let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
+    let (asking, fire) = (client(&cluster, "ABECDF"), made(cluster.folder(), "fire", "20200818", 2, 13));
+    let (adding, rename) = (addition("fire", &[]), DatasetEdit::Rename("smoke".into()));
+    let [renaming, removing] = [(); 2].map(|()| new_change_id().expect("an id"));
+    let (first, _) = add(&asking, &fire, adding.clone()).await.expect("added");
+    asking.edit_dataset("fire", &rename, renaming).await.expect("renamed");
+    asking.edit_dataset("smoke", &DatasetEdit::Remove, removing).await.expect("removed");
+    add(&asking, &fire, addition("smoke", &[])).await.expect("created again");
+    cluster.kill("A");
+
+    assert_eq!(add(&asking, &fire, adding).await.expect("recognised").0.summary, first.summary);
+    asking.edit_dataset("fire", &rename, renaming).await.expect("recognised");
+    asking.edit_dataset("smoke", &DatasetEdit::Remove, removing).await.expect("recognised");
+    let names: Vec<String> = list(&asking).await.into_iter().map(|(name, _)| name).collect();
+    assert_eq!(names, ["smoke"], "no write is applied twice");
 }
 
 /// What `export` writes is what the nodes have, and can be read as a cache.

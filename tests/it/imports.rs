@@ -28,7 +28,7 @@ const SEES: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("client", &["api", "columnar", "delivery", "routing", "transport"]),
+    ("client", &["api", "columnar", "datasets", "delivery", "routing", "transport"]),
     ("cluster", &["routing"]),
     ("columnar", &[]),
     ("config", &["cluster", "delivery", "routing", "scheduling"]),

@@ -188,10 +188,10 @@ pub struct DatasetAddArgs {
     /// Whose nodes hold it [default: the dates decide, as in the configuration]
     #[arg(long)]
     pub team: Option<String>,
-    /// Remove the days that DIR does not have; else they stay
+    /// Remove all rows that DIR does not have
     #[arg(long)]
     pub replace: bool,
-    /// Go on, and add what changes in DIR once nothing was written for a moment
+    /// Keep running, and add each new or changed file once it has been unmodified for 4 seconds
     #[arg(long)]
     pub watch: bool,
 }

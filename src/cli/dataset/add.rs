@@ -1,5 +1,6 @@
-//! `overlay dataset add`: reads a folder, sends what the overlay lacks of it, and makes a data set of it.
+//! `overlay dataset add`: parses a directory, uploads the partitions that the cluster lacks, and writes them to a dataset.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,150 +18,191 @@ use super::super::error::{CliError, Exit};
 use super::super::table::{bytes, grouped};
 use super::super::target;
 use super::failed;
+use super::watch::{FinishedFiles, POLL_INTERVAL};
 use crate::client::Client;
-use crate::client::datasets::UploadCount;
+use crate::client::datasets::{UploadCount, new_change_id};
 use crate::node::os;
 use crate::routing::Team;
 use crate::transport::services::{AddOutcome, DatasetAddition};
 
-/// How often a watched folder is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// For how long nothing may change in it before it is read: whoever writes a file does so for a moment.
-const QUIET: Duration = Duration::from_secs(4);
+/// How long `--watch` waits after a failed write.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Skipped files that are named individually.
+const SKIPPED_FILES_SHOWN: usize = 10;
 /// By how much reading gives way, in steps of niceness: as much as scans do.
 const READING_GIVES_WAY: i32 = 10;
 /// Where the cache is, below the folder. Not that of nodes which may serve the same files: there days are named after
 /// their data set, here after their content alone, so that the same files are the same days wherever they lie.
 const CACHE: &str = ".overlay-added";
 
-/// Names, sizes and times of a data set's files.
-type SourceFiles = Vec<(String, u64, i64)>;
-
-/// Adds it once, or with `--watch` whenever it has changed.
+/// Adds the directory once, or with `--watch` whenever files in it are finished.
 pub async fn run(common: &Common, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
-    if !arguments.watch {
-        return add(common, client, &arguments).await;
+    // An export is complete and does not change.
+    if arguments.watch && Cache::open(&arguments.folder).is_err() {
+        return watch(common, client, &arguments).await;
     }
+    let directory = arguments.folder.clone();
+    let source = read(move || Source::open(&directory)).await?;
+    let partitions = source.partitions().map(|entry| entry.id).collect();
+    write(common, client, &arguments, &source, partitions, arguments.replace).await
+}
+
+/// Runs until it is interrupted. Errors are printed and the write is retried.
+async fn watch(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
     eprintln!("watching {}; Ctrl-C ends it", arguments.folder.display());
+    let (mut files, mut added, mut last_error) = (FinishedFiles::default(), BTreeSet::new(), String::new());
     loop {
-        let files = files_of(&arguments.folder);
-        let added = add(common, client, &arguments).await;
-        // What goes wrong once may go well the next time: a file is half written, a node starts again.
-        if let Err(error) = &added {
+        let written = match files.poll(&arguments.folder, Instant::now()) {
+            Ok(Some(dataset)) => write_finished(common, client, arguments, dataset, &mut files, &mut added).await,
+            Ok(None) => Ok(()),
+            Err(error) if error.to_string() == last_error => Ok(()),
+            Err(error) => {
+                last_error = error.to_string();
+                Err(unreadable(&error))
+            }
+        };
+        if let Err(error) = &written {
             error.print();
+            files.retry();
         }
-        until_changed(&arguments.folder, files.filter(|_| added.is_ok())).await;
+        tokio::time::sleep(if written.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
     }
 }
 
-/// `None` if there is no data set.
-fn files_of(folder: &Path) -> Option<SourceFiles> {
-    let dataset = Dataset::open(folder).ok()?;
-    let files = dataset.dates(DateRange::ALL).flat_map(|date| dataset.files(date));
-    Some(files.map(|file| (file.path.clone(), file.bytes, file.modified_ns)).collect())
-}
-
-/// Waits until the files are others than these, and have stayed as they are for a moment.
-async fn until_changed(folder: &Path, known: Option<SourceFiles>) {
-    let (mut last, mut since) = (files_of(folder), Instant::now());
-    while since.elapsed() < QUIET || last == known {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        let now = files_of(folder);
-        if now != last {
-            (last, since) = (now, Instant::now());
-        }
+/// Writes the finished files in `dataset`. `added` holds the partitions that earlier calls wrote.
+async fn write_finished(
+    common: &Common,
+    client: &Client,
+    arguments: &DatasetAddArgs,
+    dataset: Dataset,
+    files: &mut FinishedFiles,
+    added: &mut BTreeSet<PartitionId>,
+) -> Result<(), CliError> {
+    let source = read(move || Source::parse(dataset)).await?;
+    // A file that was reopened while it was parsed may end in the middle of a row.
+    let modified = files.modified_dates(&arguments.folder).map_err(|error| unreadable(&error))?;
+    // Replacing would remove the rows of every file that is not part of this write.
+    let replace = arguments.replace && files.are_all_finished() && modified.is_empty() && source.skipped().is_empty();
+    let stable = source.partitions().map(|entry| entry.id).filter(|id| !modified.contains(&id.date));
+    let stable: BTreeSet<PartitionId> = stable.collect();
+    let partitions: Vec<PartitionId> = stable.iter().filter(|id| replace || !added.contains(id)).copied().collect();
+    if partitions.is_empty() {
+        source.report_problems(&arguments.folder);
+    } else {
+        write(common, client, arguments, &source, partitions, replace).await?;
     }
+    *added = stable;
+    Ok(())
 }
 
-async fn add(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
-    let folder = arguments.folder.clone();
+async fn read(parse: impl FnOnce() -> Result<Source, Error> + Send + 'static) -> Result<Source, CliError> {
     let reading = move || {
         // Nodes of this machine, and those who ask them, come first. Threads that are started from here do the same.
         os::give_way(READING_GIVES_WAY);
-        SourceFolder::read(&folder)
+        parse()
     };
     let read = tokio::task::spawn_blocking(reading).await;
     let read = read.map_err(|error| CliError::caused(Exit::FAILED, "reading the folder was interrupted", &error))?;
-    let source = read.map_err(|error| {
-        let shown = CliError::of(Exit::FAILED, &error);
-        match error.hint() {
-            Some(hint) => shown.hint(hint),
-            None => shown,
-        }
-    })?;
-    let why = format!("`overlay-ingest {}` says why", arguments.folder.display());
-    if source.days.is_empty() || (arguments.replace && !source.unusable.is_empty()) {
-        let what = format!("nothing was added: no row could be taken of the files of {}", source.unusable.join(" "));
-        return Err(CliError::new(Exit::FAILED, what).hint(why));
+    read.map_err(|error| unreadable(&error))
+}
+
+fn unreadable(error: &Error) -> CliError {
+    let shown = CliError::of(Exit::FAILED, error);
+    match error.hint() {
+        Some(hint) => shown.hint(hint),
+        None => shown,
+    }
+}
+
+async fn write(
+    common: &Common,
+    client: &Client,
+    arguments: &DatasetAddArgs,
+    source: &Source,
+    partitions: Vec<PartitionId>,
+    replace: bool,
+) -> Result<Exit, CliError> {
+    let has_problems = source.report_problems(&arguments.folder);
+    if partitions.is_empty() {
+        return Err(CliError::new(Exit::FAILED, "nothing was added: no file has a valid row"));
+    }
+    if replace && !source.skipped().is_empty() {
+        let error =
+            CliError::new(Exit::FAILED, "nothing was added: --replace would remove the rows of the skipped files");
+        return Err(error.hint("repair or delete those files, or omit --replace"));
     }
     let addition = DatasetAddition {
         name: arguments.name.clone(),
-        partitions: source.days,
+        partitions,
         tags: arguments.tags.iter().cloned().collect(),
         team: arguments.team.as_deref().map(Team::from),
-        replace: arguments.replace,
+        replace,
+        change: new_change_id().map_err(failed(client))?,
     };
     let (sent, begun) = (UploadCount::default(), Instant::now());
-    let outcome = client.add_dataset(&Arc::new(source.cache), addition, &sent).await.map_err(failed(client))?;
+    let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(failed(client))?;
     report(&arguments.name, &outcome, &sent, begun.elapsed(), &target::config_flag(common));
-    if !source.unusable.is_empty() {
-        eprintln!("left out, as no row could be taken of their files: {}; {why}", source.unusable.join(" "));
-    }
-    if source.rejected > 0 {
-        eprintln!("rows that were rejected: {}; {why}", grouped(source.rejected));
-    }
-    // As `overlay-ingest` has it.
-    Ok(if source.unusable.is_empty() && source.rejected == 0 { Exit::OK } else { Exit::PARTIAL })
+    Ok(if has_problems { Exit::PARTIAL } else { Exit::OK })
 }
 
-/// What a folder has to give.
-struct SourceFolder {
-    cache: Cache,
-    /// Those that have rows, or no files that could not be taken.
-    days: Vec<PartitionId>,
-    /// The other ones, YYYYMMDD. They take no day's place that is there.
-    unusable: Vec<String>,
-    rejected: u64,
-    /// Where the cache is, if the folder cannot be written to.
-    _elsewhere: Option<TempDir>,
+/// The parsed contents of a directory.
+struct Source {
+    cache: Arc<Cache>,
+    /// Holds the cache if the directory is read-only.
+    _temporary: Option<TempDir>,
 }
 
-impl SourceFolder {
-    /// Reads the CSV files, or what was exported.
-    fn read(folder: &Path) -> Result<SourceFolder, Error> {
-        match Cache::open(folder) {
-            Ok(cache) => return Ok(SourceFolder::of(cache, None)),
-            Err(error) if !error.is_absence() => return Err(error),
-            Err(_) => {}
+impl Source {
+    /// Opens an export, or parses CSV files.
+    fn open(directory: &Path) -> Result<Source, Error> {
+        match Cache::open(directory) {
+            Ok(cache) => Ok(Source { cache: Arc::new(cache), _temporary: None }),
+            Err(error) if error.is_absence() => Source::parse(Dataset::open(directory)?),
+            Err(error) => Err(error),
         }
-        let dataset = Dataset::open(folder)?.named(ADDED);
+    }
+
+    fn parse(dataset: Dataset) -> Result<Source, Error> {
+        let dataset = dataset.named(ADDED);
         match cached(&dataset, &dataset.root.join(CACHE)) {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
-                let elsewhere = tempfile::tempdir();
                 let path = std::env::temp_dir();
-                let elsewhere = elsewhere.map_err(|source| Error::Io { action: "make a folder in", path, source })?;
-                Ok(SourceFolder::of(cached(&dataset, elsewhere.path())?, Some(elsewhere)))
+                let temporary =
+                    tempfile::tempdir().map_err(|source| Error::Io { action: "make a folder in", path, source })?;
+                Ok(Source { cache: Arc::new(cached(&dataset, temporary.path())?), _temporary: Some(temporary) })
             }
-            cache => Ok(SourceFolder::of(cache?, None)),
+            cache => Ok(Source { cache: Arc::new(cache?), _temporary: None }),
         }
     }
 
-    fn of(cache: Cache, elsewhere: Option<TempDir>) -> SourceFolder {
-        let manifest = cache.manifest();
-        let is_unusable = |entry: &&PartitionEntry| {
-            let is_refused = entry.sources.iter().any(|source| source.refused.is_some());
-            is_refused || (entry.rows == 0 && entry.sources.iter().any(|source| source.rejected > 0))
-        };
-        let (unusable, usable): (Vec<_>, Vec<_>) = manifest.partitions.iter().partition(is_unusable);
-        SourceFolder {
-            days: usable.iter().map(|entry| entry.id).collect(),
-            unusable: unusable.iter().map(|entry| entry.id.date.to_string()).collect(),
-            rejected: manifest.rejects.as_ref().map_or(0, |rejects| rejects.rows),
-            cache,
-            _elsewhere: elsewhere,
+    /// Returns the partitions that have rows.
+    fn partitions(&self) -> impl Iterator<Item = &PartitionEntry> {
+        self.cache.manifest().partitions.iter().filter(|entry| entry.rows > 0)
+    }
+
+    /// Returns the path of each file without a valid row, and the reason.
+    fn skipped(&self) -> Vec<(&str, &'static str)> {
+        let manifest = self.cache.manifest();
+        let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
+        let skipped = files.filter(|file| file.ok == 0);
+        skipped.map(|file| (file.path.as_str(), file.refused.map_or("no valid row", |why| why.name()))).collect()
+    }
+
+    /// Prints the skipped files and the number of rejected rows. Returns whether there were any.
+    fn report_problems(&self, directory: &Path) -> bool {
+        let skipped = self.skipped();
+        for (path, reason) in skipped.iter().take(SKIPPED_FILES_SHOWN) {
+            eprintln!("skipped {}: {reason}", directory.join(path).display());
         }
+        let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
+        let has_problems = !skipped.is_empty() || rejected > 0;
+        if has_problems {
+            let (files, rows, directory) = (skipped.len(), grouped(rejected), directory.display());
+            eprintln!("{files} files skipped, {rows} rows rejected; run `overlay-ingest {directory}` for details");
+        }
+        has_problems
     }
 }
 
@@ -173,19 +215,16 @@ fn cached(dataset: &Dataset, folder: &Path) -> Result<Cache, Error> {
 fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, flag: &str) {
     let summary = &outcome.summary;
     let (days, rows) = (summary.days, grouped(summary.rows));
+    let [inserted, updated, unchanged, removed] =
+        [summary.written.inserted, summary.written.updated, summary.written.unchanged, summary.rows_removed()]
+            .map(grouped);
+    let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
+    println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
     if summary.is_unchanged() {
         println!("{name} has all of it already: {days} days, {rows} rows, version {}", summary.version);
         return;
     }
-    let changes =
-        [(summary.days_added, "added"), (summary.days_replaced, "replaced"), (summary.days_removed, "removed")];
-    let changes = changes.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
-    let difference = summary.rows as i128 - summary.rows_before as i128;
-    println!(
-        "{name} is at version {}: days {}; {days} days, {rows} rows ({difference:+})",
-        summary.version,
-        changes.collect::<Vec<_>>().join(", "),
-    );
+    println!("{name} is at version {}: {days} days, {rows} rows", summary.version);
     if outcome.nodes_told == 1 && outcome.copies > 0 {
         eprintln!("no other node has heard of it yet; look with `overlay{flag} status`");
     }

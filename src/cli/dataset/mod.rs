@@ -2,6 +2,7 @@
 
 mod add;
 mod export;
+mod watch;
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,8 @@ use super::table::{TextTable, bytes, grouped};
 use super::target;
 use crate::api::failure::Failure;
 use crate::client::Client;
-use crate::datasets::{DatasetEntry, DatasetVersion};
-use crate::routing::NodeId;
+use crate::client::datasets::new_change_id;
+use crate::datasets::{DatasetEntry, DatasetVersion, side_names};
 use crate::transport::services::DatasetEdit;
 
 /// Data sets with what is known of each.
@@ -59,9 +60,8 @@ pub fn run(common: &Common, command: DatasetCommand) -> Result<Exit, CliError> {
                 let (added, removed) = (BTreeSet::new(), tags.into_iter().collect());
                 edit(&client, &name, DatasetEdit::Tag { added, removed }, "untagged").await
             }
-            DatasetCommand::Resolve { name, keep } => {
-                let keep = keep.map(|node| NodeId::from(node.as_str()));
-                edit(&client, &name, DatasetEdit::Resolve(keep), "resolved").await
+            DatasetCommand::Resolve { name, keep, replace } => {
+                edit(&client, &name, DatasetEdit::Resolve { keep, replace }, "resolved").await
             }
         }
     };
@@ -77,8 +77,8 @@ async fn entries(client: &Client) -> Result<NamedEntries, CliError> {
 }
 
 async fn edit(client: &Client, name: &str, edit: DatasetEdit, what: &str) -> Result<Exit, CliError> {
-    let edited = client.at_leader(async |node| node.datasets().edit(name, edit.clone()).await).await;
-    let nodes = edited.map_err(failed(client))?;
+    let change = new_change_id().map_err(failed(client))?;
+    let nodes = client.edit_dataset(name, &edit, change).await.map_err(failed(client))?;
     println!("{name} {what}; {nodes} nodes know of it");
     Ok(Exit::OK)
 }
@@ -145,11 +145,13 @@ fn list(entries: &NamedEntries, format: ListFormat, none: &str) -> Result<Exit, 
     if format == ListFormat::Csv {
         println!("name,days,from,to,rows,csv_bytes,version,tags,changed_by");
     }
-    for (name, entry) in entries {
+    let datasets = entries.chunk_by(|one, next| one.0 == next.0);
+    let sides = datasets.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
+    for ((name, entry), side) in entries.iter().zip(sides) {
         let by = &entry.changed_by;
         let Some(version) = entry.current() else {
             table.row(vec![
-                format!("{name}@{by}"),
+                format!("{name}@{side}"),
                 "removed".into(),
                 String::new(),
                 String::new(),
@@ -159,7 +161,7 @@ fn list(entries: &NamedEntries, format: ListFormat, none: &str) -> Result<Exit, 
             ]);
             continue;
         };
-        let shown = if is_several(name) { format!("{name}@{by}") } else { name.clone() };
+        let shown = if is_several(name) { format!("{name}@{side}") } else { name.clone() };
         let count = version.partitions.len();
         if format == ListFormat::Csv {
             let (from, to) =

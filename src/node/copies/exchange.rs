@@ -80,6 +80,14 @@ impl CopyExchange {
     }
 
     async fn own(&self, request: FetchRequest, permit: Permit) -> Result<CopyStream, Failure> {
+        if request.confirm_only {
+            // A node that has stopped serving a partition may be about to delete it, and must not vouch for it.
+            let is_served = || self.node.membership.holders(&request.partition).contains(self.node.me());
+            return match self.verify(request.partition).await > 0 && is_served() {
+                true => Ok(stream::empty().boxed()),
+                false => Err(self.no_copy("it has no valid replica in service")),
+            };
+        }
         // The permit goes with the work, which goes on when whoever asked has lost patience.
         let (copy, permit) = self.copy_here(request.partition, permit).await?;
         let copy = copy.ok_or_else(|| self.no_copy("it is not here"))?;
@@ -101,12 +109,54 @@ impl CopyExchange {
         Ok((copy.map_err(|error| self.no_copy(&error.to_string()))?, permit))
     }
 
-    /// For a client: the copy of whoever has it.
+    /// Streams a partition to a client.
     pub async fn hand_out(&self, id: PartitionId) -> Result<CopyStream, Failure> {
-        match self.copy_here(id, self.permit(&self.downloaded)?).await? {
-            (Some(copy), permit) => Ok(self.in_pieces(copy, 0, permit)),
-            (None, permit) => Ok(self.in_pieces(self.fetch(id).await?, 0, permit)),
+        let (copy, permit) = self.read_with(id, self.permit(&self.downloaded)?).await?;
+        Ok(self.in_pieces(copy, 0, permit))
+    }
+
+    /// Reads a partition from this node's disk, or else from another node.
+    pub async fn read(&self, id: PartitionId) -> Result<PartitionCopy, Failure> {
+        // Writes read one partition at a time, and must not wait for clients that download.
+        self.read_with(id, self.permit(&Arc::default())?).await.map(|(copy, _)| copy)
+    }
+
+    async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionCopy, Permit), Failure> {
+        match self.copy_here(id, permit).await? {
+            (Some(copy), permit) => Ok((copy, permit)),
+            (None, permit) => Ok((self.fetch(id).await?, permit)),
         }
+    }
+
+    /// Returns whether a partition is placed on enough nodes and each has just verified its replica on disk.
+    /// Announcements are not evidence enough: they can be seconds old, and do not show a damaged file.
+    pub async fn is_confirmed_at_holders(&self, id: PartitionId) -> bool {
+        let (membership, me) = (&self.node.membership, self.node.me());
+        let holders = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
+        let Some(holders) = holders.filter(|holders| membership.is_held_by_all(&id, holders)) else { return false };
+        if holders.len() < membership.replicas_required(&holders[0]) {
+            return false;
+        }
+        let graph = membership.with_announcements(|said| said.graph());
+        for holder in &holders {
+            let path = match holder == me {
+                true => Path::try_from(vec![me.clone()]).ok(),
+                false => shortest(&graph, me, holder, &|_| false, &BTreeSet::new()),
+            };
+            let Some(path) = path else { return false };
+            if self.give(FetchRequest { path, partition: id, offset: 0, confirm_only: true }).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether this node may delete its replica. It must have stopped serving the partition before it asks the
+    /// holders, so two nodes that follow different placements cannot each rely on the other's replica.
+    pub async fn is_spare(&self, id: PartitionId) -> bool {
+        let membership = &self.node.membership;
+        let is_released = || membership.is_held_elsewhere(&id) && !membership.holders(&id).contains(self.node.me());
+        is_released() && self.is_confirmed_at_holders(id).await && is_released()
     }
 
     fn in_pieces(&self, copy: PartitionCopy, offset: u64, permit: Permit) -> CopyStream {
@@ -206,8 +256,7 @@ impl CopyExchange {
         let last = |why| self.node.fail(Reason::NoCopy, format!("this copy of {id} may be the last, and stays: {why}"));
         let theirs = self.fetch(id).await.map_err(last)?;
         // Two holders that are told at the same time have each seen the other's.
-        let membership = &self.node.membership;
-        let is_spare = membership.is_held_elsewhere(&id) && !membership.holders(&id).contains(self.node.me());
+        let is_spare = self.is_spare(id).await;
         let done = self
             .threads
             .blocking(move || if is_spare { data.copies().remove(&id) } else { data.copies().keep(&theirs) });
@@ -262,7 +311,7 @@ impl CopyExchange {
         let next = path.next_after(self.node.me()).ok_or_else(|| self.no_copy("the path ends here"))?;
         let link = self.links.get(next).ok_or_else(|| self.node.fail(Reason::NoLink, format!("no link to {next}")))?;
         let offset = received.as_ref().map_or(0, |received| received.file.len() as u64);
-        let request = FetchRequest { path: path.clone(), partition: id, offset };
+        let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
         let mut pieces = link.fetch(request, PIECE_TIMEOUT).await?;
         while let Some(piece) = pieces.next().await {
             let CopyPiece { head, file } = piece?;

@@ -1,8 +1,10 @@
 //! Keeps a copy of everything that this node holds, and reads each again from time to time.
 //!
 //! A partition is held before it is copied: what was just loaded answers at once, and the disk has time. A copy that is
-//! damaged is set aside and made again, from this host's files or from another node. One that this node does not hold
-//! any more goes once all hold the partition that should.
+//! damaged is set aside and made again, from this host's files or from another node.
+//!
+//! Invariant: a replica is deleted only after enough other nodes have confirmed theirs, or after every member has stored a
+//! catalog that does not refer to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,16 +21,15 @@ use super::exchange::CopyExchange;
 use super::scrubber::Scrubber;
 use crate::engine::storage::store::{PartitionStorage, Store};
 use crate::routing::announcements::NodeState;
-use crate::routing::placement::Placement;
 
 /// How often it is looked at whether something is to be done.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long copies are kept that are of no data set: queries that began before may read them, and a Leader that has only
-/// just begun may not know of all data sets yet.
-const REMOVED_KEPT: Duration = Duration::from_secs(60);
-/// The same of those that this node never saw in a data set: the Leader that took it may be cut off, and the only one to
-/// know.
-const UNKNOWN_KEPT: Duration = Duration::from_secs(3600);
+/// How long a partition is still served after its removal from the catalog, for queries that began earlier.
+const SERVED_AFTER_REMOVAL: Duration = Duration::from_secs(60);
+/// The same for a partition that this process never saw in the catalog: it belongs to a write that may be repeated.
+const SERVED_WITHOUT_DATASET: Duration = Duration::from_secs(3600);
+/// How much longer its file is retained. A Leader may have seen it served and be adding it to a dataset again.
+const DELETION_DELAY: Duration = Duration::from_secs(10);
 
 struct Keeper {
     exchange: Arc<CopyExchange>,
@@ -67,7 +68,7 @@ pub async fn keep_copies(exchange: Arc<CopyExchange>, store: Arc<Store>, data: A
         // What is to be loaded is needed sooner.
         if keeper.membership.node_state().0 == NodeState::Ready {
             keeper.copy_held().await;
-            keeper.drop_unneeded();
+            keeper.drop_unneeded().await;
             keeper.drop_removed();
             keeper.read_again().await;
         }
@@ -128,11 +129,13 @@ impl Keeper {
         wanted.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_damaged(id)).collect()
     }
 
-    fn drop_unneeded(&self) {
-        for id in self.data.copies().ids() {
-            // As it is now: the loader may just take it up again.
-            let Some(placement) = self.membership.placement() else { return };
-            if !self.is_elsewhere(&placement, &id) || self.store.find(&id).is_some() {
+    /// Deletes replicas that were moved to other nodes or superseded by a new ingest.
+    async fn drop_unneeded(&self) {
+        let begun = Instant::now();
+        for id in self.data.copies().ids().into_iter().take_while(|_| begun.elapsed() < LOOK_INTERVAL) {
+            // The loader may take the partition up again while the holders are asked.
+            let is_idle = || self.store.find(&id).is_none();
+            if !(is_idle() && self.is_elsewhere(id).await && is_idle()) {
                 continue;
             }
             match self.data.copies().remove(&id) {
@@ -142,25 +145,28 @@ impl Keeper {
         }
     }
 
-    /// Gives up what belongs to no data set any more that was added, nor is on its way into one.
+    /// Stops serving partitions that no added dataset refers to, and later deletes them. While any member is
+    /// unreachable the files are retained, because its catalog may refer to them.
     fn drop_removed(&mut self) {
         let Some(placement) = self.membership.placement() else { return };
-        let catalog = self.membership.catalog();
-        let is_known = |id: &PartitionId| placement.added.contains(id) || catalog.entry(id).is_some();
-        let added = self.data.copies().added();
-        let is_removed = |id: &&PartitionId| !is_known(id) && !placement.holders.contains_key(*id);
-        let removed: Vec<PartitionId> = added.iter().filter(is_removed).copied().collect();
-        self.removed.retain(|id, _| removed.contains(id));
-        self.seen = added.into_iter().filter(|id| self.seen.contains(id) || catalog.entry(id).is_some()).collect();
+        let (added, referenced) = (self.data.copies().added(), self.membership.datasets().referenced_partitions());
+        let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.holders.contains_key(id);
+        let removed: Vec<PartitionId> =
+            added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
+        self.removed.retain(|id, _| removed.binary_search(id).is_ok());
+        self.seen = added.into_iter().filter(|id| self.seen.contains(id) || referenced.contains(id)).collect();
+        let is_acknowledged = self.membership.is_catalog_everywhere();
         let mut gave_up = false;
         for id in removed {
-            let patience = if self.seen.contains(&id) { REMOVED_KEPT } else { UNKNOWN_KEPT };
-            if self.removed.entry(id).or_insert_with(Instant::now).elapsed() < patience {
-                continue;
-            }
-            gave_up |= self.store.find(&id).is_some();
-            self.store.remove(&id);
-            if let Err(error) = self.data.copies().remove(&id) {
+            let served_for = if self.seen.contains(&id) { SERVED_AFTER_REMOVAL } else { SERVED_WITHOUT_DATASET };
+            let removed_for = self.removed.entry(id).or_insert_with(Instant::now).elapsed();
+            if removed_for >= served_for && self.store.find(&id).is_some() {
+                self.store.remove(&id);
+                gave_up = true;
+            } else if removed_for >= served_for + DELETION_DELAY
+                && is_acknowledged
+                && let Err(error) = self.data.copies().remove(&id)
+            {
                 tracing::warn!(partition = %id, %error, "a copy of a removed data set cannot be removed");
             }
         }
@@ -170,17 +176,17 @@ impl Keeper {
         }
     }
 
-    /// Whether all hold it that should, and this node is none of them; of a day that was ingested again, its newer
-    /// partition.
-    fn is_elsewhere(&self, placement: &Placement, id: &PartitionId) -> bool {
-        if placement.holders.contains_key(id) {
-            return self.membership.is_held_elsewhere(id);
+    /// Returns whether the holders of a partition, or of the one that superseded it, have confirmed their replicas.
+    async fn is_elsewhere(&self, id: PartitionId) -> bool {
+        let catalog = self.membership.catalog();
+        if catalog.entry(&id).is_some() {
+            return self.exchange.is_spare(id).await;
         }
-        let (catalog, dataset) = (self.membership.catalog(), self.data.dataset_of_copy(id));
-        let manifest = dataset.and_then(|dataset| dataset.of(catalog.manifests()));
-        let newer = manifest.and_then(|manifest| manifest.partitions.get(&id.date)).map(|entry| entry.known.id);
-        let holders = newer.and_then(|newer| Some((newer, placement.holders.get(&newer)?)));
-        holders.is_some_and(|(newer, holders)| self.membership.is_held_by_all(&newer, holders))
+        let manifest = self.data.dataset_of_copy(&id).and_then(|dataset| dataset.of(catalog.manifests()));
+        match manifest.and_then(|manifest| manifest.partitions.get(&id.date)) {
+            Some(newer) => self.exchange.is_confirmed_at_holders(newer.known.id).await,
+            None => false,
+        }
     }
 
     /// Reads the next copy again, if it is time.

@@ -36,6 +36,12 @@ pub(super) struct Neighbor {
     pub(super) unsent: BTreeSet<NodeId>,
     /// The digest of the known list that it was sent last, by origin.
     sent_known: BTreeMap<NodeId, u64>,
+    /// By origin, the last announcement sent over this link, and the last one received. The next one is encoded as its
+    /// difference from it, so that a change to one partition does not resend the lists of all.
+    sent: BTreeMap<NodeId, Announcement>,
+    received: BTreeMap<NodeId, Announcement>,
+    /// When a call to it last failed.
+    pub(super) failed: Option<Moment>,
 }
 
 /// What to send to a neighbour, and how to take it back if that fails.
@@ -50,7 +56,8 @@ impl Membership {
     pub fn outgoing(&self, neighbor: &NodeId) -> Outgoing {
         let mut state = self.lock();
         let state = &mut *state;
-        let mut news = News { from: self.me.clone(), incarnation: state.incarnation, announcements: Vec::new() };
+        let (announcements, bases) = Default::default();
+        let mut news = News { from: self.me.clone(), incarnation: state.incarnation, announcements, bases };
         let mut origins = Vec::new();
         if let Some(entry) = state.neighbors.get_mut(neighbor) {
             for origin in std::mem::take(&mut entry.unsent) {
@@ -58,6 +65,12 @@ impl Membership {
                 let listed = (!announcement.lacks_known()).then_some(announcement.known_digest);
                 if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
                     announcement.known = None;
+                }
+                // A failed exchange is followed by a hello, which clears `sent`.
+                let base = entry.sent.insert(origin.clone(), announcement.clone());
+                if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
+                    news.bases.insert(origin.clone(), base.sequence);
+                    announcement = announcement.toggled(&base);
                 }
                 origins.push((origin, listed));
                 news.announcements.push(announcement);
@@ -96,11 +109,13 @@ impl Membership {
             entry.compare(&state.announcements, answer.digest, now);
             for origin in &answer.wanted {
                 entry.sent_known.remove(origin);
+                entry.sent.remove(origin);
                 // A list that is not here either is passed on when it comes; one that was sent in vain is not the
                 // one that is wanted.
                 let was_left_out = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
                 let is_here = state.announcements.get(origin).is_some_and(|said| said.known.is_some());
-                if is_here && outgoing.news.announcements.iter().any(was_left_out) {
+                let was_difference = outgoing.news.bases.contains_key(origin);
+                if was_difference || is_here && outgoing.news.announcements.iter().any(was_left_out) {
                     entry.unsent.insert(origin.clone());
                 }
             }
@@ -123,6 +138,7 @@ impl Membership {
             entry.process = Some(answer.nonce);
             entry.is_over_unix_socket = answer.is_over_unix_socket;
             entry.sent_known.clear();
+            entry.sent.clear();
             entry.unsent.extend(origins);
         }
     }
@@ -136,6 +152,7 @@ impl Membership {
             if let Some(outgoing) = outgoing {
                 entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
             }
+            entry.failed = Some(now);
             let was_live = entry.heard.is_some();
             if gone || !entry.is_live(now) {
                 entry.heard = None;
@@ -198,6 +215,21 @@ impl Neighbor {
 }
 
 impl MembershipState {
+    /// Decodes an announcement that `sender` encoded relative to the one with the sequence number `base`. Returns `None`
+    /// if that one is not here.
+    pub(super) fn decode(&mut self, sender: &NodeId, said: Announcement, base: Option<&u64>) -> Option<Announcement> {
+        let received = &mut self.neighbors.get_mut(sender)?.received;
+        let said = match (base, received.remove(&said.origin)) {
+            (None, _) => said,
+            (Some(base), Some(last)) if (last.nonce, last.sequence) == (said.nonce, *base) => said.toggled(&last),
+            (Some(_), _) => return None,
+        };
+        if self.announcements.accepts(&said.origin) {
+            received.insert(said.origin.clone(), Announcement { known: None, ..said.clone() });
+        }
+        Some(said)
+    }
+
     /// The neighbours that answer. Not one whose last word is that it reaches this node, while it does not: the link would
     /// count, and with it all that the neighbour and those behind it said long ago.
     pub(super) fn live_links(&self, me: &NodeId, now: Moment) -> Vec<NodeId> {

@@ -6,7 +6,7 @@ use super::Membership;
 use crate::config::join_host_port;
 use crate::routing::adoption::LeaderContact;
 use crate::routing::announcements::{Announcements, NodeState};
-use crate::routing::{Graph, NodeId};
+use crate::routing::{Graph, NodeId, Replicas};
 
 impl Membership {
     /// How this node is, and what it waits for.
@@ -108,6 +108,18 @@ impl Membership {
     pub fn is_held_elsewhere(&self, id: &PartitionId) -> bool {
         let holders = self.placement().and_then(|placement| placement.holders.get(id).cloned());
         holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
+    }
+
+    /// Returns how many nodes must have a partition before a replica of it on `holder`'s team may be deleted.
+    pub fn replicas_required(&self, holder: &NodeId) -> usize {
+        let (members, joined) = (self.topology().data_members(), self.joined());
+        let leaving: Vec<&NodeId> = super::joined::leaving(&joined).collect();
+        let team = members.iter().filter(|(id, team)| members.get(holder) == Some(team) && !leaving.contains(id));
+        match self.config.replicas {
+            Replicas::Count(count) => team.count().min(count as usize),
+            // Requiring every member would let one dead member retain all uploads.
+            Replicas::All => team.count().min(2),
+        }
     }
 
     /// Whether a node is alive, as far as this one heard.

@@ -54,6 +54,7 @@ impl Membership {
         for returned in state.announcements.find_reachable(now) {
             // Others may have started while it was forgotten here.
             state.tell_all_but(&returned, None);
+            state.remember(&returned);
         }
         let topology = self.topology();
         state.liveness.retain(|id, _| topology.members.contains_key(id));

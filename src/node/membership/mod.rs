@@ -3,17 +3,20 @@
 //! Plain synchronous state behind one lock; the tasks in [`super::links`] and [`super::loading`] act on it. It decides
 //! what is news. What this node says of itself is in [`own`], what each neighbour is told in [`exchange`], what there
 //! is and who shall hold it in [`placing`], the data sets that were added in [`datasets`], the nodes that joined in
-//! [`joined`], who is alive in [`liveness`], what was heard in [`heard`],
+//! [`joined`], who is alive in [`liveness`], what was heard in [`heard`], stored partition lists in [`inventories`],
+//! the barrier before queries and writes in [`synchronization`],
 //! what queries see in [`overview`]. Who scans what is decided by `routing`.
 
 pub mod datasets;
 mod exchange;
 mod heard;
+mod inventories;
 pub mod joined;
 mod liveness;
 mod overview;
 mod own;
 mod placing;
+mod synchronization;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
@@ -22,6 +25,7 @@ use std::time::Duration;
 use overlay_ingest::PartitionId;
 use tokio::sync::{Notify, watch};
 
+use super::journal::Journal;
 use super::state_dir::StateDir;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
@@ -40,18 +44,18 @@ use crate::scheduling::executor::Clock;
 use crate::scheduling::guarded_state::GuardedState;
 use crate::transport::services::{News, NewsAnswer};
 
-use datasets::DATASETS_FILE;
+use datasets::Writer;
 use exchange::Neighbor;
+pub use inventories::had_data;
 use joined::JOINED_FILE;
 pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
 use placing::CatalogCache;
+pub use synchronization::AGREEMENT_TIMEOUT;
+use synchronization::Synchronization;
 
 /// How long after its start a node has heard of all who are there.
 pub const STARTUP_GRACE: Duration = Duration::from_secs(5);
-
-const MANIFEST_FILE: &str = "manifest.json";
-const PLACEMENT_FILE: &str = "placement.json";
 
 /// Shared by all tasks of a node.
 pub struct Membership {
@@ -87,7 +91,9 @@ struct MembershipState {
     /// How each member stands, and since when that is its state.
     liveness: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
+    sync: Synchronization,
     stored: StoredManifest,
+    manifest_journal: Journal,
     /// The last catalog that somebody asked for.
     made: Option<CatalogCache>,
     node_state: NodeState,
@@ -99,6 +105,8 @@ struct MembershipState {
     /// Files of partitions of added data sets.
     copies: Arc<Vec<PartitionId>>,
     datasets: Arc<DatasetCatalog>,
+    datasets_journal: Journal,
+    writer: Writer,
     joined: JoinedNodes,
     /// Of both.
     shared_digest: u64,
@@ -108,6 +116,7 @@ struct MembershipState {
     live: LiveLoads,
     neighbors: BTreeMap<NodeId, Neighbor>,
     placement: Option<Arc<Placement>>,
+    placement_journal: Journal,
     /// Since when the members that hold data are away that are. Whoever leads next has to know it too.
     away_since: BTreeMap<NodeId, Moment>,
     /// Those of them that were waited for long enough: others shall take their place.
@@ -128,12 +137,6 @@ pub struct ProcessFacts {
     pub cores: u32,
 }
 
-/// Whether this node has told before, in the same cluster, which days it has.
-pub fn had_data(state_dir: &StateDir, me: &NodeId) -> Result<bool, super::state_dir::StateError> {
-    let stored: Option<StoredManifest> = state_dir.load(MANIFEST_FILE)?;
-    Ok(stored.is_some_and(|stored| stored.known_by(me).is_some()))
-}
-
 impl Membership {
     /// The state at the start of a process: what the folder remembers, nobody heard. `list` gives the days that this
     /// node has, and is given those that it told of last.
@@ -146,9 +149,9 @@ impl Membership {
         ProcessFacts { nonce, address, gossip_port, cores }: ProcessFacts,
     ) -> Result<Membership, super::state_dir::StateError> {
         let incarnation = state_dir.next_incarnation()?;
-        let stored: StoredManifest = state_dir.load(MANIFEST_FILE)?.unwrap_or_default();
-        let placement: Option<Arc<Placement>> = state_dir.load::<Placement>(PLACEMENT_FILE)?.map(Arc::new);
-        let datasets: DatasetCatalog = state_dir.load_own(DATASETS_FILE)?.unwrap_or_default();
+        let (manifest_journal, stored) = inventories::open_manifest(&state_dir)?;
+        let (placement_journal, placement) = placing::open_placement(&state_dir)?;
+        let (datasets_journal, datasets) = datasets::open_datasets(&state_dir)?;
         let joined: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
         let topology = joined.within(&config.topology(), 0);
         let holds_data = topology.holds_data(&me);
@@ -164,7 +167,9 @@ impl Membership {
             verdicts: BTreeMap::new(),
             liveness: BTreeMap::new(),
             unlinked: UnlinkedNodes::default(),
+            sync: Synchronization::new(nonce, now),
             stored,
+            manifest_journal,
             made: None,
             node_state: if holds_data { NodeState::Waiting } else { NodeState::Ready },
             known_digest: known.as_ref().filter(|_| holds_data).map_or(UNLISTED, |known| known_digest(known)),
@@ -175,12 +180,15 @@ impl Membership {
             copies: Arc::default(),
             shared_digest: digest_of(&datasets, &joined),
             datasets: Arc::new(datasets),
+            datasets_journal,
+            writer: Writer { number: nonce, last_proposal: None },
             joined,
             preparing: None,
             disk_bytes_free: 0,
             live: LiveLoads::default(),
             neighbors: neighbors.into_iter().map(|id| (id, Neighbor::default())).collect(),
             placement: placement.clone(),
+            placement_journal,
             away_since: BTreeMap::new(),
             gone: BTreeSet::new(),
             refusal: None,
@@ -289,6 +297,9 @@ impl Membership {
         if let Some(placement) = said.and_then(|said| said.placement.clone()) {
             self.adopt_placement(state, placement);
         }
+        if id == self.me && !self.is_leader() {
+            state.sync.begin_term();
+        }
         let leader = NodeInstance { id, incarnation };
         self.leadership.send_if_modified(|before| {
             if before.id != leader.id {
@@ -320,9 +331,13 @@ impl Membership {
                 let message = format!("{} has no link to {}", self.me, news.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).at(&self.me));
             };
-            let mut remembered = false;
             for announcement in news.announcements {
-                let (origin, number) = (announcement.origin.clone(), announcement.number());
+                let origin = announcement.origin.clone();
+                let Some(announcement) = state.decode(&news.from, announcement, news.bases.get(&origin)) else {
+                    wanted.push(origin);
+                    continue;
+                };
+                let number = announcement.number();
                 let received = state.announcements.receive(announcement, now);
                 if state.announcements.get(&origin).is_some_and(Announcement::lacks_known) {
                     wanted.push(origin.clone());
@@ -331,7 +346,7 @@ impl Membership {
                     Novelty::Fresh | Novelty::NeedsKnown => {
                         fresh = true;
                         state.tell_all_but(&origin, Some(&news.from));
-                        remembered |= state.remember(&origin);
+                        state.remember(&origin);
                     }
                     Novelty::Impostor { incarnation } => {
                         state.incarnation = incarnation + 1;
@@ -347,21 +362,13 @@ impl Membership {
                     Novelty::Stale | Novelty::Unconfigured => {}
                 }
             }
-            if fresh {
-                self.review(&mut state, now);
-            }
-            if remembered {
-                self.store_manifest(&state);
-            }
             (state.incarnation, is_back)
         };
         if raised {
             self.raise_incarnation(incarnation);
         }
-        if is_back || (fresh && self.is_leader() && self.replace_placement()) {
+        if is_back || fresh {
             self.announce_self();
-        } else if fresh {
-            self.bump();
         }
         Ok(NewsAnswer { wanted, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
     }
@@ -387,14 +394,6 @@ impl Membership {
         if let Some(incarnation) = raised {
             self.raise_incarnation(incarnation);
         }
-    }
-}
-
-impl MembershipState {
-    /// Keeps what a node now says of its partitions; gives whether that is to be stored.
-    fn remember(&mut self, origin: &NodeId) -> bool {
-        // A list that is not here yet must not replace one that is.
-        self.announcements.get(origin).is_some_and(|said| !said.lacks_known() && self.stored.replace(said))
     }
 }
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use overlay_ingest::PartitionId;
 
-use super::Membership;
+use super::{Membership, MembershipState};
 use crate::engine::storage::store::Store;
+use crate::moment::Moment;
+use crate::routing::Placement;
 use crate::routing::announcements::{Announcement, Load, NodeState};
 use crate::routing::known::{KnownPartition, PartitionStats, UNLISTED, known_digest};
 
@@ -17,45 +19,55 @@ impl Membership {
         {
             let mut state = self.lock();
             self.review(&mut state, now);
-            match self.is_leader() {
-                true => self.place(&mut state, now),
-                false => self.note_absence(&mut state, now),
-            }
-            let links = state.live_links(&self.me, now);
-            let own = Announcement {
-                origin: self.me.clone(),
-                incarnation: state.incarnation,
-                sequence: state.sequence,
-                nonce: self.nonce,
-                state: state.node_state,
-                address: Arc::clone(&self.address),
-                gossip_port: self.gossip_port,
-                socket_links: links.iter().filter(|id| state.neighbors[*id].is_over_unix_socket).cloned().collect(),
-                links,
-                known_digest: state.known_digest,
-                known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),
-                holds: Arc::clone(&state.holds),
-                on_disk: Arc::clone(&state.on_disk),
-                quarantined: Arc::clone(&state.quarantined),
-                copies: Arc::clone(&state.copies),
-                shared_digest: state.shared_digest,
-                load: Load { capacity: self.cores, ..Load::default() },
-                disk_bytes_free: state.disk_bytes_free,
-                placement: if self.is_leader() { state.placement.clone() } else { None },
-            };
-            if state.announcements.get(&self.me) != Some(&own) {
-                state.sequence += 1;
-                let own = Announcement { sequence: state.sequence, ..own };
-                if state.stored.replace(&own) {
-                    self.store_manifest(&state);
-                }
-                state.announcements.announce(own, now);
-                state.tell_all_but(&self.me, None);
-                // Its links may be others.
-                self.review(&mut state, now);
+            self.announce_once(&mut state, now);
+            // The announcement may have changed this node's links, and with them its Leader.
+            let report = self.sync_report(&state);
+            if state.announcements.get(&self.me).is_some_and(|own| own.sync != report) {
+                self.announce_once(&mut state, now);
             }
         }
         self.bump();
+    }
+
+    fn announce_once(&self, state: &mut MembershipState, now: Moment) {
+        self.act_on_agreement(state, now);
+        // A placement computed from an outdated catalog would move partitions for nothing.
+        match self.is_leader() && state.sync.is_synchronized(now) {
+            true => self.place(state, now),
+            false => self.note_absence(state, now),
+        }
+        let is_own =
+            |placement: &Arc<Placement>| placement.leader == self.me && placement.incarnation == state.incarnation;
+        let links = state.live_links(&self.me, now);
+        let own = Announcement {
+            origin: self.me.clone(),
+            incarnation: state.incarnation,
+            sequence: state.sequence,
+            nonce: self.nonce,
+            state: state.node_state,
+            address: Arc::clone(&self.address),
+            gossip_port: self.gossip_port,
+            socket_links: links.iter().filter(|id| state.neighbors[*id].is_over_unix_socket).cloned().collect(),
+            links,
+            known_digest: state.known_digest,
+            known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),
+            holds: Arc::clone(&state.holds),
+            on_disk: Arc::clone(&state.on_disk),
+            quarantined: Arc::clone(&state.quarantined),
+            copies: Arc::clone(&state.copies),
+            shared_digest: state.shared_digest,
+            load: Load { capacity: self.cores, ..Load::default() },
+            disk_bytes_free: state.disk_bytes_free,
+            placement: state.placement.clone().filter(|placement| self.is_leader() && is_own(placement)),
+            sync: self.sync_report(state),
+        };
+        if state.announcements.get(&self.me) != Some(&own) {
+            state.sequence += 1;
+            state.announcements.announce(Announcement { sequence: state.sequence, ..own }, now);
+            state.remember(&self.me);
+            state.tell_all_but(&self.me, None);
+            self.review(state, now);
+        }
     }
 
     /// This node holds what is in the store from now on.

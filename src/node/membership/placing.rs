@@ -8,22 +8,33 @@ use std::time::Duration;
 use overlay_ingest::PartitionId;
 
 use super::joined::leaving;
-use super::{MANIFEST_FILE, Membership, MembershipState, PLACEMENT_FILE, STARTUP_GRACE};
+use super::{Membership, MembershipState, STARTUP_GRACE};
 use crate::datasets::DatasetCatalog;
 use crate::leader::catalog::Catalog;
 use crate::leader::manifest::ExpectedData;
 use crate::moment::Moment;
+use crate::node::journal::Journal;
+use crate::node::state_dir::{StateDir, StateError};
 use crate::routing::known::KnownPartition;
 use crate::routing::placement::{Placement, PlacementInput, ToPlace, place};
 use crate::routing::{NodeId, Topology};
 
-/// How long the Leader waits for members that never spoke before it places what is known: long enough for processes
-/// started together, short enough to serve what there is.
-const FIRST_PLACEMENT_GRACE: Duration = Duration::from_secs(5);
+const PLACEMENT_FILE: &str = "placement.json";
 
 /// How much longer a member is waited for that is alive, while no link leads to it: it is busy as a rule, and copies would
 /// be made in vain. Not for ever, since nobody can ask it.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(30);
+
+/// Reads the last placement. Its journal records differences; see [`Placement::toggled`].
+pub(super) fn open_placement(state_dir: &StateDir) -> Result<(Journal, Option<Arc<Placement>>), StateError> {
+    let (journal, replay) =
+        Journal::open::<Placement, Placement>(state_dir.data_file(PLACEMENT_FILE), state_dir.disk())?;
+    let latest = replay.map(|(mut placement, changes)| {
+        changes.iter().for_each(|change| placement = change.toggled(&placement));
+        Arc::new(placement)
+    });
+    Ok((journal, latest))
+}
 
 fn ids(known: &[KnownPartition]) -> impl Iterator<Item = PartitionId> {
     known.iter().map(|known| known.id)
@@ -40,21 +51,8 @@ pub(super) struct CatalogCache {
 }
 
 impl Membership {
-    /// Computes the placement anew; true if it changed.
-    pub(super) fn replace_placement(&self) -> bool {
-        let now = (self.clock)();
-        let mut state = self.lock();
-        let before = state.placement.as_ref().map(|placement| placement.version);
-        self.place(&mut state, now);
-        state.placement.as_ref().map(|placement| placement.version) != before
-    }
-
     pub(super) fn place(&self, state: &mut MembershipState, now: Moment) {
         let catalog = self.catalog_of(state);
-        let waits = !catalog.unheard().is_empty() && now.since(state.started) < FIRST_PLACEMENT_GRACE;
-        if state.placement.is_none() && waits {
-            return;
-        }
         let topology = self.topology();
         self.note_absence(state, now);
         let mut gone = state.gone.clone();
@@ -91,6 +89,7 @@ impl Membership {
             partitions: partitions.collect(),
             graph: topology.links.clone(),
             replicas: self.config.replicas,
+            previous: state.placement.clone(),
         });
         self.adopt_placement(state, Arc::new(placement));
     }
@@ -117,14 +116,15 @@ impl Membership {
     }
 
     pub(super) fn adopt_placement(&self, state: &mut MembershipState, placement: Arc<Placement>) {
-        let is_new = state.placement.as_ref().is_none_or(|held| held.version != placement.version);
-        state.placement = Some(Arc::clone(&placement));
-        if is_new {
-            if let Err(error) = self.state_dir.store(PLACEMENT_FILE, &*placement) {
-                tracing::warn!(%error, "the placement could not be stored");
-            }
-            self.placement.send_replace(Some(placement));
+        let stored = match state.placement.replace(Arc::clone(&placement)) {
+            Some(before) if before.version == placement.version => return,
+            Some(before) => state.placement_journal.record(&placement.toggled(&before), || &placement),
+            None => state.placement_journal.rewrite(&placement),
+        };
+        if let Err(error) = stored {
+            tracing::warn!(%error, "the placement could not be stored");
         }
+        self.placement.send_replace(Some(placement));
     }
 
     /// Made anew only when one of the lists that it is made of is another: every query asks for it.
@@ -161,12 +161,6 @@ impl Membership {
     /// The Leader's view of all partitions, as of now.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.catalog_of(&mut self.lock())
-    }
-
-    pub(super) fn store_manifest(&self, state: &MembershipState) {
-        if let Err(error) = self.state_dir.store(MANIFEST_FILE, &state.stored) {
-            tracing::warn!(%error, "the manifest could not be stored");
-        }
     }
 
     /// The placement as it stands.

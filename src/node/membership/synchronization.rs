@@ -1,0 +1,207 @@
+//! Decides when this node knows the cluster's state well enough to serve queries and commit writes.
+//!
+//! The members *agree* with this node when each one that it can reach announces the same catalog, member table and
+//! partition lists. If this node leads, each must also repeat its current term. A member does that only once it follows
+//! this node, so its announcement is recent and it has stopped committing changes of its own.
+//!
+//! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is *synchronised*
+//! from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor has the proposal
+//! and commits the same change. `docs/consistency.md` states the resulting guarantees.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::datasets::unix_ms;
+use super::{Membership, MembershipState, STARTUP_GRACE};
+use crate::api::failure::Failure;
+use crate::api::reason::Reason;
+use crate::moment::Moment;
+use crate::routing::announcements::SyncReport;
+use crate::routing::{self, Announcement, NodeId, NodeState};
+
+/// A gap between two ticks, normally 1 s, that counts as a pause. It must be less than the time after which the others
+/// replace a silent Leader: 3 s for an exchange to time out and 1 s without links.
+const PAUSE_MIN: Duration = Duration::from_millis(2_500);
+/// How long a request waits for agreement. An unreachable member stops counting within about 10 s.
+pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// This node's progress towards agreement.
+pub(super) struct Synchronization {
+    /// Starts at a random number, so that it differs from the terms of other processes.
+    term: u64,
+    is_synchronized: bool,
+    /// When the process started or last resumed.
+    awake_since: Moment,
+    /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
+    ticked: (Moment, u64),
+}
+
+impl Synchronization {
+    pub(super) fn new(random: u64, now: Moment) -> Synchronization {
+        Synchronization { term: random, is_synchronized: false, awake_since: now, ticked: (now, unix_ms()) }
+    }
+
+    pub(super) fn begin_term(&mut self) {
+        self.term = self.term.wrapping_add(1);
+        self.is_synchronized = false;
+    }
+
+    fn was_paused(&self, now: Moment) -> bool {
+        let (ticked, ticked_unix_ms) = self.ticked;
+        now.since(ticked).max(Duration::from_millis(unix_ms().saturating_sub(ticked_unix_ms))) >= PAUSE_MIN
+    }
+
+    pub(super) fn is_synchronized(&self, now: Moment) -> bool {
+        self.is_synchronized && !self.was_paused(now)
+    }
+}
+
+impl Membership {
+    /// Performs the periodic work. Call it every second from the runtime that serves the links, so that a stall of that
+    /// runtime is detected as a pause.
+    pub fn tick(&self) {
+        let now = (self.clock)();
+        {
+            let mut state = self.lock();
+            if state.sync.was_paused(now) {
+                tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
+                state.sync.begin_term();
+                state.sync.awake_since = now;
+            }
+            state.sync.ticked = (now, unix_ms());
+            state.retry_storing_datasets();
+        }
+        self.announce_self();
+    }
+
+    /// Returns whether this node has caught up with the members that it could reach in its current term.
+    pub fn is_synchronized(&self) -> bool {
+        self.lock().sync.is_synchronized((self.clock)())
+    }
+
+    /// Waits until [`Membership::is_synchronized`].
+    ///
+    /// # Errors
+    /// `NOT_SYNCHRONIZED` after `timeout`, naming the members that do not agree.
+    pub async fn until_synchronized(&self, timeout: Duration) -> Result<(), Failure> {
+        self.until(timeout, |state, now| state.sync.is_synchronized(now)).await
+    }
+
+    /// Waits until the members agree and no proposal is pending, or until this node no longer leads.
+    ///
+    /// # Errors
+    /// `NOT_SYNCHRONIZED` after [`AGREEMENT_TIMEOUT`].
+    pub async fn until_agreed(&self) -> Result<(), Failure> {
+        self.until(AGREEMENT_TIMEOUT, |state, now| {
+            let is_idle = state.sync.is_synchronized(now) && state.datasets.proposal().is_none();
+            !self.is_leader() || (is_idle && self.dissenters(state, now).is_empty())
+        })
+        .await
+    }
+
+    async fn until(&self, timeout: Duration, is_met: impl Fn(&MembershipState, Moment) -> bool) -> Result<(), Failure> {
+        let (mut changes, deadline) = (self.changes(), Instant::now() + timeout);
+        while !is_met(&self.lock(), (self.clock)()) {
+            if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
+                let members = routing::names(&self.dissenters(&self.lock(), (self.clock)()), ", ");
+                let (me, seconds) = (&self.me, timeout.as_secs_f64());
+                let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
+                return Err(Failure::new(Reason::NotSynchronized, message).at(me));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how many nodes, this one included, have this node's catalog on disk, and how many are reachable.
+    pub fn catalog_replicas(&self) -> (usize, usize) {
+        let state = self.lock();
+        let reachable = || state.announcements.iter().filter(|said| state.announcements.is_reachable(&said.origin));
+        (reachable().filter(|said| state.is_stored_at(said)).count(), reachable().count())
+    }
+
+    /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Only then is it
+    /// certain that no member refers to a partition that this catalog does not.
+    pub fn is_catalog_everywhere(&self) -> bool {
+        let (topology, state) = (self.topology(), self.lock());
+        let has_it = |member| {
+            let said = state.announcements.get(member);
+            state.announcements.is_reachable(member) && said.is_some_and(|said| state.is_stored_at(said))
+        };
+        state.sync.is_synchronized((self.clock)()) && topology.members.keys().all(has_it)
+    }
+
+    /// Marks this node as synchronised if the members agree. A Leader then commits the pending proposal, whether it is
+    /// its own or a predecessor's.
+    pub(super) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
+        let proposal = state.datasets.proposal().filter(|_| self.is_leader());
+        let has_work = proposal.is_some() || !state.sync.is_synchronized;
+        if !has_work || state.sync.was_paused(now) || !self.dissenters(state, now).is_empty() {
+            return;
+        }
+        if let Some(committed) = proposal.map(|proposal| state.datasets.with_committed(proposal)) {
+            state.set_datasets(committed);
+        }
+        state.sync.is_synchronized = true;
+    }
+
+    /// Returns what this node announces about its synchronisation.
+    pub(super) fn sync_report(&self, state: &MembershipState) -> SyncReport {
+        let leader_term = match self.is_leader() {
+            true => Some(state.sync.term),
+            false => state.announcements.get(&self.leader().id).map(|said| said.sync.term),
+        };
+        let down = state.liveness.iter().filter(|(_, (liveness, _))| liveness.state.has_ended());
+        SyncReport {
+            term: state.sync.term,
+            leader_term: leader_term.unwrap_or_default(),
+            lists_digest: self.lists_digest(state),
+            down: down.map(|(id, _)| id.clone()).collect(),
+            is_catalog_unstored: state.datasets_journal.is_behind(),
+        }
+    }
+
+    pub(super) fn lists_digest(&self, state: &MembershipState) -> u64 {
+        state.stored.lists_digest(self.topology().members.keys())
+    }
+
+    /// Returns the members that must agree and do not.
+    fn dissenters(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
+        let (announcements, sync) = (&state.announcements, &state.sync);
+        let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
+        // A draining node commits nothing more, and synchronises again when it restarts.
+        let dissents = |said: &Announcement| {
+            let is_equal = said.shared_digest == state.shared_digest && said.sync.lists_digest == lists_digest;
+            said.state != NodeState::Draining && !(is_equal && (!is_leader || said.sync.leader_term == sync.term))
+        };
+        // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
+        let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
+        let gone = state.unlinked.gone(now);
+        let is_awaited = |member: &&NodeId| match announcements.get(member) {
+            _ if **member == self.me => false,
+            Some(said) if announcements.is_reachable(member) => dissents(said),
+            _ if is_connecting => !self.is_known_down(state, member),
+            // It is behind a failed node and will adopt a link.
+            Some(said) => !gone.contains(*member) && dissents(said),
+            None => false,
+        };
+        self.topology().members.keys().filter(is_awaited).cloned().collect()
+    }
+
+    /// Returns whether all reachable members report `member` as down, and this node failed to call it if it has a link
+    /// to it. This spares a restarted node the grace period when a member has been down for a while.
+    fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
+        let is_witness =
+            |said: &&Announcement| said.origin != self.me && state.announcements.is_reachable(&said.origin);
+        let mut witnesses = state.announcements.iter().filter(is_witness).peekable();
+        witnesses.peek().is_some()
+            && witnesses.all(|said| said.sync.down.contains(member))
+            && state.neighbors.get(member).is_none_or(|link| link.failed >= Some(state.sync.awake_since))
+    }
+}
+
+impl MembershipState {
+    fn is_stored_at(&self, said: &Announcement) -> bool {
+        said.shared_digest == self.shared_digest && !said.sync.is_catalog_unstored
+    }
+}
