@@ -59,3 +59,4 @@ mod stages;
 mod succession;
 mod trace;
 mod world;
+mod write_simulation;

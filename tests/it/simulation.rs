@@ -40,7 +40,7 @@ use crate::asking::{Answer, range, read, sql};
 use crate::cluster::{Cluster, Graph, Setup, parse};
 use crate::oracle::{Oracle, Question};
 
-const PORT: u16 = 60051;
+pub const PORT: u16 = 60051;
 /// Where the data set is that a simulation may remove.
 const DATA_SET: &str = "data-set";
 /// How long the network is disturbed.
@@ -61,7 +61,7 @@ fn prepared() -> Arc<Cluster> {
     Arc::new(Cluster::prepare(&Setup { graph: Graph::Six, days: 8, sites: 4, ..Setup::default() }))
 }
 
-struct SimulatedNetwork;
+pub struct SimulatedNetwork;
 
 impl Connector for SimulatedNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
@@ -166,6 +166,11 @@ fn config(prepared: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
         text["replicas"] = 2.into();
         text["repair_after_s"] = 2.into();
     }
+    config_of(text, state)
+}
+
+/// Adapts a configuration to the simulated network, with its state below `state`.
+pub fn config_of(mut text: serde_json::Value, state: &Path) -> Arc<Config> {
     text["state_dir"] = state.to_str().expect("a name").into();
     // The client is on a machine of its own, and names are the simulation's.
     text["clients_insecure"] = true.into();
@@ -383,21 +388,21 @@ fn damage_a_copy(copies: &Path, random: &mut Rng) {
     }
 }
 
-/// Plays one seed; gives what its client saw.
-fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
-    fastrand::seed(seed);
-    let state = tempfile::tempdir().expect("a temporary folder");
-    let config = config(prepared, state.path(), seed);
-    let mut random = Rng::with_seed(seed);
-    let mut sim = turmoil::Builder::new()
+/// Creates the network and the clock. The simulation fails if it is still running after `duration`.
+pub fn simulator(seed: u64, duration: Duration) -> Sim<'static> {
+    turmoil::Builder::new()
         .rng_seed(seed)
-        .simulation_duration(TROUBLE + HEALED_AFTER + LONG_TIME * 2)
+        .simulation_duration(duration)
         .tick_duration(Duration::from_millis(10))
         .min_message_latency(Duration::from_millis(1))
         .max_message_latency(Duration::from_millis(20))
         .tcp_capacity(1 << 16)
-        .build();
-    let environment = Environment {
+        .build()
+}
+
+/// Returns the environment of a simulated node.
+pub fn environment(seed: u64) -> Environment {
+    Environment {
         connector: Arc::new(SimulatedNetwork),
         listener: Arc::new(SimulatedNetwork),
         datagrams: Arc::new(SimulatedDatagrams::of(seed)),
@@ -405,7 +410,17 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
         threads: Threads::Callers,
         disk: Disk::default(),
         is_real_host: false,
-    };
+    }
+}
+
+/// Plays one seed; gives what its client saw.
+fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
+    fastrand::seed(seed);
+    let state = tempfile::tempdir().expect("a temporary folder");
+    let config = config(prepared, state.path(), seed);
+    let mut random = Rng::with_seed(seed);
+    let mut sim = simulator(seed, TROUBLE + HEALED_AFTER + LONG_TIME * 2);
+    let environment = environment(seed);
     let mut disks = Vec::new();
     let hosts: Vec<String> = config.processes.keys().map(host).collect();
     for id in config.processes.keys() {
@@ -475,8 +490,8 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
 }
 
 /// Which seeds are played: `OVERLAY_SEEDS`, as `17` or `0..500`.
-fn seeds() -> std::ops::Range<u64> {
-    let Ok(text) = std::env::var("OVERLAY_SEEDS") else { return 0..50 };
+pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(text) = std::env::var("OVERLAY_SEEDS") else { return default };
     let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("OVERLAY_SEEDS: {text:?} is not a number"));
     match text.split_once("..") {
         Some((first, end)) => number(first)..number(end),
@@ -488,7 +503,7 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn no_trouble_gives_a_wrong_answer() {
     let prepared = prepared();
-    let (seeds, failed) = (Mutex::new(seeds()), Mutex::new(Vec::new()));
+    let (seeds, failed) = (Mutex::new(seeds(0..50)), Mutex::new(Vec::new()));
     let (answers, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let play = || {
         while let Some(seed) = { seeds.lock().expect("no panic").next() } {

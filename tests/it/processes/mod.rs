@@ -22,3 +22,4 @@ mod one_host;
 mod refusals;
 mod unconfigured;
 mod unread;
+mod writes;
