@@ -38,8 +38,8 @@ use overlay::transport::listener::tcp_incoming;
 use overlay::transport::server::serve;
 use overlay::transport::services::{
     AddOutcome, ClientService, ClientServices, CopyStream, DatasetAddition, DatasetEdit, DatasetService, FetchRequest,
-    Hello, HelloAnswer, JoinOffer, KeyRotation, LogRequest, MemberService, News, NewsAnswer, PeerService, SharedNews,
-    UploadedPiece, Welcome,
+    Hello, HelloAnswer, JoinOffer, KeyRotation, LeaveOutcome, LogRequest, MemberService, News, NewsAnswer, PeerService,
+    SharedNews, UploadedPiece, Welcome,
 };
 use overlay_ingest::PartitionId;
 use tokio::sync::mpsc;
@@ -235,7 +235,7 @@ impl MemberService for NoPeers {
         not_here()
     }
 
-    async fn leave(&self, _: &NodeId) -> Result<u32, Failure> {
+    async fn leave(&self, _: &NodeId, _: bool) -> Result<LeaveOutcome, Failure> {
         not_here()
     }
 

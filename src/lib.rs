@@ -85,8 +85,10 @@
 //! (`node::dataset_reload`), and queries wait until they agree (`node::settling`). On several hosts nodes let in only
 //! who has the cluster's key ([`transport::cluster_key`]).
 //!
-//! More nodes may join while it runs, and leave ([`routing::joined`], `node::joining`): every node knows of them, and has
-//! them in its topology. A node without a configuration file joins others or begins an overlay of its own, and writes down
+//! More nodes may join while it runs ([`routing::joined`], `node::joining`): every node has them in its topology. Each
+//! publishes its own address, and stops if another process has its id (`node::identity`). A member is removed after
+//! others have confirmed its partitions (`node::leaving`), and deletes only replicas that it saw elsewhere
+//! ([`node::retirement`]). A node without a configuration file joins others or begins an overlay of its own, and writes down
 //! what it made up (`cli::unconfigured`).
 //!
 //! The Leader executes dataset writes (`node::datasets`). It merges the uploads (`node::uploads`) by row key, waits for

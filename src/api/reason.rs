@@ -252,6 +252,8 @@ reasons! {
         "ask for one where the configuration is: overlay join-token";
     /// A node wants to join as one that has left.
     HasLeft = "HAS_LEFT", FailedPrecondition, 409, "55000", FAILED;
+    /// Removing the node would lose partitions that no other live member has.
+    LastReplica = "LAST_REPLICA", FailedPrecondition, 409, "55000", FAILED;
     /// No link between the two is configured.
     NotANeighbor = "NOT_A_NEIGHBOR", FailedPrecondition, 409, "55000", FAILED;
     /// No such link was adopted.

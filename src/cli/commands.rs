@@ -44,10 +44,13 @@ pub enum Command {
         #[arg(long)]
         revoke: bool,
     },
-    /// Have a node leave that joined: others take over what it holds, then it ends
+    /// Remove a running or dead node from the cluster, after other nodes have taken over its partitions
     Leave {
         /// As `overlay status` shows it
         id: String,
+        /// Remove a dead node at once, even if it has the only replica of some partitions
+        #[arg(long)]
+        force: bool,
     },
     /// Change the key that the nodes of several hosts have in common
     #[command(subcommand)]

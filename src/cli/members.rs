@@ -35,11 +35,17 @@ pub fn revoke_tokens(common: &Common) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// Has others take over; then the node ends.
-pub fn leave(common: &Common, id: &str) -> Result<Exit, CliError> {
+/// Removes a member after others have taken over its partitions.
+pub fn leave(common: &Common, id: &str, force: bool) -> Result<Exit, CliError> {
     let node = NodeId::from(id);
-    let (partitions, _) = asked(common, async |members| members.leave(&node).await)?;
-    println!("{id} has left; others hold the {partitions} partitions that it held");
+    let (outcome, _) = asked(common, async |members| members.remove(&node, force).await)?;
+    println!("{id} has left; others hold the {} partitions that it held", outcome.partitions);
+    if outcome.abandoned > 0 {
+        eprintln!(
+            "warning: {} partitions were abandoned; add their rows again, or join from the state directory of {id}",
+            outcome.abandoned
+        );
+    }
     Ok(Exit::OK)
 }
 

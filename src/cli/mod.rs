@@ -70,7 +70,7 @@ pub fn run() -> ExitCode {
         Command::Node(node) => node::run(common, &node),
         Command::JoinToken { revoke: false } => members::token(common),
         Command::JoinToken { revoke: true } => members::revoke_tokens(common),
-        Command::Leave { id } => members::leave(common, &id),
+        Command::Leave { id, force } => members::leave(common, &id, force),
         Command::Key(KeyCommand::Rotate) => members::rotate_key(common),
         Command::Up(up) => up::run(common, &up),
         Command::Down(down) => up::down(common, &down),

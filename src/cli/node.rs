@@ -11,7 +11,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, NodeArgs};
 use super::error::{CliError, Exit};
-use super::own_folder::record;
+use super::own_folder;
 use super::target::Target;
 use super::unconfigured;
 use crate::node::environment::Environment;
@@ -134,11 +134,8 @@ async fn serve(target: &Target, id: &NodeId, log: Option<PathBuf>, while_stdin_o
     tracing::info!(graceful, "draining");
     os::tell_service_manager("STOPPING=1");
     node.drain(if graceful { DRAIN_MAX } else { std::time::Duration::ZERO }).await;
-    if let Some(folder) = left {
-        eprintln!("{id} has left the overlay");
-        record::forget(id);
-        // Others have all of it; what cannot be removed is in nobody's way but the disk's.
-        let _ = std::fs::remove_dir_all(folder);
+    if let Some(directory) = left {
+        own_folder::retire(&target.config, id, directory)?;
     }
     tracing::info!("ended");
     Ok(())

@@ -10,8 +10,8 @@ use super::arguments::{Common, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::own_folder;
 use crate::client::Client;
-use crate::config::{Config, Overrides};
-use crate::node::{NodeError, cluster_key, dial_address, fingerprint};
+use crate::config::{Config, Overrides, join_host_port};
+use crate::node::{NodeError, cluster_key, dial_address, fingerprint, state_dir};
 use crate::routing::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::{SharedConnector, Tcp};
@@ -85,11 +85,34 @@ impl Target {
         }
     }
 
-    /// A client of whoever leads. To be made within the runtime on which its connections live.
+    /// A client of whoever leads, joined nodes included. To be made within the runtime on which its connections live.
     pub fn client(&self) -> Result<Client, CliError> {
-        let topology = self.config.topology();
+        self.client_from(None)
+    }
+
+    /// Like [`Target::client`], but first asks a member where the Leader is if no node runs here to keep the stored
+    /// member table current.
+    fn current_client(&self, runtime: &Runtime) -> Result<Client, CliError> {
+        let client = self.client()?;
+        let is_running = self.config.processes.keys().any(|id| state_dir::is_locked(&self.config, id));
+        if is_running || own_folder::members(&self.config).is_empty() {
+            return Ok(client);
+        }
+        let Ok(status) = runtime.block_on(client.status(LOOK_TIMEOUT)) else { return Ok(client) };
+        let leader = status.members.into_iter().find(|member| member.process_id == status.leader);
+        self.client_from(leader.map(|leader| leader.address))
+    }
+
+    /// Returns a client that tries `first`, then the members in the order of succession.
+    fn client_from(&self, first: Option<String>) -> Result<Client, CliError> {
+        let members = own_folder::members(&self.config);
+        let address = |id: &NodeId| {
+            dial_address(&self.config, id)
+                .or_else(|| members.member(id).map(|node| join_host_port(&node.host, node.port)))
+        };
+        let topology = members.within(&self.config.topology(), 0);
         let addresses: Vec<String> =
-            topology.succession().into_iter().filter_map(|id| dial_address(&self.config, id)).collect();
+            first.into_iter().chain(topology.succession().into_iter().filter_map(address)).collect();
         if addresses.is_empty() {
             self.address(&self.config.leader().id)?;
         }
@@ -183,7 +206,7 @@ pub fn leader(common: &Common, runtime: &Runtime) -> Result<Client, CliError> {
             Err(_) => client.with_key(own_folder::key()),
         });
     }
-    Target::read(common, &OverrideArgs::default())?.client()
+    Target::read(common, &OverrideArgs::default())?.current_client(runtime)
 }
 
 /// What the table is called that is meant where none is named. A Leader that was named may be had without a

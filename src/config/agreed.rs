@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value, json};
 
 use super::{Config, ConfigError, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
-use crate::routing::{NodeId, Replicas, Role};
+use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Replicas, Role};
 
 /// Below the state folder, for the data sets that a host does not have.
 const NO_DATA: &str = "no-data";
+/// The key under which the member table travels with the configuration.
+const MEMBERS: &str = "members";
 
 /// A node that joins: its place in the overlay, and on its host.
 #[derive(Debug, Clone, Copy)]
@@ -20,8 +22,8 @@ pub struct Newcomer<'a> {
 }
 
 impl Config {
-    /// As a configuration file, with the addresses at which processes listen now.
-    pub fn agreed(&self, address_of: impl Fn(&NodeId) -> Option<(String, u16)>) -> String {
+    /// As a configuration file, with the addresses at which processes listen now, and the member table.
+    pub fn agreed(&self, members: &JoinedNodes, address_of: impl Fn(&NodeId) -> Option<(String, u16)>) -> String {
         let process = |(id, process): (&NodeId, &ProcessConfig)| {
             let (host, port) = address_of(id).unwrap_or_else(|| (process.host.clone(), process.port));
             let neighbors: Vec<&str> = process.neighbors.iter().map(NodeId::as_str).collect();
@@ -63,10 +65,6 @@ impl Config {
                 "fairness_strategy": strategies.fairness_strategy,
                 "chunk_size": strategies.chunk_size,
             },
-            "replicas": match self.replicas {
-                Replicas::Count(count) => json!(count),
-                Replicas::All => json!("all"),
-            },
             "versions_kept": self.versions_kept,
             "repair_after_s": self.repair_after_s,
             "repair_interval_s": self.repair_interval_s,
@@ -82,6 +80,13 @@ impl Config {
             "clients_insecure": self.clients_insecure,
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
+        text[MEMBERS] = json!(members);
+        if !self.is_replicas_default {
+            text["replicas"] = match self.replicas {
+                Replicas::Count(count) => json!(count),
+                Replicas::All => json!("all"),
+            };
+        }
         if let Some(least) = self.replicas_min {
             text["replicas_min"] = json!(least);
         }
@@ -90,7 +95,9 @@ impl Config {
 
     /// The configuration of a node that joined, from what it was told.
     pub fn of_newcomer(agreed: &str, newcomer: Newcomer) -> Result<Config, ConfigError> {
-        let mut config = Config::parse(agreed, "what the overlay said")?;
+        let mut text: Value = serde_json::from_str(agreed).unwrap_or_default();
+        let members = text.as_object_mut().and_then(|text| text.remove(MEMBERS));
+        let mut config = Config::parse(text.to_string(), "what the overlay said")?;
         let Newcomer { process, state_dir, data } = newcomer;
         for (place, dataset) in config.datasets.iter_mut().enumerate() {
             // Of further data sets it is given copies.
@@ -101,7 +108,13 @@ impl Config {
             dataset.cache = dataset.root.join(super::CACHE_DIR);
         }
         config.state_dir = state_dir.to_owned();
-        config.processes.insert(process.id.clone(), process.clone());
+        // Version 0.1.0 sent no table. Number 0 makes the entry yield to the one that the node has stored.
+        config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
+        let ProcessConfig { id, team, host, port, neighbors, .. } = process.clone();
+        let own = JoinedNode { admitted_ms: 0, number: 0, state: JoinState::Member, team, host, port, neighbors };
+        config.members.merge(id.clone(), own);
+        // Its links follow the member table, which changes while it runs.
+        config.processes.insert(id, ProcessConfig { neighbors: Vec::new(), ..process.clone() });
         config.joined = Some(process.id.clone());
         Ok(config)
     }
@@ -119,6 +132,18 @@ impl Config {
     /// Whether the process is one of the file that all members share.
     pub(super) fn is_shared(&self, id: &NodeId) -> bool {
         self.joined.as_ref() != Some(id)
+    }
+
+    /// Returns whether `leave` can remove a member: one that joined, or the only process of the configuration.
+    pub fn is_removable(&self, id: &NodeId) -> bool {
+        let mut configured = self.processes.keys().filter(|id| self.is_shared(id));
+        !configured.clone().any(|other| other == id) || configured.nth(1).is_none()
+    }
+
+    /// Returns the number of replicas in force. Without a setting it is two while the cluster has joined members, so
+    /// that any one node can die.
+    pub fn replicas_with(&self, joined: &JoinedNodes) -> Replicas {
+        if self.is_replicas_default && joined.members().next().is_some() { Replicas::Count(2) } else { self.replicas }
     }
 
     /// The team leader whom a node of this team has its link to, else the Leader.
@@ -152,15 +177,16 @@ mod tests {
             };
             let state_dir = PathBuf::from("/state");
             let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
-            let agreed = config.agreed(|id| (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99)));
+            let agreed =
+                config.agreed(&JoinedNodes::default(), |id| (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99)));
             let joined = Config::of_newcomer(&agreed, newcomer).unwrap_or_else(|error| panic!("{error}"));
             let of = |config: &Config| Fingerprint::of(config, 1, 1, "s");
             assert_eq!(of(&config).differences(&of(&joined)), Vec::<String>::new(), "{file}");
             assert_eq!((joined.leader().host.as_str(), joined.leader().port), ("10.0.0.9", 99));
-            assert!(joined.topology().are_neighbors(&"N1".into(), &"B".into()));
+            assert!(joined.members.within(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
             assert!(joined.dataset().root.starts_with("/state"));
             // It may lead one day, and let others in.
-            assert!(!joined.agreed(|_| None).contains("N1"));
+            assert!(!joined.agreed(&JoinedNodes::default(), |_| None).contains("N1"));
         }
     }
 }

@@ -35,7 +35,7 @@ pub use value::{is_name, is_table_name};
 use crate::cluster::ProbeSettings;
 use crate::delivery::chunking;
 use crate::routing::forwarding;
-use crate::routing::{Graph, Link, MemberRole, NodeId, Replicas, Role, Team, Topology};
+use crate::routing::{Graph, JoinedNodes, Link, MemberRole, NodeId, Replicas, Role, Team, Topology};
 use crate::scheduling::fairness;
 use crate::suggestion::suggestion;
 use error::Problems;
@@ -73,6 +73,8 @@ pub struct Config {
     /// On how many members of its team each partition is kept; default 1. Each replica costs the memory of the data
     /// once more and lets queries survive one more dead node; above the number of members it is the same as `"all"`.
     pub replicas: Replicas,
+    /// Whether the file has no `replicas`; see [`Config::replicas_with`].
+    pub is_replicas_default: bool,
     /// On how many nodes each day of a data set that is added has to be before the addition is answered; at most
     /// `replicas`. `None`, the default: on all that should hold it and are there. Lower answers sooner, and the other
     /// copies follow; a number is held to also while members are away, and additions then fail.
@@ -110,6 +112,8 @@ pub struct Config {
     /// The process that this is the configuration of, if it joined a running overlay: the others do not have it in
     /// theirs. No key of the file.
     pub joined: Option<NodeId>,
+    /// The member table that the joined process was given when it was admitted. No key of the file.
+    pub members: JoinedNodes,
 }
 
 /// The cache of answers and scans that the processes of a host share.

@@ -19,6 +19,7 @@ pub(super) struct Draft {
     pub strategies: Option<StrategyConfig>,
     pub limits: Option<Limits>,
     pub replicas: Option<Replicas>,
+    pub is_replicas_default: bool,
     pub replicas_min: Option<Option<u32>>,
     pub versions_kept: Option<usize>,
     pub repair_after_s: Option<u64>,
@@ -74,6 +75,7 @@ impl Draft {
             strategies: self.strategies?,
             limits: self.limits?,
             replicas: self.replicas?,
+            is_replicas_default: self.is_replicas_default,
             replicas_min: self.replicas_min?,
             versions_kept: self.versions_kept?,
             repair_after_s: self.repair_after_s?,
@@ -88,6 +90,7 @@ impl Draft {
             state_dir: self.state_dir?,
             processes: self.processes?.into_iter().map(process).collect::<Option<_>>()?,
             joined: None,
+            members: Default::default(),
         })
     }
 }
@@ -102,6 +105,7 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
         strategies: root.section_or_empty("strategies").and_then(|section| read_strategies(section, chunk_rows_max)),
         limits,
         replicas: root.or("replicas", Replicas::Count(1), replicas),
+        is_replicas_default: !root.has("replicas"),
         replicas_min: root.or("replicas_min", None, |tree| replicas_min(tree).map(Some)),
         versions_kept: root.or("versions_kept", 2, count(1, 100)),
         repair_after_s: root.or("repair_after_s", 15, whole(0, 86_400)),

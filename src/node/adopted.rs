@@ -97,7 +97,7 @@ impl AdoptedLinks {
             |(peer, kept): &(&NodeId, &AdoptedLink)| kept.kind == LinkKind::Configured && !peers.contains(*peer);
         let gone: Vec<NodeId> = self.kept().by_peer.iter().filter(is_gone).map(|(peer, _)| peer.clone()).collect();
         for peer in gone {
-            self.end_if(&peer, |kept| kept.kind == LinkKind::Configured, "it has left the overlay");
+            self.end_if(&peer, |kept| kept.kind == LinkKind::Configured, "the topology no longer has it");
         }
         for peer in peers {
             self.begin(&peer, LinkKind::Configured);
@@ -133,6 +133,7 @@ pub async fn keep_adopting(adopted: Weak<AdoptedLinks>, membership: Arc<Membersh
     loop {
         looks.tick().await;
         let Some(adopted) = adopted.upgrade() else { return };
+        adoption.set_candidates(candidates(&membership), clock());
         if let Some(peer) = adoption.adopted().cloned()
             && !adopted.has_adopted(&peer)
         {
@@ -154,15 +155,16 @@ pub async fn keep_adopting(adopted: Weak<AdoptedLinks>, membership: Arc<Membersh
     }
 }
 
-/// Whom this node may adopt a link to: the Leader, then the others, but not itself or who is next to it anyway. The
+/// Whom this node may adopt a link to: the first in succession, then the others, but not itself or who is next to it anyway. The
 /// Leader looks for anybody when it is alone.
 fn candidates(membership: &Membership) -> Vec<NodeId> {
-    let (topology, me, leader) = (membership.topology(), membership.me(), membership.leader().id);
+    let (topology, me) = (membership.topology(), membership.me());
     if !membership.config().adopt_links {
         return Vec::new();
     }
     let is_candidate = |node: &&NodeId| *node != me && !topology.are_neighbors(me, node);
     let mut candidates: Vec<NodeId> = topology.members.keys().filter(is_candidate).cloned().collect();
-    candidates.sort_by_key(|node| *node != leader);
+    let first = topology.succession().first().copied();
+    candidates.sort_by_key(|node| Some(node) != first);
     candidates
 }

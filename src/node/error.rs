@@ -14,6 +14,8 @@ pub enum NodeError {
     UnknownProcess { id: NodeId, known: String },
     #[error("{id} cannot listen on {address}")]
     Listen { id: NodeId, address: String, source: io::Error },
+    #[error("ID_IN_USE: another process has the id {id}: {evidence}")]
+    IdInUse { id: NodeId, evidence: String },
     #[error("the data of {team} cannot be used")]
     Data { team: String, dataset_root: PathBuf, source: overlay_ingest::Error },
     #[error(transparent)]
@@ -29,6 +31,11 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// Reports that the node already runs at another address.
+    pub fn runs_at(id: &NodeId, address: &str) -> NodeError {
+        NodeError::IdInUse { id: id.clone(), evidence: format!("it runs at {address}") }
+    }
+
     /// What is wrong with the data, if that is what it is.
     pub fn data(&self) -> Option<&overlay_ingest::Error> {
         match self {
@@ -56,6 +63,11 @@ impl NodeError {
                     "run overlay-ingest: what does not fit is then read from its cache; or raise limits.data_bytes_max";
                 Some(hint.to_owned())
             }
+            NodeError::IdInUse { .. } => Some(
+                "if this state directory is a copy, stop the original first, or join from an empty directory with \
+                 `overlay node --join HOST:PORT`"
+                    .to_owned(),
+            ),
             NodeError::Key(error) => Some(error.hint()),
             NodeError::Listen { id, .. } => Some(format!(
                 "{id} or another program uses that port, or did for a connection within the last minute; see `overlay status`, or change the port"

@@ -67,6 +67,16 @@ impl Dialer {
         PeerLink::new(connector, Arc::new(address), self.key.clone())
     }
 
+    /// Returns a connection to a fixed address, whichever node listens there.
+    pub fn link_to(&self, address: String) -> PeerLink {
+        PeerLink::new(Arc::clone(&self.connector), Arc::new(move || Some(address.clone())), self.key.clone())
+    }
+
+    /// Returns a greeting in the name of `id`, which any other process with that id refuses with `ID_IN_USE`.
+    pub fn hello_as(&self, id: &NodeId) -> Hello {
+        Hello { process_id: id.clone(), ..self.hello.clone() }
+    }
+
     /// What this node says first over a link of that kind.
     pub fn hello(&self, kind: LinkKind) -> Hello {
         Hello { kind, ..self.hello.clone() }
@@ -107,12 +117,16 @@ pub async fn keep_link(
             }
             Err(failure) => {
                 let refused = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
+                match failure.reason {
+                    Some(Reason::IdInUse) => membership.id_refused(&neighbor),
+                    // The member tables differ: one of the two has not heard of a join or a removal.
+                    Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
+                        exchange_shared(&membership, &link, &neighbor).await;
+                    }
+                    _ => {}
+                }
                 if !is_configured && (refused || heard.elapsed() >= patience) {
                     return failure.to_string();
-                }
-                // Who has left is nobody's neighbour any more, and may only now hear of it.
-                if failure.reason == Some(Reason::NotANeighbor) && membership.config().joined.is_some() {
-                    exchange_shared(&membership, &link, &neighbor).await;
                 }
                 if refused {
                     tracing::error!(%neighbor, %failure, "the link is refused");
@@ -147,7 +161,9 @@ pub async fn keep_link(
                     if restarted {
                         continue 'greet;
                     }
-                    if membership.knows_otherwise(&neighbor) {
+                    // A neighbour that never calls back may be dialling this node's previous address.
+                    let is_unheard = membership.has_joined_nodes() && !membership.is_there(&neighbor);
+                    if is_unheard || membership.knows_otherwise(&neighbor) {
                         exchange_shared(&membership, &link, &neighbor).await;
                     }
                 }

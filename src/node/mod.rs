@@ -18,10 +18,12 @@ mod error;
 mod forwarded_queries;
 pub mod host_cache;
 mod host_data;
+mod identity;
 mod joining;
 mod journal;
 mod key_rotation;
 mod known_hosts;
+mod leaving;
 pub mod lessons;
 mod links;
 mod load;
@@ -38,6 +40,7 @@ mod probing;
 mod query_failure;
 mod query_runner;
 mod query_service;
+pub mod retirement;
 mod settling;
 mod spool;
 mod spool_files;
@@ -65,7 +68,10 @@ use crate::engine::storage::store::Store;
 use crate::routing::NodeId;
 use crate::scheduling::admission::AdmissionCounters;
 use crate::scheduling::cpu_pool::CpuPool;
+use crate::transport::connector::Tcp;
+use crate::transport::peer::PeerLink;
 use crate::transport::server;
+use crate::transport::services::{Hello, LinkKind};
 
 pub use data::{DataSource, LocalData, LocalDates, days_here};
 pub use error::NodeError;
@@ -76,6 +82,7 @@ use context::NodeContext;
 use log_stream::LogStreams;
 use memory_account::MemoryAccount;
 use query_runner::QueryRunner;
+use retirement::RetiredDirectory;
 use threads::SideRuntime;
 
 /// Changes with every change of the wire that old nodes do not understand.
@@ -100,6 +107,16 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
         0 => state_dir::local_address(config, id),
         port => Some(join_host_port(&process.host, port)),
     }
+}
+
+/// Fails with `ID_IN_USE` if the node runs at its configured address. To be called before it starts here.
+pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
+    let Some(address) = dial_address(config, id) else { return Ok(()) };
+    let (key, dialled) = (cluster_key::read(config)?.unwrap_or_default(), address.clone());
+    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(dialled.clone())), key);
+    let fingerprint = fingerprint(config).keys().clone();
+    let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
+    if identity::is_in_use(&link, hello).await { Err(NodeError::runs_at(id, &address)) } else { Ok(()) }
 }
 
 /// A node that runs. Dropping it ends it at once; [`Node::drain`] ends it in order.
@@ -159,10 +176,11 @@ impl Node {
         self.data_remark.as_deref()
     }
 
-    /// Whether it joined a running overlay, and was let go since; then the folder with its files, which are nobody's.
-    pub fn has_left(&self) -> Option<PathBuf> {
+    /// Returns the node's directory if it was removed from the cluster, to be disposed of after it has stopped.
+    pub fn has_left(&self) -> Option<RetiredDirectory> {
         let membership = &self.node.membership;
-        membership.has_left().then(|| membership.state_dir().path().to_owned())
+        let retired = || RetiredDirectory::new(membership.config(), membership.state_dir(), membership.handed_over());
+        membership.has_left().then(retired)
     }
 
     /// Waits until somebody asks the node to end, by the Shutdown call; gives whether gracefully. Fails if the node

@@ -61,6 +61,9 @@ impl PeerService for Peers {
             let message = format!("the configurations of {me} and {} differ in {keys}", hello.process_id);
             return refuse(Reason::Fingerprint, message);
         }
+        if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {
+            return refuse(Reason::IdInUse, format!("another process runs as {me} already"));
+        }
         if let Err((reason, message)) = self.may_link(&hello) {
             return refuse(reason, message);
         }

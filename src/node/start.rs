@@ -25,9 +25,11 @@ use super::environment::Environment;
 use super::forwarded_queries::ForwardedQueries;
 use super::host_cache::HostCache;
 use super::host_data::HostData;
-use super::joining::{MemberKeeper, keep_departures, keep_joined_links};
+use super::identity::keep_identity;
+use super::joining::{MemberKeeper, keep_joined_links};
 use super::key_rotation::KeyKeeper;
 use super::known_hosts::KnownHosts;
+use super::leaving::Departures;
 use super::lessons::LessonsInForce;
 use super::links::{Dialer, keep_announcing, keep_link};
 use super::log_stream::LogStreams;
@@ -170,10 +172,12 @@ impl Node {
             node: Arc::clone(&node),
             tokens: Mutex::default(),
             key: key_keeper,
-            departures: Mutex::default(),
+            departures: Arc::new(Departures::new(Arc::clone(&node), dialer.clone(), data.clone())),
+            dialer: dialer.clone(),
+            admission: Default::default(),
         };
         let (datasets, members) = (Arc::new(datasets), Arc::new(members));
-        let departures = keep_departures(Arc::clone(&members));
+        let departures = Arc::clone(&members.departures).resume();
         let clients = ClientServices { direct, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
@@ -202,6 +206,8 @@ impl Node {
             Ok(())
         });
         tasks.spawn(async move { match departures.await {} });
+        let identity = keep_identity(Arc::clone(&node), dialer.clone());
+        tasks.spawn(async move { Err(identity.await) });
         if let Some(lessons) = lessons {
             tasks.spawn(async move { match lessons.follow(config).await {} });
         }

@@ -85,6 +85,13 @@ impl Adoption {
         }
     }
 
+    /// Replaces the candidates after the topology has changed, and starts a new round without a pause.
+    pub fn set_candidates(&mut self, candidates: Vec<NodeId>, now: Moment) {
+        if self.candidates != candidates {
+            (self.candidates, self.next, self.not_before, self.backoff) = (candidates, 0, now, BACKOFF_MIN);
+        }
+    }
+
     /// What to do now; to be asked a few times a second.
     pub fn step(&mut self, now: Moment, heard: LeaderContact) -> AdoptionStep {
         self.leader_at = heard.leader_at.map_or(self.leader_at, |at| at.max(self.leader_at));

@@ -1,5 +1,5 @@
 //! Who leads. The configured Leader does, and while it is away or ends, the next in succession: those that the
-//! configuration names, then team leaders, then workers.
+//! configuration names, then team leaders, then workers, then joined nodes in the order of their admission.
 //!
 //! Each node decides that for itself, by whom it hears; nobody votes, and no lease runs out. So for some seconds two
 //! nodes may lead, and during a split each side has a Leader of its own. That can give no wrong answer: every answer is

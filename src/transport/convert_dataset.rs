@@ -180,11 +180,12 @@ pub(super) fn news_from_wire(news: wire::SharedNews) -> Result<SharedNews, Failu
     })
 }
 
-const JOIN_STATES: [JoinState; 3] = [JoinState::Member, JoinState::Leaving, JoinState::Left];
+const JOIN_STATES: [JoinState; 4] = [JoinState::Member, JoinState::Leaving, JoinState::Left, JoinState::Configured];
 
 fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
     wire::JoinedNode {
         id: id.to_string(),
+        admitted_ms: node.admitted_ms,
         number: node.number,
         state: JOIN_STATES.iter().position(|state| *state == node.state).map_or(u32::MAX, in_32_bits),
         team: node.team.to_string(),
@@ -200,6 +201,7 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
         return Err(malformed("this is no host of a node that joined"));
     }
     let said = JoinedNode {
+        admitted_ms: node.admitted_ms,
         number: node.number,
         state: state.ok_or_else(|| malformed(format!("{} is no state of a node that joined", node.state)))?,
         team: Team::from(node.team.as_str()),

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::cluster_key::{ClusterKey, KeyCheck, KeyStep};
 use super::convert_peer::{is_address, names, nodes};
-use super::services::{JoinOffer, KeyRotation, MemberService, Welcome};
+use super::services::{JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
 use super::status::{from_status, malformed, to_status};
 use super::wire;
 use super::wire::members_client::MembersClient;
@@ -58,6 +58,7 @@ impl Members for MemberWire {
         let port = u16::try_from(request.port).map_err(|_| to_status(malformed("this is no port")))?;
         let offer = JoinOffer {
             id: (!request.id.is_empty()).then(|| NodeId::from(request.id.as_str())),
+            admitted_ms: request.admitted_ms,
             name: (!request.name.is_empty()).then(|| NodeId::from(request.name.as_str())),
             team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
             host: request.host,
@@ -71,9 +72,9 @@ impl Members for MemberWire {
 
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveReply>, Status> {
         self.key.check(request.metadata())?;
-        let id = NodeId::from(request.into_inner().id.as_str());
-        let partitions = self.members.leave(&id).await.map_err(to_status)?;
-        Ok(Response::new(wire::LeaveReply { partitions }))
+        let wire::LeaveRequest { id, force } = request.into_inner();
+        let outcome = self.members.leave(&NodeId::from(id.as_str()), force).await.map_err(to_status)?;
+        Ok(Response::new(wire::LeaveReply { partitions: outcome.partitions, abandoned: outcome.abandoned }))
     }
 
     async fn rotate_key(
@@ -123,6 +124,7 @@ impl MemberConnection {
         let request = wire::JoinRequest {
             token: offer.token.unwrap_or_default(),
             id: offer.id.as_ref().map(NodeId::to_string).unwrap_or_default(),
+            admitted_ms: offer.admitted_ms,
             name: offer.name.as_ref().map(NodeId::to_string).unwrap_or_default(),
             team: offer.team.as_ref().map(Team::to_string).unwrap_or_default(),
             host: offer.host,
@@ -140,8 +142,14 @@ impl MemberConnection {
 
     /// Has a node leave; gives how many partitions others took over.
     pub async fn leave(&self, id: &NodeId) -> Result<u32, Failure> {
-        let reply = self.client.clone().leave(wire::LeaveRequest { id: id.to_string() }).await.map_err(failed)?;
-        Ok(reply.into_inner().partitions)
+        Ok(self.remove(id, false).await?.partitions)
+    }
+
+    /// Removes a member. `force` removes a dead one even if it has the only replica of a partition.
+    pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
+        let request = wire::LeaveRequest { id: id.to_string(), force };
+        let reply = self.client.clone().leave(request).await.map_err(failed)?.into_inner();
+        Ok(LeaveOutcome { partitions: reply.partitions, abandoned: reply.abandoned })
     }
 
     /// Gives the cluster another key.

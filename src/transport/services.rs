@@ -227,6 +227,8 @@ pub enum DatasetEdit {
 pub struct JoinOffer {
     /// What it was called when it was here before.
     pub id: Option<NodeId>,
+    /// With `id`: see [`crate::routing::JoinedNode::admitted_ms`].
+    pub admitted_ms: u64,
     /// What it wants to be called, where it was not here before.
     pub name: Option<NodeId>,
     /// `None`: the team with the fewest nodes.
@@ -251,6 +253,15 @@ pub struct Welcome {
     pub key: Option<String>,
 }
 
+/// The result of removing a member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LeaveOutcome {
+    /// Its partitions that other members have.
+    pub partitions: u32,
+    /// Its partitions that no live member has; 0 unless the removal was forced.
+    pub abandoned: u32,
+}
+
 /// Who has a new key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRotation {
@@ -271,8 +282,8 @@ pub trait MemberService: Send + Sync + 'static {
     /// Takes a node in.
     async fn join(&self, offer: JoinOffer) -> Result<Welcome, Failure>;
 
-    /// Lets a node go once others have what it holds; gives how many partitions those are.
-    async fn leave(&self, id: &NodeId) -> Result<u32, Failure>;
+    /// Removes a member once others have its partitions. `force` removes a dead member even if they do not.
+    async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure>;
 
     /// Gives all members another key, and shuts out who has only the one before.
     async fn rotate_key(&self) -> Result<KeyRotation, Failure>;

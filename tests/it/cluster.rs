@@ -128,6 +128,12 @@ impl Running {
         let node = self.node.as_mut().expect("it runs");
         tokio::time::timeout(PATIENCE, node.run()).await.is_ok_and(|ended| ended.is_ok())
     }
+
+    /// Waits for the error with which the node stops.
+    pub async fn failure(&mut self) -> NodeError {
+        let node = self.node.as_mut().expect("it runs");
+        tokio::time::timeout(PATIENCE, node.run()).await.expect("it stops").expect_err("it fails")
+    }
 }
 
 impl Cluster {

@@ -7,29 +7,38 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use overlay::api::reason::Reason;
 use overlay::api::status::NodeStatus;
 use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
+use overlay::node::NodeError;
 use overlay::routing::{NodeId, Role};
 use overlay::transport::services::JoinOffer;
 use serde_json::json;
 
 use crate::asking::{range, read};
-use crate::cluster::{Cluster, Setup, until};
+use crate::cluster::{Cluster, Graph, Setup, until};
 use crate::oracle::Question;
 use crate::rows::assert_same;
+use crate::succession::until_led_by;
 
 /// Joins as a host that has no data, and runs in this process.
 async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
+    join_at(cluster, "A", team, None).await.0
+}
+
+/// Joins through the given Leader; returns the id and the configuration of the new node.
+async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: Option<&str>) -> (NodeId, Arc<Config>) {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
     let offer = JoinOffer {
         id: None,
-        name: None,
+        admitted_ms: 0,
+        name: name.map(Into::into),
         team: team.map(Into::into),
         host: "127.0.0.1".into(),
         port: free.port(),
         token: None,
     };
-    let welcome = cluster.client().node().members().join(offer).await.expect("it is let in");
+    let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("it is let in");
     let process = ProcessConfig {
         id: welcome.id.clone(),
         role: Role::Worker,
@@ -42,12 +51,13 @@ async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
         neighbors: welcome.neighbors,
         holds_data: true,
     };
-    let state_dir: PathBuf = cluster.folder().join(format!("state of {}", welcome.id));
+    let state_dir: PathBuf = cluster.folder().join(format!("state of {} at {}", welcome.id, free.port()));
     let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
     let mut config = Config::of_newcomer(&welcome.agreed, newcomer).expect("what was agreed");
     config.limits.threads = 1;
-    cluster.start_with(&welcome.id, Arc::new(config)).await.expect("it starts");
-    welcome.id
+    let config = Arc::new(config);
+    cluster.start_with(&welcome.id, Arc::clone(&config)).await.expect("it starts");
+    (welcome.id, config)
 }
 
 async fn check_answers(cluster: &Cluster, what: &str) {
@@ -103,6 +113,64 @@ async fn nodes_join_hold_their_share_and_leave() {
     members.leave(&second).await.expect("who is gone may leave");
     settled(&cluster, 6).await;
     check_answers(&cluster, "the configuration's nodes are left").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_without_a_replicas_setting_keeps_two_once_a_node_joins() {
+    let setup = Setup { graph: Graph::Embedded, days: 4, sites: 4, ..Setup::default() };
+    let mut cluster =
+        Cluster::start_changed(setup, |text| drop(text.as_object_mut().unwrap().remove("replicas"))).await;
+    join(&mut cluster, None).await;
+    assert_eq!(settled(&cluster, 2).await.into_values().collect::<Vec<_>>(), [4, 4]);
+}
+
+/// The kill is not noticed yet when `leave` begins, so the dead member still counts as a holder.
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_does_not_count_replicas_on_an_unreachable_member() {
+    let setup = Setup { graph: Graph::Embedded, replicas: json!("all"), days: 4, sites: 4, ..Setup::default() };
+    let mut cluster = Cluster::start_changed(setup, |text| {
+        text["membership"] = json!({ "down_after_ms": 2000 });
+        text["repair_after_s"] = json!(0);
+    })
+    .await;
+    let (leaving, dead) = (join(&mut cluster, None).await, join(&mut cluster, None).await);
+    settled(&cluster, 3).await;
+    cluster.kill(dead.as_str());
+    let members = cluster.client().node().members().clone();
+    let refused = members.leave(&leaving).await.expect_err("too few members are reachable");
+    assert_eq!(refused.reason, Some(Reason::NotHeld), "{refused:?}");
+    assert_eq!(settled(&cluster, 2).await[&leaving], 4);
+    members.leave(&dead).await.expect("a dead member without a last replica is removed");
+    members.leave(&leaving).await.expect("the dead member no longer counts");
+    assert_eq!(cluster.status("A").await.members.len(), 1);
+    check_answers(&cluster, "both have left").await;
+}
+
+/// Stopping one side while the other runs stands in for a split.
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
+    let mut cluster = Cluster::start(Setup { graph: Graph::Pair, days: 2, sites: 4, ..Setup::default() }).await;
+    cluster.kill("B");
+    let (left, left_config) = join_at(&mut cluster, "A", None, None).await;
+    let (twin, earlier_config) = join_at(&mut cluster, "A", None, Some("twin")).await;
+    for id in ["A", left.as_str(), twin.as_str()] {
+        cluster.kill(id);
+    }
+    cluster.start_node(&"B".into()).await;
+    until_led_by(&cluster, "B", "B").await;
+    let (right, _) = join_at(&mut cluster, "B", None, None).await;
+    assert_ne!(left, right);
+    join_at(&mut cluster, "B", None, Some("twin")).await;
+    let _later = cluster.take("twin");
+
+    cluster.start_node(&"A".into()).await;
+    cluster.start_with(&left, left_config).await.expect("it starts");
+    settled(&cluster, 5).await;
+    cluster.start_with(&twin, earlier_config).await.expect("it starts");
+    let error = cluster.take("twin").failure().await;
+    assert!(matches!(error, NodeError::IdInUse { .. }), "{error}");
+    assert_eq!(settled(&cluster, 5).await.len(), 5);
+    check_answers(&cluster, "the split has healed").await;
 }
 
 /// `OVERLAY_JOINING=20 cargo test --test it many_join -- --ignored --nocapture`

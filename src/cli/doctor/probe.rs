@@ -79,8 +79,10 @@ pub fn elsewhere<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
 
 /// Asks all at once; once more if links between nodes that run are missing, which may be about to come up.
 pub async fn all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
-    let once =
-        async || futures::future::join_all(target.config.processes.keys().map(|id| one(target, id, local))).await;
+    // The first node of a cluster may have been removed from it.
+    let members = crate::cli::own_folder::members(&target.config).within(&target.config.topology(), 0).members;
+    let ids = || target.config.processes.keys().filter(|id| members.contains_key(*id));
+    let once = async || futures::future::join_all(ids().map(|id| one(target, id, local))).await;
     let probes = once().await;
     if has_all_links(&target.config, &probes) {
         return probes;

@@ -3,12 +3,16 @@
 
 pub mod record;
 
+use std::fs;
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use super::error::{CliError, Exit};
 use crate::config::{Config, join_host_port};
 use crate::node::cluster_key::{self, KeyError};
+use crate::node::retirement::RetiredDirectory;
+use crate::node::state_dir;
+use crate::routing::{JoinedNodes, NodeId};
 use crate::transport::cluster_key::ClusterKey;
 
 /// Where all of it is kept: there is no file that could say otherwise.
@@ -23,7 +27,63 @@ pub fn founded() -> PathBuf {
 
 /// The configuration of what runs here without a file of its own, for commands that name none.
 pub fn configuration() -> Option<Config> {
-    Config::load(&founded()).ok().or_else(record::configuration)
+    if let Ok(config) = Config::load(&founded()) {
+        return Some(config);
+    }
+    let mut config = record::configuration()?;
+    // The record has the addresses of when the node was last admitted.
+    let members = members(&config);
+    for process in config.processes.values_mut().filter(|process| config.joined.as_ref() != Some(&process.id)) {
+        if let Some(entry) = members.get(&process.id) {
+            (process.host, process.port) = (entry.host.clone(), entry.port);
+        }
+    }
+    Some(config)
+}
+
+/// Returns the member table as the nodes of this host last knew it.
+pub fn members(config: &Config) -> JoinedNodes {
+    let mut members = config.members.clone();
+    for id in config.processes.keys() {
+        members.merge_all(&state_dir::local_joined(config, id));
+    }
+    members
+}
+
+/// Disposes of the files of a removed node, so that the next start in this directory is a new node.
+pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
+    eprintln!("{id} has left the overlay");
+    let failed = |error: std::io::Error| {
+        CliError::caused(Exit::FAILED, format!("the files of {id} cannot be cleaned up"), &error)
+    };
+    if let Some(kept) = directory.dispose().map_err(failed)? {
+        eprintln!("replicas that {id} has not seen on other members are kept in {}", kept.display());
+    }
+    record::forget(id);
+    let is_founder = config.joined.is_none() && config.state_dir == Path::new(STATE_DIR);
+    if is_founder && Config::load(&founded()).is_ok_and(|founded| founded.processes == config.processes) {
+        fs::remove_file(founded()).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Renames the directory of a restarted node, whose name contains its port, after the port has changed.
+pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
+    let nodes = Path::new(STATE_DIR).join("nodes");
+    let (previous, wanted) = (nodes.join(format!("{id}@{before}")), nodes.join(format!("{id}@{now}")));
+    let prefix = format!("{id}@");
+    let entries = fs::read_dir(&nodes).into_iter().flatten().flatten();
+    let of_node = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    let found: Vec<PathBuf> = of_node.map(|entry| entry.path()).collect();
+    // Version 0.1.0 kept the name of the first port.
+    let current = match found.as_slice() {
+        _ if found.contains(&wanted) => return Ok(()),
+        [only] => only,
+        _ if found.contains(&previous) => &previous,
+        _ => return Ok(()),
+    };
+    let renamed = fs::rename(current, &wanted);
+    renamed.map_err(|error| CliError::caused(Exit::FAILED, format!("{} cannot be renamed", current.display()), &error))
 }
 
 /// The cluster's key, if this folder has it.

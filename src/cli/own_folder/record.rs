@@ -48,12 +48,24 @@ impl JoinRecord {
     /// The addresses of all others that it knew when it ran last.
     pub fn peers(&self) -> Vec<String> {
         let Ok(config) = self.config(None) else { return Vec::new() };
-        let joined = state_dir::local_joined(&config, &self.id);
-        let configured = config.processes.values().map(|process| (&process.id, &process.host, process.port));
-        let all = configured.chain(joined.members().map(|(id, node)| (id, &node.host, node.port)));
-        all.filter(|(id, _, port)| **id != self.id && *port != 0)
-            .map(|(_, host, port)| join_host_port(host, port))
-            .collect()
+        let members = super::members(&config);
+        let address = |id: &NodeId| match members.get(id) {
+            Some(entry) => Some((&entry.host, entry.port)),
+            None => config.process(id).map(|process| (&process.host, process.port)),
+        };
+        let topology = members.within(&config.topology(), 0);
+        let others = topology.succession().into_iter().filter(|id| **id != self.id).filter_map(address);
+        others.filter(|(_, port)| *port != 0).map(|(host, port)| join_host_port(host, port)).collect()
+    }
+
+    /// Returns when the node was admitted; see [`crate::routing::JoinedNode::admitted_ms`].
+    pub fn admitted_ms(&self) -> u64 {
+        self.config(None).ok().and_then(|config| Some(config.members.get(&self.id)?.admitted_ms)).unwrap_or(0)
+    }
+
+    /// Returns the port that it listens on.
+    pub fn listening_port(&self) -> u16 {
+        self.listens_at.as_ref().map_or(self.port, |(_, port)| *port)
     }
 
     /// It is at that address from now on.

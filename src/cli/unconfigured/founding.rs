@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::own_folder::{OwnAddress, STATE_DIR, founded};
+use crate::cli::own_folder::{OwnAddress, STATE_DIR, follow_port, founded};
 use crate::cli::target::{self, Target};
 use crate::config::{Config, join_host_port};
-use crate::node::state_dir;
+use crate::node::{check_not_running, state_dir};
 use crate::routing::NodeId;
 
 /// What its one team is called, unless `--team` says otherwise.
@@ -71,14 +71,20 @@ pub fn found_again(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
         let hint = format!("let another one join it: overlay node --join {}", address.unwrap_or_default());
         return Err(CliError::new(Exit::FAILED, format!("{id} runs here already")).hint(hint));
     }
+    let checked = target::runtime()?.block_on(check_not_running(&config, &id));
+    checked.map_err(|error| Target::of(config.clone()).node_error(&error))?;
+    let port = config.leader().listening().1;
+    follow_port(&id, port, port)?;
     let Some(address) = &arguments.advertise else { return Ok((config, id)) };
     let read = fs::read(founded()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
     let mut text = read.ok_or_else(|| {
         let what = format!("{} was changed by hand, and --advertise cannot be written there", founded().display());
         CliError::new(Exit::USAGE, what).hint(format!("write \"advertise\" for {id} there"))
     })?;
-    put(&mut text["processes"][id.as_str()], &OwnAddress::advertised(address));
+    let place = OwnAddress::advertised(address);
+    put(&mut text["processes"][id.as_str()], &place);
     write(&text)?;
+    follow_port(&id, port, place.port)?;
     load()
 }
 

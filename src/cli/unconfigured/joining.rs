@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_ok;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::failure::Failure;
-use crate::api::reason::Reason;
+use crate::api::reason::{FailureKind, Reason};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::own_folder::record::{JoinRecord, claim, forget, to_be_again};
+use crate::cli::own_folder::record::{JoinRecord, claim, to_be_again};
 use crate::cli::own_folder::{self, OwnAddress};
-use crate::cli::target;
+use crate::cli::target::{self, Target};
 use crate::client::Client;
 use crate::config::Config;
+use crate::node::check_not_running;
+use crate::node::retirement::{RetiredDirectory, restore_replicas};
 use crate::routing::{NodeId, Team};
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::services::{JoinOffer, Welcome};
@@ -22,6 +25,11 @@ use crate::transport::services::{JoinOffer, Welcome};
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses of one name that are asked, and of peers that were known before.
 const ASKED_MAX: usize = 32;
+/// How long a node may take to admit this one: it probes the previous address, then tells the other members.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a new node waits for a cluster that is starting or changing its Leader.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Joins where it is invited, `HOST:PORT` with `#TOKEN`, or the cluster's key there, where the cluster has one; without an
 /// invitation, where it was before. Gives the configuration of the node that is to run here.
@@ -35,6 +43,12 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     let mut candidates = to_be_again(is_meant);
     let record = loop {
         let before = candidates.next();
+        if let Some(before) = &before {
+            let config = before.config(None)?;
+            let checked = runtime.block_on(check_not_running(&config, &before.id));
+            checked.map_err(|error| Target::of(config).node_error(&error))?;
+            own_folder::follow_port(&before.id, before.listening_port(), before.listening_port())?;
+        }
         let mut peers: Vec<String> = match (&named, &before) {
             (Ok(named), _) => named.iter().map(SocketAddr::to_string).collect(),
             // A name may be gone with those who had it.
@@ -46,66 +60,102 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
         let place = own_address(arguments, &peers, before.as_ref())?;
         let offer = JoinOffer {
             id: before.as_ref().map(|before| before.id.clone()),
+            admitted_ms: before.as_ref().map_or(0, JoinRecord::admitted_ms),
             name: wished.clone(),
             team: arguments.team.as_deref().map(Team::from),
             host: place.host.clone(),
             port: place.port,
             token: Some(secret.to_owned()),
         };
-        match (runtime.block_on(ask(&peers, offer, &key)), before) {
+        let (record, key) = match (runtime.block_on(ask_patiently(&peers, offer, &key)), &before) {
             (Ok((welcome, leader)), _) => {
                 eprintln!("{} joins team {} of the overlay that {leader} leads", welcome.id, welcome.team);
                 let Welcome { id, team, neighbors, agreed, key } = welcome;
                 let OwnAddress { host, port, listens_at } = place;
-                let record = JoinRecord { id, team, host, port, listens_at, neighbors, agreed };
-                record.keep(key.as_deref())?;
-                claim(&record.id);
-                break record;
+                (JoinRecord { id, team, host, port, listens_at, neighbors, agreed }, key)
             }
-            // It is nobody any more.
-            (Err(JoinError::HasLeft), Some(before)) => forget(&before.id),
-            // It is known there: who is back first waits for the others.
-            (Err(JoinError::Other(error)), Some(before)) if error.exit == Exit::UNREACHABLE => {
+            (Err(failure), Some(before)) if failure.reason == Some(Reason::HasLeft) => {
+                let config = before.config(None)?;
+                let directory = RetiredDirectory::of_stopped(&config, &before.id);
+                own_folder::retire(
+                    &config,
+                    &before.id,
+                    directory.map_err(|error| CliError::of(Exit::FAILED, &error))?,
+                )?;
+                continue;
+            }
+            // A member needs no permission to start: the first one back waits for the others.
+            (Err(failure), Some(before)) if is_transient(&failure) => {
                 eprintln!("nobody whom {} knows can be reached; it starts with what it was told last", before.id);
-                break before.at(&place);
+                (before.clone().at(&place), None)
             }
-            (Err(JoinError::Other(error)), _) => return Err(error),
-            (Err(JoinError::HasLeft), None) => {
-                return Err(CliError::new(Exit::FAILED, "the overlay takes this node for one that has left"));
+            (Err(_), None) if peers.is_empty() => {
+                let error = CliError::new(Exit::UNREACHABLE, "this node knows nobody whom it could ask");
+                return Err(error.hint("overlay node --join HOST:PORT"));
             }
+            (Err(failure), _) => return Err(CliError::from_failure(&failure, &peers.join(", "))),
+        };
+        record.keep(key.as_deref())?;
+        claim(&record.id);
+        match before {
+            Some(before) => own_folder::follow_port(&record.id, before.listening_port(), record.listening_port())?,
+            None => match restore_replicas(&record.config(None)?, &record.id) {
+                Ok(0) => {}
+                Ok(count) => eprintln!("{} brings {count} replicas of a removed node", record.id),
+                Err(error) => eprintln!("warning: the replicas of a removed node cannot be restored: {error}"),
+            },
         }
+        break record;
     };
     Ok((record.config(arguments.data.as_deref())?, record.id))
 }
 
-/// Why a node was not let in.
-enum JoinError {
-    /// As the one that it was before; as another it may be.
-    HasLeft,
-    Other(CliError),
+/// Returns whether the same request may succeed later, or at another node.
+fn is_transient(failure: &Failure) -> bool {
+    matches!(failure.kind, FailureKind::Unavailable | FailureKind::DeadlineExceeded | FailureKind::Cancelled)
+        || matches!(failure.reason, None | Some(Reason::NotTheLeader))
 }
 
-/// Asks the Leader, whom the first says that answers.
-async fn ask(peers: &[String], offer: JoinOffer, key: &ClusterKey) -> Result<(Welcome, NodeId), JoinError> {
-    let failed = |failure: Failure| match failure.reason {
-        Some(Reason::HasLeft) => JoinError::HasLeft,
-        _ => JoinError::Other(CliError::from_failure(&failure, &peers.join(", "))),
-    };
+/// Asks to be admitted. A new node, which cannot start otherwise, waits for a Leader.
+async fn ask_patiently(peers: &[String], offer: JoinOffer, key: &ClusterKey) -> Result<(Welcome, NodeId), Failure> {
+    if peers.is_empty() {
+        return Err(Failure::unexplained(FailureKind::Unavailable, "no address is known"));
+    }
+    let (deadline, mut is_told) = (Instant::now() + LEADER_WAIT_MAX, false);
+    loop {
+        match ask(peers, &offer, key).await {
+            Err(failure) if offer.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
+                if !std::mem::replace(&mut is_told, true) {
+                    eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Asks the Leader that the first responding peer names. A restarted member falls back to that peer itself.
+async fn ask(peers: &[String], offer: &JoinOffer, key: &ClusterKey) -> Result<(Welcome, NodeId), Failure> {
     let look = |peer: &String| {
-        let client = Client::new(peer);
+        let client = Client::new(peer).with_key(key.clone());
         async move { client.status(LOOK_TIMEOUT).await.map(|status| (status, client)) }.boxed_local()
     };
-    let looks: Vec<_> = peers.iter().map(look).collect();
-    if looks.is_empty() {
-        let nobody = CliError::new(Exit::UNREACHABLE, "this node knows nobody whom it could ask");
-        return Err(JoinError::Other(nobody.hint("overlay node --join HOST:PORT")));
-    }
-    let ((status, asked), _) = select_ok(looks).await.map_err(failed)?;
+    let ((status, asked), _) = select_ok(peers.iter().map(look)).await?;
+    let join = async |client: &Client| {
+        let joined = timeout(JOIN_TIMEOUT, client.node().members().join(offer.clone())).await;
+        joined.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} does not respond", client.address()))))
+    };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
-    let leads_at = leader.map(|leader| leader.announced_address.clone()).filter(|address| !address.is_empty());
-    let client = leads_at.map_or(asked, |address| Client::new(&address)).with_key(key.clone());
-    let welcome = client.node().members().join(offer).await.map_err(failed)?;
-    Ok((welcome, status.leader))
+    let leads_at = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
+    let welcome = match leads_at {
+        Some(address) => match join(&Client::new(address).with_key(key.clone())).await {
+            Err(failure) if offer.id.is_some() && is_transient(&failure) => join(&asked).await,
+            joined => joined,
+        },
+        None => join(&asked).await,
+    };
+    Ok((welcome?, status.leader))
 }
 
 /// Every address of a name: there may be several nodes of one.

@@ -86,11 +86,6 @@ impl Membership {
         self.lock().stored.last_holders(id)
     }
 
-    /// What a node held when it was heard last.
-    pub fn last_held_by(&self, id: &NodeId) -> Vec<PartitionId> {
-        self.lock().stored.held_by(id).to_vec()
-    }
-
     /// Who holds a partition now, of the nodes alive.
     pub fn holders(&self, id: &PartitionId) -> Vec<NodeId> {
         let state = self.lock();
@@ -104,8 +99,12 @@ impl Membership {
         !nodes.is_empty() && nodes.iter().all(|node| holders.contains(node))
     }
 
-    /// Whether all hold the partition that should, and this node is none of them.
+    /// Whether all hold the partition that should, and this node is none of them. Never while this node is leaving:
+    /// it keeps its replicas until the Leader has confirmed the handover.
     pub fn is_held_elsewhere(&self, id: &PartitionId) -> bool {
+        if self.is_leaving() {
+            return false;
+        }
         let holders = self.placement().and_then(|placement| placement.holders.get(id).cloned());
         holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
     }
@@ -115,7 +114,7 @@ impl Membership {
         let (members, joined) = (self.topology().data_members(), self.joined());
         let leaving: Vec<&NodeId> = super::joined::leaving(&joined).collect();
         let team = members.iter().filter(|(id, team)| members.get(holder) == Some(team) && !leaving.contains(id));
-        match self.config.replicas {
+        match self.config.replicas_with(&joined) {
             Replicas::Count(count) => team.count().min(count as usize),
             // Requiring every member would let one dead member retain all uploads.
             Replicas::All => team.count().min(2),

@@ -1,13 +1,16 @@
 //! The nodes that joined this overlay, as this one knows them: kept on its disk, changed by Leaders, compared with
 //! neighbours. Whoever is known is heard, placed on, and linked to as the configuration's nodes are.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use overlay_ingest::PartitionId;
 
 use super::datasets::unix_ms;
 use super::{Membership, MembershipState, digest_of};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::config::join_host_port;
+use crate::config::{Config, join_host_port};
 use crate::node::dial_address;
 use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Topology};
 
@@ -19,16 +22,82 @@ impl Membership {
         self.lock().joined.clone()
     }
 
-    /// Where a node can be dialled, as far as this host knows.
-    pub fn dial_address(&self, id: &NodeId) -> Option<String> {
-        let joined = self.lock().joined.member(id).map(|node| join_host_port(&node.host, node.port));
-        joined.or_else(|| dial_address(&self.config, id))
+    /// Returns whether any node has ever joined.
+    pub fn has_joined_nodes(&self) -> bool {
+        !self.lock().joined.is_empty()
     }
 
-    /// Whether this node joined, and has left since.
+    /// Returns this node's entry in the member table.
+    pub fn own_entry(&self) -> Option<JoinedNode> {
+        self.lock().joined.get(&self.me).cloned()
+    }
+
+    /// Returns where a node can be dialled. A configuration file takes precedence over the member table; the copy of
+    /// it that a joined node was given does not.
+    pub fn dial_address(&self, id: &NodeId) -> Option<String> {
+        let published = || self.lock().joined.get(id).map(|node| join_host_port(&node.host, node.port));
+        match self.config.joined.is_some() || self.config.process(id).is_none() {
+            true => published().or_else(|| dial_address(&self.config, id)),
+            false => dial_address(&self.config, id),
+        }
+    }
+
+    /// Returns whether this node is handing its partitions over, or has been removed.
+    pub fn is_leaving(&self) -> bool {
+        self.own_entry().is_some_and(|entry| matches!(entry.state, JoinState::Leaving | JoinState::Left))
+    }
+
+    /// Returns whether this node was removed from the cluster.
     pub fn has_left(&self) -> bool {
+        self.config.is_removable(&self.me) && self.lock().joined.is(&self.me, JoinState::Left)
+    }
+
+    /// Returns the partitions that other members held when this node learned of its removal.
+    pub fn handed_over(&self) -> BTreeSet<PartitionId> {
+        self.lock().handed_over.clone()
+    }
+
+    /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a
+    /// link of its own: then the member table decides between the two, so that only one of them stops.
+    pub fn id_refused(&self, neighbor: &NodeId) {
+        let now = (self.clock)();
+        let mut state = self.lock();
+        if state.live_links(&self.me, now).is_empty() {
+            state.id_refused_by = Some(neighbor.clone());
+        }
+    }
+
+    /// Returns the evidence that another process has this node's id, if there is any.
+    pub fn id_conflict(&self) -> Option<String> {
         let state = self.lock();
-        state.joined.knows(&self.me) && state.joined.member(&self.me).is_none()
+        let admitted_ms = self.config.members.get(&self.me).map(|own| own.admitted_ms);
+        match state.joined.member(&self.me).filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
+            Some(later) => Some(format!(
+                "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
+                join_host_port(&later.host, later.port)
+            )),
+            None => state.id_refused_by.as_ref().map(|neighbor| format!("{neighbor} has a link to it")),
+        }
+    }
+
+    /// Returns the partitions that are placed on a member, or that it had when it was last heard.
+    pub fn attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let placed = state.placement.iter().flat_map(|placement| placement.holds(id));
+        let announced = state.announcements.last_of(id).into_iter();
+        let announced = announced.flat_map(|said| said.holds.iter().chain(said.copies.iter()));
+        announced.chain(state.stored.held_by(id)).copied().chain(placed).collect()
+    }
+
+    /// Returns the partitions that a live member other than `id` can supply.
+    pub fn available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let mut available = BTreeSet::new();
+        for said in state.announcements.iter().filter(|said| said.origin != *id) {
+            available.extend(said.holds.iter().chain(said.copies.iter()).copied());
+            available.extend(said.known.iter().flat_map(|known| known.iter().map(|known| known.id)));
+        }
+        available
     }
 
     /// Says something new of a node that joined. When this returns, it is on this node's disk.
@@ -50,11 +119,7 @@ impl Membership {
         {
             let mut state = self.lock();
             let mut next = state.joined.clone();
-            let mut is_news = false;
-            for (id, node) in said.iter() {
-                is_news |= next.merge(id.clone(), node.clone());
-            }
-            if !is_news {
+            if !next.merge_all(&said) {
                 return;
             }
             // Others know it; from them it comes again.
@@ -67,11 +132,15 @@ impl Membership {
     }
 
     fn set_joined(&self, state: &mut MembershipState, next: JoinedNodes) {
-        let topology = next.within(&self.config.topology(), self.topology().version + 1);
+        let topology = topology_of(&self.config, &next, &self.me, self.topology().version + 1);
+        if next.is(&self.me, JoinState::Left) && !state.joined.is(&self.me, JoinState::Left) {
+            // Now or never: its links end, and after that it would compute a placement of its own.
+            state.handed_over = held_by_others(state, &next);
+        }
         for (id, node) in next.members().filter(|(id, _)| state.joined.member(id).is_none()) {
             tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "joined the overlay");
         }
-        for (id, _) in state.joined.members().filter(|(id, _)| next.member(id).is_none()) {
+        for (id, _) in state.joined.members().filter(|(id, _)| next.is(id, JoinState::Left)) {
             tracing::info!(%id, "has left the overlay");
         }
         state.announcements.configure(topology.members.keys().cloned().collect());
@@ -84,6 +153,25 @@ impl Membership {
     pub fn topologies(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
         self.topology.subscribe()
     }
+}
+
+/// Builds the topology. A removed node stays in its own until it has stopped.
+pub(super) fn topology_of(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
+    let configured = config.topology();
+    let mut topology = joined.within(&configured, version);
+    topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
+    topology
+}
+
+/// Returns the partitions that are held by all the members they are placed on, none of which is leaving or removed.
+fn held_by_others(state: &MembershipState, joined: &JoinedNodes) -> BTreeSet<PartitionId> {
+    let is_held = |id: &PartitionId, holder: &NodeId| {
+        let stays = !joined.is(holder, JoinState::Leaving) && !joined.is(holder, JoinState::Left);
+        stays && state.announcements.get(holder).is_some_and(|said| said.holds.binary_search(id).is_ok())
+    };
+    let placed = state.placement.iter().flat_map(|placement| &placement.holders);
+    let held = placed.filter(|(id, holders)| !holders.is_empty() && holders.iter().all(|holder| is_held(id, holder)));
+    held.map(|(id, _)| *id).collect()
 }
 
 /// Those that others shall take the place of.

@@ -110,6 +110,10 @@ struct MembershipState {
     joined: JoinedNodes,
     /// Of both.
     shared_digest: u64,
+    /// The partitions that other members held when this node learned of its removal.
+    handed_over: BTreeSet<PartitionId>,
+    /// A neighbour that refused this process because it is linked to another one with the same id.
+    id_refused_by: Option<NodeId>,
     /// What the data sets will be once partitions on their way have arrived where they are placed.
     preparing: Option<Arc<DatasetCatalog>>,
     disk_bytes_free: u64,
@@ -152,8 +156,9 @@ impl Membership {
         let (manifest_journal, stored) = inventories::open_manifest(&state_dir)?;
         let (placement_journal, placement) = placing::open_placement(&state_dir)?;
         let (datasets_journal, datasets) = datasets::open_datasets(&state_dir)?;
-        let joined: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
-        let topology = joined.within(&config.topology(), 0);
+        let mut joined: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
+        joined.merge_all(&config.members);
+        let topology = joined::topology_of(&config, &joined, &me, 0);
         let holds_data = topology.holds_data(&me);
         let neighbors: Vec<NodeId> = topology.links.neighbors(&me).cloned().collect();
         let known = list(stored.known_by(&me)).map(Arc::new);
@@ -183,6 +188,8 @@ impl Membership {
             datasets_journal,
             writer: Writer { number: nonce, last_proposal: None },
             joined,
+            handed_over: BTreeSet::new(),
+            id_refused_by: None,
             preparing: None,
             disk_bytes_free: 0,
             live: LiveLoads::default(),
@@ -288,8 +295,10 @@ impl Membership {
         let topology = self.topology();
         state.unlinked.update(&topology, &self.me, &state.announcements, now);
         // At a start links come up one by one.
-        let gone = if is_young { BTreeSet::new() } else { state.unlinked.gone(now) };
-        let own = (state.node_state != NodeState::Draining).then_some(state.incarnation);
+        let mut gone = if is_young { BTreeSet::new() } else { state.unlinked.gone(now) };
+        // A leaving node accepts no more writes, and another node completes its removal.
+        gone.extend(joined::leaving(&state.joined).cloned());
+        let own = (state.node_state != NodeState::Draining && !gone.contains(&self.me)).then_some(state.incarnation);
         let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_young);
         // A node that ends leads to its end where there is nobody else.
         let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.incarnation));

@@ -88,7 +88,7 @@ impl Membership {
             },
             partitions: partitions.collect(),
             graph: topology.links.clone(),
-            replicas: self.config.replicas,
+            replicas: self.config.replicas_with(&state.joined),
             previous: state.placement.clone(),
         });
         self.adopt_placement(state, Arc::new(placement));

@@ -46,6 +46,46 @@ impl Host {
         ended.text()
     }
 
+    /// Starts a node that has the cluster key, at a new address.
+    #[track_caller]
+    fn member(&self, arguments: &[&str]) -> (Process, String) {
+        let address = format!("127.0.0.1:{}", free_port());
+        let variables = [("OVERLAY_KEY", KEY), ("HEARTBEAT_TIMEOUT", "2s")];
+        self.node(&[arguments, &["--advertise", &address]].concat(), &variables)
+    }
+
+    /// Adds generated days to the dataset `fire`; returns the output of [`SUM`] for them.
+    #[track_caller]
+    fn add(&self, days: u32, seed: u64) -> String {
+        let name = format!("files-{seed}");
+        let options = GenerateOptions { days, sites: 4, seed, ..GenerateOptions::default() };
+        generate(&self.0.path().join(&name), &options).unwrap();
+        self.check(&["dataset", "add", "fire", &name, "--replace"], 0, &[]);
+        self.check(&["sql", SUM], 0, &[])
+    }
+
+    /// Copies the directory, as cloning a machine does.
+    fn cloned(&self) -> Host {
+        let clone = Host::new();
+        let mut copy = Command::new("cp");
+        // Temporary files of the running node may vanish meanwhile, so the status is not checked.
+        copy.arg("-a").arg(self.0.path().join(".overlay")).arg(clone.0.path()).status().unwrap();
+        clone
+    }
+
+    /// Waits until `status` lists exactly these ids, each at its address.
+    #[track_caller]
+    fn until_listed(&self, expected: &[(&str, &str)]) {
+        eventually(&format!("the members are {expected:?}"), || {
+            let status: Value = serde_json::from_str(&self.run(&["status", "--format", "json"]).text()).ok()?;
+            let members = status["members"].as_array()?;
+            let is_listed = |(id, address): &(&str, &str)| {
+                members.iter().any(|member| member["process_id"] == *id && member["address"] == *address)
+            };
+            (members.len() == expected.len() && expected.iter().all(is_listed)).then_some(())
+        });
+    }
+
     /// Waits until all of so many are ready, and each day is on two of them.
     #[track_caller]
     fn until_whole(&self, members: usize) {
@@ -61,6 +101,109 @@ impl Host {
 }
 
 const COUNT: &str = "SELECT count(*) AS rows FROM fire";
+/// Reads every partition, which a count does not.
+const SUM: &str = "SELECT sum(aqi) AS total FROM fire";
+const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+
+fn kill(node: Process) {
+    node.signal(Signal::KILL);
+    node.end();
+}
+
+#[test]
+fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
+    let hosts = [(); 4].map(|()| Host::new());
+    let (first, address) = hosts[0].member(&[]);
+    let mut nodes: Vec<Process> = hosts[1..].iter().map(|host| host.member(&["--join", &address]).0).collect();
+    let sum = hosts[0].add(6, 1);
+    hosts[0].until_whole(4);
+    kill(first);
+    for host in &hosts {
+        assert_eq!(host.check(&["sql", SUM], 0, &[]), sum);
+    }
+
+    nodes.drain(..).for_each(kill);
+    let stopped = hosts[3].cloned();
+    let (_fourth, fourth) = hosts[3].node(&[], &[]);
+    let (_third, third) = hosts[2].member(&[]);
+    let (_second, second) = hosts[1].node(&[], &[]);
+    let (first, moved) = hosts[0].member(&[]);
+    for host in &hosts {
+        host.until_listed(&[("N1", &moved), ("N2", &second), ("N3", &third), ("N4", &fourth)]);
+    }
+    hosts[3].until_whole(4);
+    // This directory has only the Leader's previous address.
+    assert_eq!(stopped.check(&["sql", SUM], 0, &[]), sum);
+
+    // The Leader itself can leave, although it began the cluster.
+    hosts[3].check(&["leave", "N1"], 0, &[]);
+    first.end().check(0, &["N1 has left"]);
+    hosts[3].until_listed(&[("N2", &second), ("N3", &third), ("N4", &fourth)]);
+    let newcomer = Host::new();
+    let (_fifth, _) = newcomer.member(&["--join", &third]);
+    newcomer.until_whole(4);
+    assert_eq!(newcomer.check(&["sql", SUM], 0, &[]), sum);
+}
+
+#[test]
+fn a_cloned_state_directory_is_rejected() {
+    let (first, second) = (Host::new(), Host::new());
+    let (_first, address) = first.member(&[]);
+    let (joined, _) = second.member(&["--join", &address]);
+    first.until_whole(2);
+    let elsewhere = format!("127.0.0.1:{}", free_port());
+    for host in [&first, &second] {
+        host.cloned().check(&["node"], 1, &["ID_IN_USE"]);
+        host.cloned().check(&["node", "--advertise", &elsewhere], 1, &["ID_IN_USE"]);
+    }
+    // This clone does not know where the original runs now.
+    let backup = second.cloned();
+    kill(joined);
+    let (_joined, moved) = second.member(&[]);
+    backup.check(&["node"], 1, &["ID_IN_USE", &moved]);
+    first.until_listed(&[("N1", &address), ("N2", &moved)]);
+}
+
+#[test]
+fn removing_a_member_never_destroys_a_last_replica() {
+    let (first, second) = (Host::new(), Host::new());
+    kill(first.member(&[]).0);
+    let file = first.0.path().join(".overlay/overlay.json");
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    config["replicas"] = 1.into();
+    std::fs::write(&file, config.to_string()).unwrap();
+    let (_first, address) = first.member(&[]);
+    let (joined, _) = second.member(&["--join", &address]);
+    let (older, sum) = (first.add(12, 1), first.add(12, 2));
+    let check_versions = || {
+        assert_eq!(first.check(&["sql", SUM], 0, &[]), sum);
+        assert_eq!(first.check(&["sql", &SUM.replace("fire", "\"fire@1\"")], 0, &[]), older);
+    };
+    // Until then the Leader still has the uploaded files.
+    eventually("the first node has only its share", || {
+        let node = std::fs::read_dir(first.0.path().join(".overlay/nodes")).ok()?.next()?.ok()?;
+        std::fs::read_dir(node.path().join("uploads")).ok()?.next().is_none().then_some(())
+    });
+
+    kill(joined);
+    first.check(&["leave", "N2"], 1, &["on no live member", "--force"]);
+    first.check(&["leave", "N2", "--force"], 0, &["abandoned"]);
+    first.until_listed(&[("N1", &address)]);
+
+    // It learns of its removal, and joins as a new node with the replicas that it kept.
+    let (joined, _) = second.member(&["--join", &address]);
+    assert!(joined.errors().contains("are kept in .overlay/removed/N2"), "{}", joined.errors());
+    first.check(&["status", "--wait", "60"], 0, &[]);
+    check_versions();
+
+    // Right after a restart it has announced none of its replicas.
+    kill(joined);
+    let (joined, _) = second.member(&[]);
+    first.check(&["leave", "N3"], 0, &[]);
+    joined.end().check(0, &["N3 has left"]);
+    assert_eq!(std::fs::read_dir(second.0.path().join(".overlay/nodes")).unwrap().count(), 0);
+    check_versions();
+}
 
 #[test]
 fn one_node_is_an_overlay_that_others_join() {

@@ -316,7 +316,7 @@ async fn absurd_messages(sound: &Sound) {
             ("a long name", named(&"x".repeat(1 << 20)), Code::FailedPrecondition),
             ("another configuration", other, Code::FailedPrecondition),
             ("a node that has no link", same("Z"), Code::FailedPrecondition),
-            ("itself", same(id), Code::FailedPrecondition),
+            ("itself", same(id), Code::AlreadyExists),
             ("a neighbour that is alive", same(neighbor(id)), Code::AlreadyExists),
         ] {
             assert_eq!(check_status(&channel, "Peer/Hello", hello.0, what).await, code, "{id}: {what}");
