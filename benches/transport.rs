@@ -60,6 +60,7 @@ fn message(data: &Bytes) -> Result<ChunkMessage, Failure> {
         data: data.clone().into(),
         partial: false,
         schema: Vec::new(),
+        tables_version: None,
         total_chunks: None,
         footer: None,
     })

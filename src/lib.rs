@@ -158,7 +158,7 @@
 //!
 //! | about | files |
 //! |---|---|
-//! | caches | ingest's is the Parquet files of a data set; `engine/planning/plan_cache.rs` has plans; the host's (`node/host_cache.rs`) has answers and scans, for all its processes |
+//! | caches | ingest's is the Parquet files of a data set; `engine/planning/plan_cache.rs` has plans; `front/http/kept_answers.rs` has results for byte ranges; the host's (`node/host_cache.rs`) has answers and scans, for all its processes |
 //! | catalogs | `datasets/catalog.rs` is what was added, the same on every node; `leader/catalog.rs` is all that can be asked now, with who knows of it |
 //! | data of a host | `node/data_source.rs` finds where rows come from, `node/data.rs` knows which partitions there are of a data set, `node/host_data.rs` has all data sets and the node's own copies, `node/load.rs` reads them, `node/loading.rs` follows the placement, `node/local.rs` answers `--local` |
 //! | what is known of a partition | `routing/known.rs` at the node that has its files, `leader/manifest.rs` for queries, made by `node/membership/placing.rs` whenever what is known changes; ingest's `manifest.rs` is the cache's list of files |

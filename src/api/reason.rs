@@ -230,10 +230,14 @@ reasons! {
     LeaderRestarted = "LEADER_RESTARTED", Unavailable, 503, "08006", FAILED;
     /// The Leader has fallen silent, and another node leads.
     LeaderSilent = "LEADER_SILENT", Unavailable, 503, "08006", FAILED;
-    /// The Leader was lost in mid-answer, and the next one's answer has not all rows that were given already.
+    /// The Leader was lost during a result, and the next Leader has another table version or returns other rows.
     AnswerChanged = "ANSWER_CHANGED", Unavailable, 503, "08006", FAILED;
     /// Queries are the Leader's, and this is another node.
     NotTheLeader = "NOT_THE_LEADER", FailedPrecondition, 421, "55000", FAILED;
+    /// A byte range cannot be served exactly.
+    ByteRange = "BYTE_RANGE", FailedPrecondition, 412, "55000", FAILED;
+    /// The result has changed since the client read its length, its ETag or another byte range.
+    ResultChanged = "RESULT_CHANGED", FailedPrecondition, 412, "55000", FAILED;
     /// Nodes have different rows for the same day.
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
     /// A data set was changed on both sides of a split.

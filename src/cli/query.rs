@@ -254,7 +254,7 @@ async fn look_up(common: &Common, client: &Client, spec: &QuerySpec, answer: &An
 }
 
 fn print_cached(
-    CachedAnswer { schema, coverage, rows }: CachedAnswer,
+    CachedAnswer { schema, coverage, rows, .. }: CachedAnswer,
     asked: Instant,
     answer: &AnswerArgs,
     interrupt: &Interrupt,

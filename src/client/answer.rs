@@ -110,7 +110,9 @@ impl Answer {
                 Err(failure) => Err(failure),
             };
             if let Err(failure) = taken {
-                self.messages = None;
+                // A caller that reads on must get neither the rejected rows nor their footer.
+                (self.messages, self.footer) = (None, None);
+                self.decoded.clear();
                 return Some(Err(failure));
             }
         }
@@ -204,7 +206,8 @@ impl Answer {
             self.decoded.reverse();
         }
         let Some(handed_out) = &mut self.handed_out else { return Ok(()) };
-        let left = handed_out.leave_out_known(&mut self.decoded).and_then(|()| match self.footer {
+        let left = handed_out.check_version(message).and_then(|()| handed_out.leave_out_known(&mut self.decoded));
+        let left = left.and_then(|()| match self.footer {
             Some(_) => handed_out.check_all_came_again(),
             None => Ok(()),
         });

@@ -4,9 +4,10 @@
 //! among those that the reader has, and left out if it is there; a row that was given twice is left out twice. At the
 //! end every row that the reader has must have come again. Then it has exactly the rows of the second answer, which is
 //! a whole one of its own; no more has to be known of the first. If one did not come again, the answers differ, by a
-//! LIMIT without an order or by new data, and the reader is told.
+//! LIMIT without an order, and the reader is told.
 //!
-//! An order holds as well: what was given are its first rows, and what is left of the second answer lies behind them.
+//! An ORDER BY holds only if the delivered rows are also the first rows of the second result. Comparing rows cannot
+//! show that, so both results must come from the same table versions, and the first must have had no gaps.
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -31,6 +32,10 @@ pub(super) enum CannotResume {
     TooLarge,
     #[error("a limit without an order takes any rows")]
     AnyRows,
+    #[error("the result is partial, or depends on more than its tables, as with now() or random()")]
+    NotRepeatable,
+    #[error("a table has changed since the first rows were delivered; run the query again")]
+    OtherVersion,
     #[error("the next Leader's answer has other columns")]
     OtherColumns,
     #[error("the next Leader's answer lacks {0} of the rows that were given")]
@@ -51,17 +56,30 @@ pub(super) struct HandedOut {
     due: DueRows,
     /// Of those before.
     schema: Option<SchemaRef>,
+    /// Of the delivered rows; `None` if running the query again may not reproduce them.
+    tables_version: Option<u128>,
+    /// The version that the current result must have, because rows of an earlier one were delivered.
+    required_version: Option<u128>,
 }
 
 impl Default for HandedOut {
     fn default() -> HandedOut {
-        HandedOut { messages: Some(Vec::new()), bytes: 0, rows: 0, due: DueRows::default(), schema: None }
+        HandedOut {
+            messages: Some(Vec::new()),
+            bytes: 0,
+            rows: 0,
+            due: DueRows::default(),
+            schema: None,
+            tables_version: None,
+            required_version: None,
+        }
     }
 }
 
 impl HandedOut {
     /// Remembers these.
     pub(super) fn keep(&mut self, message: &ChunkMessage) {
+        self.tables_version = message.tables_version.filter(|_| !message.partial);
         self.bytes += message.data.len();
         self.rows += message.chunks.iter().map(|chunk| chunk.rows).sum::<u64>();
         if self.bytes > KEPT_BYTES_MAX || self.rows + self.due.rows > ROWS_MAX {
@@ -80,8 +98,11 @@ impl HandedOut {
         is_any_row_right: bool,
     ) -> Result<(), CannotResume> {
         let messages = self.messages.take().ok_or(CannotResume::TooLarge)?;
-        if is_any_row_right && self.rows + self.due.rows > 0 {
-            return Err(CannotResume::AnyRows);
+        if self.rows + self.due.rows > 0 {
+            if is_any_row_right {
+                return Err(CannotResume::AnyRows);
+            }
+            self.required_version = Some(self.tables_version.ok_or(CannotResume::NotRepeatable)?);
         }
         (self.messages, self.bytes, self.rows) = (Some(Vec::new()), 0, 0);
         let Some(schema) = schema else { return Ok(()) };
@@ -94,6 +115,12 @@ impl HandedOut {
         self.due = std::mem::take(&mut self.due).and(given);
         self.schema = Some(SchemaRef::clone(schema));
         Ok(())
+    }
+
+    /// Checks that the rows of a message come from the same table versions as those already delivered.
+    pub(super) fn check_version(&self, message: &ChunkMessage) -> Result<(), CannotResume> {
+        let is_other = self.required_version.is_some() && message.tables_version != self.required_version;
+        if is_other && !message.chunks.is_empty() { Err(CannotResume::OtherVersion) } else { Ok(()) }
     }
 
     /// Takes the rows out that the reader has.
@@ -216,6 +243,7 @@ mod tests {
                 checksum,
                 partial: false,
                 schema: vec![],
+                tables_version: Some(1),
                 total_chunks: None,
                 footer: None,
             };
@@ -263,6 +291,24 @@ mod tests {
     }
 
     #[test]
+    fn does_not_resume_a_partial_result() {
+        let mut handed_out = HandedOut::default();
+        read(&mut handed_out, &["a"], "a").expect("a row");
+        handed_out.keep(&ChunkMessage {
+            chunks: vec![],
+            data: EncodedBytes::default(),
+            checksum: 0,
+            partial: true,
+            schema: vec![],
+            tables_version: Some(1),
+            total_chunks: None,
+            footer: None,
+        });
+        let refused = handed_out.begin_again(&*encoding::by_name("json").expect("an encoding"), None, false);
+        assert!(matches!(refused, Err(CannotResume::NotRepeatable)));
+    }
+
+    #[test]
     fn what_is_remembered_has_a_bound() {
         let mut handed_out = HandedOut::default();
         let data = EncodedBytes::from(vec![0; KEPT_BYTES_MAX / 2]);
@@ -272,6 +318,7 @@ mod tests {
             checksum: 0,
             partial: false,
             schema: vec![],
+            tables_version: Some(1),
             total_chunks: None,
             footer: None,
         };

@@ -1,8 +1,8 @@
 //! A whole answer in the host's cache: its key, and its bytes there. The Leader writes it, and reads it as clients do.
 //!
-//! Rows lie in the blocks in which they came, so one entry serves every encoding. Layout: schema, coverage as JSON, and
-//! the blocks, each behind its length; before a block stand its rows, and from which on how many are meant. Numbers are
-//! u32, the low byte first.
+//! Rows lie in the blocks in which they came, so one entry serves every encoding. Layout: version of the tables, schema,
+//! coverage as JSON, and the blocks, each behind its length; before a block stand its rows, and from which on how many
+//! are meant. Numbers are u32, the low byte first.
 
 use arrow::datatypes::SchemaRef;
 use bytes::{Buf, Bytes};
@@ -24,6 +24,8 @@ const BLOCK_ROWS: usize = 1_000;
 pub struct CachedAnswer {
     pub schema: SchemaRef,
     pub coverage: CoverageSummary,
+    /// Identifies the tables that the query read.
+    pub tables_version: u128,
     /// In their order.
     pub rows: Vec<RowSlice>,
 }
@@ -76,6 +78,7 @@ impl CachedAnswer {
             let numbers = numbers.iter().copied().chain([bytes.len()]);
             pieces.extend([numbers.flat_map(|number| in_32_bits(number).to_le_bytes()).collect(), bytes]);
         };
+        put(&[], Bytes::copy_from_slice(&self.tables_version.to_le_bytes()));
         put(&[], encode_schema(&self.schema).ok()?.into());
         put(&[], serde_json::to_vec(&self.coverage).ok()?.into());
         for slice in self.rows.iter().flat_map(by_block) {
@@ -95,6 +98,7 @@ impl CachedAnswer {
         let part = |entry: &mut Bytes| {
             number(entry).filter(|length| *length <= entry.len()).map(|length| entry.split_to(length))
         };
+        let tables_version = u128::from_le_bytes(part(&mut entry)?[..].try_into().ok()?);
         let schema = decode_schema(&part(&mut entry)?).ok()?;
         let coverage = serde_json::from_slice(&part(&mut entry)?).ok()?;
         let mut slices = Vec::new();
@@ -103,7 +107,7 @@ impl CachedAnswer {
             let block = RowBlock::reopen(part(&mut entry)?, &schema, all);
             slices.push((from + rows <= all).then_some(RowSlice::Packed { block, from, rows })?);
         }
-        Some(CachedAnswer { schema, coverage, rows: slices })
+        Some(CachedAnswer { schema, coverage, tables_version, rows: slices })
     }
 }
 

@@ -15,6 +15,8 @@ pub struct ChunkMessage {
     pub partial: bool,
     /// The schema as the head of an Arrow IPC stream; empty where it was sent before.
     pub schema: Vec<u8>,
+    /// Identifies the tables that the rows come from; `None` if the same tables may give another result.
+    pub tables_version: Option<u128>,
     pub total_chunks: Option<u64>,
     /// With the last chunk.
     pub footer: Option<Footer>,

@@ -4,6 +4,7 @@
 //! were added; they were made of the same words. So a data set's number holds within one catalog, and those of the
 //! configuration have the same in all.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_ingest::{Date, PartitionId};
@@ -82,6 +83,18 @@ impl Catalog {
         for (manifest, table) in self.manifests.iter().zip(self.tables.iter()) {
             hash.update(&manifest.version.to_be_bytes());
             hash.update(table.name.as_bytes());
+            hash.update(&[0]);
+        }
+        hash.digest128()
+    }
+
+    /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they start again
+    /// when a dataset is removed and re-created.
+    pub fn version_of(&self, datasets: &BTreeSet<DatasetId>) -> u128 {
+        let mut hash = Xxh3::new();
+        for dataset in datasets {
+            hash.update(&dataset.of(&self.manifests).map_or(0, |manifest| manifest.version).to_be_bytes());
+            hash.update(self.table_name(*dataset).as_bytes());
             hash.update(&[0]);
         }
         hash.digest128()

@@ -73,9 +73,9 @@ impl AnswerRecorder {
     }
 
     /// These were all.
-    pub fn finish(self, schema: SchemaRef, coverage: &CoverageSummary) {
+    pub fn finish(self, schema: SchemaRef, coverage: &CoverageSummary, tables_version: u128) {
         if coverage.is_complete() {
-            let answer = CachedAnswer { schema, coverage: coverage.clone(), rows: self.rows };
+            let answer = CachedAnswer { schema, coverage: coverage.clone(), tables_version, rows: self.rows };
             self.cache.insert(self.key, self.flight, move || answer.encode());
         }
     }

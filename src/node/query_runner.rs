@@ -289,7 +289,8 @@ impl QueryRunner {
         let mut recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let rows = plan.rows_estimate.unwrap_or_else(|| catalog.rows_of(&plan.partitions));
-        self.registry().planned(id, rows, Arc::clone(&context.meter));
+        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.sink.datasets()));
+        self.registry().planned(id, rows, Arc::clone(&context.meter), tables_version);
         // Held until the last row is stored, or the query ends otherwise.
         let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
         let _room = self.reservations.wait_for(plan.rows_estimate, &plan.schema(), &flow, left).await;
@@ -318,8 +319,8 @@ impl QueryRunner {
         let (mut coverage, work) = judge(&context.sink, &context.tables, catalog.version(), unheard)?;
         let lacking = context.sink.lacking();
         coverage.left_out = catalog.left_out(|dataset, date| lacking.contains(&(dataset, *date)));
-        if let Some(recorder) = recorder {
-            recorder.finish(schema, &coverage);
+        if let Some((recorder, tables_version)) = recorder.zip(tables_version) {
+            recorder.finish(schema, &coverage, tables_version);
         }
         let state = if coverage.is_complete() { QueryState::Ready } else { QueryState::Partial };
         // Times and rows are the registry's to tell.
@@ -372,7 +373,7 @@ impl QueryRunner {
         cached: CachedAnswer,
     ) -> Result<Footer, Failure> {
         let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
-        self.registry().planned(id, 0, Arc::clone(&meter));
+        self.registry().planned(id, 0, Arc::clone(&meter), Some(cached.tables_version));
         let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
         // As without the cache: SQL reserves nothing, and does not wait behind those who do.
         let reserved = matches!(spec.ask, Ask::Range(_)).then_some(rows);

@@ -183,6 +183,7 @@ impl QueryService {
                     data,
                     partial: !footer.coverage.is_complete(),
                     schema: Vec::new(),
+                    tables_version: None,
                     total_chunks: Some(total),
                     footer: Some(footer),
                 };
@@ -366,7 +367,17 @@ impl QueryService {
     }
 
     async fn encode(&self, id: QueryId, ready: ReadyChunks, with_schema: bool) -> Result<ChunkMessage, Failure> {
-        let ReadyChunks { chunks: plans, bytes, schema, encoding, share, partial, total_chunks, footer } = ready;
+        let ReadyChunks {
+            chunks: plans,
+            bytes,
+            schema,
+            encoding,
+            share,
+            partial,
+            tables_version,
+            total_chunks,
+            footer,
+        } = ready;
         let (mut chunks, mut loaded) = (Vec::with_capacity(plans.len()), SpillReadCache::default());
         for plan in plans {
             let (chunk, read) = self.runner.load_chunk(plan, loaded).await?;
@@ -390,7 +401,16 @@ impl QueryService {
         self.runner.registry().encoded(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
         self.runner.pool.charge(&share, Cost::sent(bytes).core_time());
         node.traffic().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
-        Ok(ChunkMessage { chunks: metas, checksum: data.checksum(), data, partial, schema: head, total_chunks, footer })
+        Ok(ChunkMessage {
+            chunks: metas,
+            checksum: data.checksum(),
+            data,
+            partial,
+            schema: head,
+            tables_version,
+            total_chunks,
+            footer,
+        })
     }
 
     /// Computes something for a query on the CPU pool, in turn with other work, and says for how long.

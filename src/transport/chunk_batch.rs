@@ -16,6 +16,7 @@ const PARTIAL: u32 = 4;
 const FOOTER: u32 = 5;
 const SCHEMA: u32 = 6;
 const UID: u32 = 7;
+const TABLES_VERSION: u32 = 8;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -27,6 +28,7 @@ pub struct ChunkBatch {
     pub footer: Option<wire::Footer>,
     pub schema: Vec<u8>,
     pub uid: String,
+    pub tables_version: Vec<u8>,
 }
 
 impl Message for ChunkBatch {
@@ -55,6 +57,9 @@ impl Message for ChunkBatch {
         if !self.uid.is_empty() {
             string::encode(UID, &self.uid, buf);
         }
+        if !self.tables_version.is_empty() {
+            bytes::encode(TABLES_VERSION, &self.tables_version, buf);
+        }
     }
 
     fn encoded_len(&self) -> usize {
@@ -66,6 +71,7 @@ impl Message for ChunkBatch {
             + self.footer.as_ref().map_or(0, |footer| message::encoded_len(FOOTER, footer))
             + if self.schema.is_empty() { 0 } else { bytes::encoded_len(SCHEMA, &self.schema) }
             + if self.uid.is_empty() { 0 } else { string::encoded_len(UID, &self.uid) }
+            + if self.tables_version.is_empty() { 0 } else { bytes::encoded_len(TABLES_VERSION, &self.tables_version) }
     }
 
     fn merge_field(
@@ -88,6 +94,7 @@ impl Message for ChunkBatch {
             FOOTER => message::merge(wire_type, self.footer.get_or_insert_default(), buf, ctx),
             SCHEMA => bytes::merge(wire_type, &mut self.schema, buf, ctx),
             UID => string::merge(wire_type, &mut self.uid, buf, ctx),
+            TABLES_VERSION => bytes::merge(wire_type, &mut self.tables_version, buf, ctx),
             _ => skip_field(wire_type, tag, buf, ctx),
         }
     }
@@ -113,6 +120,7 @@ mod tests {
         bytes.extend([0x32, 1, 9]);
         bytes.extend([0x3a, 3]);
         bytes.extend(b"uid");
+        bytes.extend([0x42, 1, 5]);
         bytes
     }
 
@@ -125,6 +133,7 @@ mod tests {
             footer: Some(wire::Footer { uid: "id".to_owned(), ..wire::Footer::default() }),
             schema: vec![9],
             uid: "uid".to_owned(),
+            tables_version: vec![5],
         }
     }
 
@@ -153,6 +162,7 @@ mod tests {
             ("Footer footer", FOOTER),
             ("bytes schema", SCHEMA),
             ("string uid", UID),
+            ("bytes tables_version", TABLES_VERSION),
         ];
         let expected = expected.map(|(field, number)| format!("{field} = {number};"));
         assert_eq!(fields.collect::<Vec<_>>(), expected);
@@ -182,6 +192,6 @@ mod tests {
         // Field after field the message may end; anywhere else it is broken.
         let whole = by_hand();
         let ends = (0..=whole.len()).filter(|end| ChunkBatch::decode(&whole[..*end]).is_ok());
-        assert_eq!(ends.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43]);
+        assert_eq!(ends.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46]);
     }
 }

@@ -190,6 +190,7 @@ pub(super) fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
         footer: message.footer.map(footer_to_wire),
         schema: message.schema,
         uid: String::new(),
+        tables_version: message.tables_version.map(|version| version.to_be_bytes().to_vec()).unwrap_or_default(),
     }
 }
 
@@ -206,6 +207,7 @@ pub(super) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure
         checksum: batch.checksum,
         partial: batch.partial,
         schema: batch.schema,
+        tables_version: batch.tables_version.try_into().ok().map(u128::from_be_bytes),
         total_chunks: None,
         footer: batch.footer.map(footer_from_wire).transpose()?,
     })
@@ -236,6 +238,7 @@ pub(super) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, F
         checksum: reply.checksum,
         partial: reply.partial,
         schema: reply.schema,
+        tables_version: None,
         total_chunks: reply.total_chunks,
         footer: reply.footer.map(footer_from_wire).transpose()?,
     })

@@ -36,6 +36,7 @@ impl ForeignCalls {
         let command = CommandStatementQuery { query, transaction_id: None }.as_any().encode_to_vec();
         let mut request = Request::new(FlightDescriptor::new_cmd(command));
         request.metadata_mut().insert("overlay-team", MetadataValue::from_static(team));
+        request.metadata_mut().insert("overlay-max-endpoints", 8_u64.into());
         let info = flight.get_flight_info(request).await.map_err(io::Error::other)?.into_inner();
         let (mut id, mut bytes) = (None, 0);
         for ticket in info.endpoint.into_iter().filter_map(|endpoint| endpoint.ticket) {

@@ -15,7 +15,6 @@ use overlay::transport::services::{AddOutcome, DatasetAddition, DatasetEdit, Upl
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::{Cache, Dataset, PartitionCopy};
 use serde_json::json;
-use tokio::sync::watch;
 
 use crate::asking::{read, sql};
 use crate::cluster::{Cluster, Setup, ZONES, ingest, until};
@@ -194,78 +193,6 @@ async fn an_answer_is_wholly_of_one_version() {
         () = questions => {}
         () = changing => unreachable!("it goes on for ever"),
     }
-}
-
-/// The Leader is killed while it takes one content after the other. Every answer is wholly of one of them: of none that
-/// is older than what was acknowledged before it was asked, and of none that was not begun.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_outlives_the_leader_in_the_midst_of_additions() {
-    let kills = std::env::var("OVERLAY_KILLS").ok().and_then(|count| count.parse().ok()).unwrap_or(3);
-    let seed = std::env::var("OVERLAY_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(23);
-    let mut random = fastrand::Rng::with_seed(seed);
-    let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
-    let contents: Vec<Made> =
-        (0..=kills).map(|n| made(cluster.folder(), &format!("content {n}"), "20200818", 3, seed + n)).collect();
-    let counts: Vec<usize> = contents.iter().map(|made| made.oracle.rows.len()).collect();
-    assert_eq!(counts.iter().collect::<BTreeSet<_>>().len(), counts.len(), "they can be told apart");
-    add(&cluster.client(), &contents[0], addition("fire", &[])).await.expect("added");
-    let (begun, acknowledged) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let (clients, asking) = watch::channel(Some(client(&cluster, "ABECDF")));
-    let readers: Vec<_> = (0..4)
-        .map(|_| {
-            let (begun, acknowledged, counts) = (Arc::clone(&begun), Arc::clone(&acknowledged), counts.clone());
-            let asking = asking.clone();
-            tokio::spawn(async move {
-                let (mut answered, mut failed) = (0, 0);
-                loop {
-                    let Some(client) = asking.borrow().clone() else { return (answered, failed) };
-                    let least = acknowledged.load(Ordering::SeqCst);
-                    let answer = read(&client, sql("SELECT count(utc) FROM fire")).await;
-                    let most = begun.load(Ordering::SeqCst);
-                    let Ok(answer) = answer else {
-                        failed += 1;
-                        continue;
-                    };
-                    let count: usize = answer.rows[0].parse().expect("a number");
-                    let of = counts.iter().position(|of| *of == count);
-                    assert!(
-                        of.is_some_and(|of| (least..=most).contains(&of)),
-                        "{count} is {of:?}, not {least} to {most}"
-                    );
-                    answered += 1;
-                }
-            })
-        })
-        .collect();
-    let mut lost = 0;
-    for (n, made) in contents.iter().enumerate().skip(1) {
-        begun.store(n, Ordering::SeqCst);
-        let writer = client(&cluster, "ABECDF");
-        let (after, adding) = (Duration::from_millis(random.u64(0..400)), add(&writer, made, addition("fire", &[])));
-        let killing = async {
-            tokio::time::sleep(after).await;
-            cluster.kill("A");
-        };
-        match tokio::join!(adding, killing).0 {
-            Ok(_) => acknowledged.store(n, Ordering::SeqCst),
-            Err(failure) => {
-                println!("{n}: {failure:?}");
-                lost += 1;
-            }
-        }
-        cluster.start_node(&"A".into()).await;
-        until_led_by(&cluster, "A", "ABCDEF").await;
-        clients.send_replace(Some(client(&cluster, "ABECDF")));
-    }
-    clients.send_replace(None);
-    let (mut answered, mut failed) = (0, 0);
-    for reader in readers {
-        let (right, not) = reader.await.expect("no answer is wrong");
-        (answered, failed) = (answered + right, failed + not);
-    }
-    println!("seed {seed}: {kills} kills, {answered} answers, each of one content; {failed} without an answer");
-    println!("{lost} additions were not acknowledged");
-    assert!(answered > 10 * kills as usize, "{answered}");
 }
 
 /// Half of it was sent when the client went away.

@@ -21,7 +21,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
 use crate::asking::sql;
-use crate::cluster::{Cluster, Graph, Setup};
+use crate::cluster::{Cluster, Graph, Setup, until};
 use crate::oracle::Row;
 use crate::rows::{assert_same, texts};
 
@@ -104,6 +104,7 @@ async fn the_last_rows_say_how_the_answer_ended() {
 async fn parts_of_an_answer_are_read_at_the_same_time_and_again() {
     let cluster = pair().await;
     let mut driver = driver(&cluster, "B").await;
+    driver.set_header("overlay-max-endpoints", "3");
     let times = 200_000 / cluster.oracle.rows.len() + 1;
     let many = format!(
         "SELECT o.aqi, o.site_name FROM observations AS o CROSS JOIN (VALUES {}) AS times (n)",
@@ -113,11 +114,13 @@ async fn parts_of_an_answer_are_read_at_the_same_time_and_again() {
     // It may not be there to its end yet.
     while info.endpoint.len() < 2 {
         let ticket = info.endpoint[0].ticket.clone().expect("a ticket").ticket;
-        let polled = driver.inner_mut().poll_flight_info(FlightDescriptor::new_cmd(ticket)).await.expect("it runs");
+        let mut request = tonic::Request::new(FlightDescriptor::new_cmd(ticket));
+        request.metadata_mut().insert("overlay-max-endpoints", 3_u64.into());
+        let polled = driver.inner_mut().poll_flight_info(request).await.expect("it runs");
         info = polled.into_inner().info.expect("what is there");
     }
     let all = (times * cluster.oracle.rows.len()) as i64;
-    assert_eq!(info.total_records, all);
+    assert_eq!((info.total_records, info.endpoint.len()), (all, 3));
     let tickets: Vec<_> = info.endpoint.iter().map(|endpoint| endpoint.ticket.clone().expect("a ticket")).collect();
     // Somebody who reads one and goes away ends nothing.
     let mut left = driver.inner_mut().do_get(tickets[0].clone()).await.expect("rows").into_inner();
@@ -135,6 +138,58 @@ async fn parts_of_an_answer_are_read_at_the_same_time_and_again() {
     let again: Vec<RecordBatch> =
         driver.do_get(tickets[1].clone()).await.expect("rows").try_collect().await.expect("once more");
     assert_eq!(again.iter().map(|batch| batch.num_rows() as i64).sum::<i64>(), parts[1]);
+}
+
+/// flightsql-dbapi reads only the first endpoint.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn returns_one_endpoint_unless_more_are_requested() {
+    let cluster = pair().await;
+    let mut driver = driver(&cluster, "A").await;
+    let times = 100_000 / cluster.oracle.rows.len() + 1;
+    let many =
+        format!("SELECT aqi FROM observations CROSS JOIN (VALUES {}) AS times (n)", vec!["(1)"; times].join(","));
+    let mut info = driver.execute(many, None).await.expect("started");
+    // Only a complete result could be divided.
+    while info.total_records < 0 {
+        let ticket = info.endpoint[0].ticket.clone().expect("a ticket").ticket;
+        let polled = driver.inner_mut().poll_flight_info(FlightDescriptor::new_cmd(ticket)).await.expect("it runs");
+        info = polled.into_inner().info.expect("what is there");
+    }
+    assert_eq!(info.endpoint.len(), 1);
+    let rows: usize = read(&mut driver, info).await.expect("rows").iter().map(RecordBatch::num_rows).sum();
+    assert_eq!(rows, times * cluster.oracle.rows.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ticket_can_be_read_again_until_it_expires() {
+    let limits = serde_json::json!({ "threads": 1, "idle_s": 3 });
+    let cluster = Cluster::start(Setup { graph: Graph::Pair, limits, ..Setup::default() }).await;
+    // The second result is too long to be sent ahead, so its first stream is dropped in the middle.
+    let long = format!("SELECT concat(full_aqs_id, '{}') FROM observations LIMIT 4000", "x".repeat(3_000));
+    let mut last = None;
+    for (node, statement) in [("A", "SELECT random()"), ("B", "SELECT random()"), ("A", &long), ("B", &long)] {
+        let mut driver = driver(&cluster, node).await;
+        let info = driver.execute(statement.to_owned(), None).await.expect("started");
+        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
+        let mut dropped = driver.inner_mut().do_get(ticket).await.expect("rows").into_inner();
+        dropped.message().await.expect("the schema").expect("the schema");
+        drop(dropped);
+        let mut reads = Vec::new();
+        for _ in 0..2 {
+            let batches = read(&mut driver, info.clone()).await.expect("the ticket is valid");
+            reads.push(batches.iter().flat_map(texts).collect::<Vec<_>>());
+        }
+        assert!(!reads[0].is_empty() && reads[0] == reads[1]);
+        last = Some((driver, info));
+    }
+    until("the results expire", async || match cluster.metrics().await.results {
+        0 => Ok(()),
+        held => Err(format!("{held} results")),
+    })
+    .await;
+    let (mut driver, info) = last.expect("a ticket");
+    let expired = read(&mut driver, info).await.expect_err("it has expired");
+    assert!(matches!(&expired, FlightError::Tonic(status) if status.code() == Code::NotFound), "{expired}");
 }
 
 /// The rows of a ticket from a chunk on, up to the first place where they can be resumed, and that place.

@@ -33,6 +33,19 @@ impl Reply {
         std::str::from_utf8(&self.body).expect("text")
     }
 
+    /// Returns the value of a header; name and value are in lower case.
+    #[track_caller]
+    pub fn header(&self, name: &str) -> String {
+        let value = self.headers.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        value.unwrap_or_else(|| panic!("no {name}: {}", self.headers)).to_owned()
+    }
+
+    #[track_caller]
+    pub fn assert_rejected(&self, status: u16, reason: &str) {
+        assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
+        assert_eq!(self.json()["error"]["reason"], reason, "{}", self.text());
+    }
+
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
@@ -46,6 +59,17 @@ pub async fn connect(address: &str, request: &str) -> TcpStream {
 
 pub async fn ask(address: &str, request: &str) -> Reply {
     read(connect(address, request).await, Vec::new()).await
+}
+
+/// Sends a request to a node that may be down; returns `None` unless a status and the announced body length arrive.
+pub async fn try_ask(address: &str, request: &str) -> Option<Reply> {
+    let (mut stream, mut all) = (TcpStream::connect(address).await.ok()?, Vec::new());
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let _ = stream.read_to_end(&mut all).await;
+    all.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let reply = read(stream, all).await;
+    let has_length = reply.headers.contains("content-length") && !request.starts_with("HEAD");
+    (!has_length || reply.header("content-length") == reply.body.len().to_string()).then_some(reply)
 }
 
 /// The rest of an answer of which this much was read.
@@ -77,6 +101,11 @@ pub async fn read(mut stream: TcpStream, mut all: Vec<u8>) -> Reply {
 
 pub fn get(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+}
+
+/// Adds header lines to a request made by [`get`].
+pub fn with_headers(request: &str, headers: &str) -> String {
+    request.replacen("Connection", &format!("{headers}\r\nConnection"), 1)
 }
 
 fn sorted(mut rows: Vec<String>) -> Vec<String> {
@@ -153,10 +182,7 @@ async fn a_file_is_read_in_parts_of_one_answer() {
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query.parquet?sql=SELECT+aqi+FROM+observations");
     let head = ask(&address, &request.replace("GET", "HEAD")).await;
-    let named = |name: &str| {
-        let value = head.headers.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        value.unwrap_or_else(|| panic!("{name}: {}", head.headers)).to_owned()
-    };
+    let named = |name: &str| head.header(name);
     let length: usize = named("content-length").parse().expect("a number");
     assert!(head.status == 200 && head.body.is_empty() && named("accept-ranges") == "bytes");
     let part =
@@ -176,10 +202,70 @@ async fn a_file_is_read_in_parts_of_one_answer() {
     let again = request.replace("?sql", "?client=another&sql").replace("GET", "HEAD");
     let again = ask(&address, &again).await.headers;
     assert!(again.contains(&named("etag")), "{again}");
-    let rest = part("Range: bytes=100-").await;
-    assert_eq!((rest.status, &rest.body[..4]), (200, &b"PAR1"[..]), "of an answer that nobody began");
+    part("Range: bytes=100-").await.assert_rejected(412, "BYTE_RANGE");
+    let whole = ask(&address, &request).await;
+    assert_eq!((whole.header("etag"), whole.body.len()), (named("etag"), length), "a GET after a HEAD");
     let other = part("Range: bytes=0-3\r\nIf-Range: \"another\"").await;
     assert_eq!((other.status, other.body.len()), (200, length));
+}
+
+#[tokio::test]
+async fn rejects_byte_ranges_that_cannot_be_exact() {
+    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let address = cluster.node("A").address().to_owned();
+    let request = get("/api/v1/query.csv?parameter=PM2.5");
+    assert_eq!(ask(&address, &request).await.header("accept-ranges"), "none");
+    // The first three would continue that stream.
+    for range in ["bytes=100-", "bytes=100-199", "bytes=100-\r\nIf-Match: *", "bytes=0-1,5-6", "bytes=9-1", "rows=0-1"]
+    {
+        for method in ["GET", "POST"] {
+            let ranged = with_headers(&request, &format!("Range: {range}")).replacen("GET", method, 1);
+            ask(&address, &ranged).await.assert_rejected(412, "BYTE_RANGE");
+        }
+    }
+    assert_eq!(ask(&address, &with_headers(&request, "Range: bytes=0-")).await.status, 200);
+    let partial = get("/api/v1/query.jsonl?allow_partial=true");
+    ask(&address, &with_headers(&partial, "Range: bytes=0-99")).await.assert_rejected(412, "BYTE_RANGE");
+    // A result that depends on more than its tables is fixed for one read, and not reused for the next.
+    let random = get("/api/v1/query.csv?sql=SELECT+random()");
+    let head = async || ask(&address, &random.replacen("GET", "HEAD", 1)).await.header("etag");
+    let tag = head().await;
+    assert_eq!(ask(&address, &with_headers(&random, "Range: bytes=1-2")).await.header("etag"), tag);
+    assert_ne!(head().await, tag);
+}
+
+#[tokio::test]
+async fn never_drops_or_alters_a_parameter() {
+    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let address = cluster.node("A").address().to_owned();
+    let post = async |target: &str, body: &str| {
+        let request = get(&format!("/api/v1/query{target}")).replacen("GET", "POST", 1);
+        ask(&address, &(with_headers(&request, &format!("Content-Length: {}", body.len())) + body)).await
+    };
+    for (target, body) in [
+        ("?parameter=PM2.5&parameter=OZONE", ""),
+        ("?parameter=PM2.5&p%61rameter=OZONE", ""),
+        ("?limit=1", "limit=2"),
+        ("?sql=SELECT+1", "SELECT 2"),
+        ("?sql=SELECT+1", "sql=SELECT+2"),
+        ("?site_contains=100%", ""),
+        ("?site_contains=%zz", ""),
+        ("?site_contains=%FF", ""),
+        ("?parameter", ""),
+        ("?as=", ""),
+        (".csv?format=json", ""),
+        ("", "sql=SELECT utc FROM observations WHERE site_name LIKE '%Dead%'"),
+        ("", "sql=SELECT aqi + category FROM observations"),
+    ] {
+        println!("{target} {body}");
+        post(target, body).await.assert_rejected(400, "QUERY");
+    }
+    let json = post("", r#"{"sql":"SELECT 1"}"#).await;
+    json.assert_rejected(400, "QUERY");
+    assert!(json.text().contains("JSON"), "{}", json.text());
+    for body in ["SELECT '%De+é' AS t", "sql=SELECT+'%25De%2B%C3%A9'+AS+t", "sql=SELECT '%25De%2Bé' AS t"] {
+        assert_eq!(post(".csv?format=csv&", body).await.text(), "t\n%De+é\n", "{body}");
+    }
 }
 
 #[tokio::test]

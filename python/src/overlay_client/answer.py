@@ -124,8 +124,8 @@ class Answer:
             yield reading
         finally:
             reading.end()
-            if len(self._info.endpoints) > 1:
-                # They would stay for who reads one again.
+            if len(self._info.endpoints) > 1 or reading.coverage is None:
+                # Closing a stream ends nothing, because tickets can be read again. Stop the query and free its rows.
                 with contextlib.suppress(Exception):
                     self._cancel(self._info)
         if reading.coverage is None:

@@ -26,6 +26,12 @@ KEY = "full_aqs_id"
 #: A statement has at most 500 parameters.
 _KEYS_MAX = 500
 
+#: Endpoints of one result that are read in parallel.
+_ENDPOINTS_MAX = 8
+
+#: Seconds to wait for a cancellation, so that a silent Leader does not delay Ctrl-C for long.
+_CANCEL_TIMEOUT = 3.0
+
 #: A Leader that says nothing for so long is taken for lost.
 _KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
 
@@ -64,13 +70,14 @@ class Connection:
             f"grpc://{address}", generic_options=_KEEPALIVE, middleware=[DetailsOfCalls()]
         )
         named = {"team": team, "client": client, "timeout": timeout, "allow-partial": str(allow_partial).lower()}
-        headers = []
+        headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode())]
         for name, value in named.items():
             if not str(value).isascii():
                 raise ValueError(f"{name} may have letters without accents only, not {value!r}")
             if value is not None:
                 headers.append((f"overlay-{name}".encode(), str(value).encode()))
         self._options = pyarrow.flight.FlightCallOptions(headers=headers)
+        self._cancel_options = pyarrow.flight.FlightCallOptions(headers=headers, timeout=_CANCEL_TIMEOUT)
 
     def __enter__(self) -> Connection:
         return self
@@ -193,7 +200,7 @@ class Connection:
 
     def _cancel(self, info: pyarrow.flight.FlightInfo) -> None:
         action = pyarrow.flight.Action("CancelFlightInfo", field(1, info.serialize()))
-        list(self._flight.do_action(action, self._options))
+        list(self._flight.do_action(action, self._cancel_options))
 
 
 def _date(date: Date) -> datetime.date:

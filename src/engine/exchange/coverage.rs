@@ -137,6 +137,11 @@ impl CoverageSink {
             .any(|leaf| leaf.outcomes.values().any(|outcome| matches!(outcome, PartitionOutcome::Missing(_))))
     }
 
+    /// Returns the datasets that the leaves of the final plan read.
+    pub fn datasets(&self) -> BTreeSet<DatasetId> {
+        self.leaves.lock().values().map(|leaf| leaf.dataset).collect()
+    }
+
     /// The reports so far, by leaf.
     pub fn leaves(&self) -> BTreeMap<u32, LeafReport> {
         self.leaves.lock().clone()

@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -17,13 +18,14 @@ use crate::transport::connector::Caller;
 const PREFIX: &str = "overlay-";
 
 /// Every header there is.
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 7] = [
     "overlay-team",
     "overlay-client",
     "overlay-timeout",
     "overlay-allow-partial",
     "overlay-dictionaries",
     "overlay-from-chunk",
+    "overlay-max-endpoints",
 ];
 
 /// What a call may say beside its message.
@@ -42,6 +44,8 @@ pub struct CallOptions {
     pub dictionaries: bool,
     /// Of `DoGet`: the ticket's rows from this chunk on, for a reader who comes again if its connection breaks.
     pub from_chunk: Option<u64>,
+    /// How many endpoints the client reads; one by default, because some drivers ignore all but the first.
+    pub endpoints_max: Option<NonZeroU64>,
 }
 
 impl CallOptions {
@@ -59,7 +63,11 @@ impl CallOptions {
             if !name.starts_with(PREFIX) {
                 continue;
             }
-            let value = request.metadata().get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
+            let mut values = request.metadata().get_all(key).into_iter().map(|value| value.to_str().ok());
+            let value = values.next().flatten().ok_or_else(|| invalid(name, "", &"the value must be ASCII"))?;
+            if values.any(|other| other != Some(value)) {
+                return Err(invalid(name, value, &"the header is repeated with another value; send it once"));
+            }
             match name {
                 "overlay-team" => options.team = Some(Team::from(value)),
                 "overlay-client" => options.client = value.to_owned(),
@@ -67,6 +75,7 @@ impl CallOptions {
                 "overlay-allow-partial" => options.allow_partial = value_of(name, value)?,
                 "overlay-dictionaries" => options.dictionaries = value_of(name, value)?,
                 "overlay-from-chunk" => options.from_chunk = Some(value_of(name, value)?),
+                "overlay-max-endpoints" => options.endpoints_max = Some(value_of(name, value)?),
                 other => return Err(invalid(other, value, &format!("there are {}", NAMES.join(", ")))),
             }
         }
@@ -97,7 +106,7 @@ mod tests {
     fn read(headers: &[(&'static str, &str)]) -> Result<CallOptions, Failure> {
         let mut request = Request::new(());
         for (name, value) in headers {
-            request.metadata_mut().insert(*name, MetadataValue::try_from(*value).expect("a value"));
+            request.metadata_mut().append(*name, MetadataValue::try_from(*value).expect("a value"));
         }
         CallOptions::of(&request)
     }
@@ -111,6 +120,8 @@ mod tests {
             ("overlay-timeout", "2.5"),
             ("overlay-dictionaries", "true"),
             ("overlay-from-chunk", "7"),
+            ("overlay-max-endpoints", "4"),
+            ("overlay-team", "blue"),
         ]);
         let expected = CallOptions {
             caller: None,
@@ -120,6 +131,7 @@ mod tests {
             allow_partial: false,
             dictionaries: true,
             from_chunk: Some(7),
+            endpoints_max: NonZeroU64::new(4),
         };
         assert_eq!(read_all.expect("read"), expected);
         for (name, value, part) in [
@@ -130,5 +142,7 @@ mod tests {
             let failure = read(&[(name, value)]).expect_err(name);
             assert!(failure.message.contains(part), "{failure}");
         }
+        let repeated = read(&[("overlay-team", "blue"), ("overlay-team", "green")]);
+        assert_eq!(repeated.expect_err("two teams").reason, Some(Reason::Query));
     }
 }

@@ -2,9 +2,10 @@
 //! tools for SQL.
 //!
 //! A statement starts with `GetFlightInfo`, which answers when its first rows are there: so the columns that it
-//! promises are those of the plan that runs, and what goes wrong until then is said at once. The ticket that it gives
-//! is the query's, or there are several, each for a part of the answer; `DoGet` reads its rows. Nothing is kept here
-//! between two calls: the handle of a prepared statement is the statement.
+//! promises are those of the plan that runs, and what goes wrong until then is said at once. It returns one ticket, or
+//! on request several, each for a part of the result. A ticket names a stored result, so every `DoGet` of it returns
+//! the same rows until it expires. Nothing is kept here between two calls: the handle of a prepared statement is the
+//! statement.
 //!
 //! The protocol: <https://arrow.apache.org/docs/format/FlightSql.html>.
 
@@ -129,8 +130,8 @@ impl FlightSql {
         let spec = QuerySpec {
             encoding: row_block::NAME,
             limit,
-            // Who goes away does not come back for the rest.
-            cancel_on_disconnect: true,
+            // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
+            cancel_on_disconnect: false,
             in_parts: limit.is_none(),
             team: options.team.clone(),
             time_left: options.time_left,
@@ -173,7 +174,7 @@ impl FlightSql {
         match self.asked(&descriptor.cmd, options).await? {
             Question::Statement(statement) => {
                 let (ticket, head) = self.start(statement, options, None).await.map_err(to_status)?;
-                info_of_answer(&ticket, &head, descriptor)
+                info_of_answer(&ticket, &head, descriptor, options)
             }
             // They are cheap, and made again when they are read.
             Question::Metadata(rows) => {
@@ -281,10 +282,15 @@ fn as_ipc(schema: &Schema) -> Result<Bytes, Status> {
     message.map(|message| message.0).map_err(|error| to_status(broken(&error)))
 }
 
-/// Where an answer is read: in one place, or if all of it is there and it is long, in several, each with its part.
-fn info_of_answer(ticket: &QueryTicket, head: &AnswerHead, descriptor: FlightDescriptor) -> Result<FlightInfo, Status> {
+/// Lists the endpoints of a result: one, or several if the client accepts them and the result is complete and long.
+fn info_of_answer(
+    ticket: &QueryTicket,
+    head: &AnswerHead,
+    descriptor: FlightDescriptor,
+    options: &CallOptions,
+) -> Result<FlightInfo, Status> {
     let (chunks, rows) = (head.total_chunks.unwrap_or_default(), head.total_records.unwrap_or_default());
-    let parts = (rows / PART_ROWS).min(PARTS_MAX).min(chunks);
+    let parts = (rows / PART_ROWS).min(PARTS_MAX).min(chunks).min(options.endpoints_max.map_or(1, u64::from));
     let part = |part: u64| part * chunks / parts.max(1);
     let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.encoded());
     let info = match parts {
@@ -354,7 +360,9 @@ impl FlightService for FlightSql {
         };
         let again = FlightDescriptor::new_cmd(ticket.encoded());
         Ok(Response::new(match tokio::time::timeout(POLL_TIME, self.head(&ticket)).await {
-            Ok(head) => PollInfo::new().with_info(info_of_answer(&ticket, &head.map_err(to_status)?, descriptor)?),
+            Ok(head) => {
+                PollInfo::new().with_info(info_of_answer(&ticket, &head.map_err(to_status)?, descriptor, &options)?)
+            }
             Err(_) => PollInfo::new().with_info(FlightInfo::new().with_descriptor(descriptor)).with_descriptor(again),
         }))
     }

@@ -89,7 +89,7 @@ impl QueryTicket {
         TicketStatementQuery { statement_handle: self.to_string().into() }.as_any().encode_to_vec().into()
     }
 
-    /// Its chunks from this one on. All of an answer is a part then too, one whose reader may go without ending the query.
+    /// Returns its chunks from this one on.
     fn chunks_from(&self, from: u64) -> Result<Range<u64>, Failure> {
         let Range { start, end } = self.chunks.clone().unwrap_or(0..u64::MAX);
         let past = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));

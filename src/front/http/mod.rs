@@ -5,6 +5,7 @@
 //! goes wrong later breaks the body off: its last chunk never comes, and every client takes that for an error. Nothing
 //! short looks whole.
 
+mod byte_ranges;
 mod coding;
 mod kept_answers;
 mod parameters;
@@ -31,8 +32,9 @@ use futures::stream;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
+use self::byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, inexact};
 use self::coding::BodyCoding;
-use self::kept_answers::{ByteSelection, KEPT_BYTES_MAX, KeptAnswers, WholeAnswer};
+use self::kept_answers::{KEPT_BYTES_MAX, KeptAnswers, WholeAnswer};
 use self::parameters::Parameters;
 use self::rows::{AnswerFormat, RowEncoder};
 use super::Service;
@@ -42,7 +44,7 @@ use crate::api::failure::Failure;
 use crate::api::prometheus::{self, ScrapeFormat};
 use crate::api::query_id::QueryId;
 use crate::api::reason::{FailureKind, Reason};
-use crate::api::request::QuerySpec;
+use crate::api::request::{Ask, QuerySpec};
 use crate::transport::connector::Caller;
 use crate::transport::{REQUEST_BYTES_MAX, failure_behind};
 
@@ -61,6 +63,7 @@ const COLLECTING_MAX: usize = 2;
 struct HttpFront {
     service: Service,
     kept: KeptAnswers,
+    readers: RangeReaders,
     collecting: Semaphore,
     /// As the node's host is called in its configuration.
     host: String,
@@ -71,6 +74,7 @@ pub fn routes(service: Service, host: &str) -> Router {
     let front = Arc::new(HttpFront {
         service,
         kept: KeptAnswers::default(),
+        readers: RangeReaders::default(),
         collecting: Semaphore::new(COLLECTING_MAX),
         host: host.to_owned(),
     });
@@ -127,9 +131,13 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
     let (head, body) = request.into_parts();
     let body = whole(body).await?;
     let asked = head.uri.query().unwrap_or_default();
-    let parameters = Parameters::read(asked, &body)?;
     let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let named = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
+    let parameters = Parameters::read(asked, text(header::CONTENT_TYPE), &body)?;
+    let named: Option<AnswerFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
+    if parameters.format.zip(named).is_some_and(|(given, named)| given != named) {
+        let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
+        return Err(Failure::new(Reason::Query, message));
+    }
     let format = parameters.format.or(named).unwrap_or_else(|| AnswerFormat::accepted(text(header::ACCEPT)));
     if parameters.spec.allow_partial && format != AnswerFormat::JsonLines {
         let message = "allow_partial needs format=jsonl, whose last line names what is missing";
@@ -138,13 +146,30 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     front.service.check_caller(caller).await?;
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
-    let wanted = ByteSelection::of(&head);
-    if !parameters.spec.allow_partial && wanted.is_in_parts() {
-        let question = format!("{} {asked} {}", format.media_type(), String::from_utf8_lossy(&body));
-        if let Some(kept) = front.kept(question, &parameters.spec, &client, format).await? {
-            return Ok(front.described(kept.part(&head), kept.id, format));
+    let wanted = ByteSelection::of(&head)?;
+    let question = format!("{} {asked} {}", format.media_type(), String::from_utf8_lossy(&body));
+    let reader = ReaderKey::new(caller, &head.headers, &question);
+    // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
+    let is_file = wanted != ByteSelection::All || has_if_match(&head.headers) || front.readers.is_active(reader);
+    if is_file && !parameters.spec.allow_partial {
+        let opens = front.readers.opens(reader, wanted, &head.headers);
+        // A new read runs the query again, because its result may also depend on the time.
+        let may_reuse = wanted.is_range() && !opens;
+        if let Some(file) = front.file(question, &parameters.spec, &client, format, may_reuse).await? {
+            if opens {
+                front.readers.open(reader, wanted, &file.layout);
+            }
+            front.readers.check(reader, wanted, &head.headers, &file.layout)?;
+            return Ok(front.described(file.part(wanted, &head.headers)?, file.id, format));
         }
     }
+    if wanted.is_range() || has_if_match(&head.headers) {
+        return Err(inexact(&format!(
+            "Range and If-Match need a result of at most {} MiB, without allow_partial; download it with a plain GET",
+            KEPT_BYTES_MAX >> 20
+        )));
+    }
+    front.readers.close(reader);
     if wanted == ByteSelection::Length {
         // An empty body would say 0, and who asks before reading would take it for an empty answer.
         let body = Body::from_stream(stream::empty::<Result<Bytes, Failure>>());
@@ -167,7 +192,7 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
     }
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
+    response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("none"));
     Ok(response)
 }
 
@@ -189,22 +214,23 @@ impl HttpFront {
         Some(response)
     }
 
-    /// The whole answer, computed if it is not kept; `None` if it is too long for that. Only a few are computed at a
-    /// time, since each is held meanwhile.
-    async fn kept(
+    /// Returns the complete, sorted result over the current data; `None` if it exceeds [`KEPT_BYTES_MAX`]. Only a few
+    /// are computed at a time, since each is held in memory.
+    async fn file(
         &self,
         question: String,
         spec: &QuerySpec,
         client: &str,
         format: AnswerFormat,
+        may_reuse: bool,
     ) -> Result<Option<WholeAnswer>, Failure> {
-        if let Some(kept) = self.kept.find(&question) {
-            return Ok(kept);
+        if may_reuse && let Some(kept) = self.kept_if_current(&question, spec, client).await? {
+            return Ok(Some(kept));
         }
         let _one_of_few = self.collecting.acquire().await;
-        // Whoever was before may have asked the same.
-        if let Some(kept) = self.kept.find(&question) {
-            return Ok(kept);
+        // Another range of the same read may have computed it meanwhile.
+        if may_reuse && let Some(kept) = self.kept_if_current(&question, spec, client).await? {
+            return Ok(Some(kept));
         }
         let id = self.service.submit(QuerySpec { fixed_order: true, ..spec.clone() }, client).await?.id;
         let mut answer = EncodedAnswer::open(&self.service, id, format, BodyCoding::Identity).in_equal_slices();
@@ -212,14 +238,33 @@ impl HttpFront {
         while let Some(piece) = answer.next().await.transpose()? {
             bytes += piece.len();
             if bytes > KEPT_BYTES_MAX {
-                self.kept.keep(question, None);
                 return Ok(None);
             }
             pieces.push(piece);
         }
-        let whole = Some(WholeAnswer::new(id, pieces.concat()));
+        let whole = WholeAnswer::new(id, answer.data_version, format, pieces.concat().into());
         self.kept.keep(question, whole.clone());
-        Ok(whole)
+        Ok(Some(whole))
+    }
+
+    /// Returns the cached result if no table has changed since it was computed.
+    ///
+    /// The current version comes from a trivial query, so it is exactly as fresh as a query's: this node's own catalog
+    /// may lag behind the Leader's.
+    async fn kept_if_current(
+        &self,
+        question: &str,
+        spec: &QuerySpec,
+        client: &str,
+    ) -> Result<Option<WholeAnswer>, Failure> {
+        let Some(kept) = self.kept.find(question) else { return Ok(None) };
+        let probe = QuerySpec { ask: Ask::Sql("SELECT 1".to_owned()), ..spec.without_ask() };
+        let mut rows = AnswerRows::open(&self.service, self.service.submit(probe, client).await?.id, None);
+        loop {
+            if let Some(footer) = rows.next().await?.footer {
+                return Ok((footer.coverage.manifest_version == kept.data_version).then_some(kept));
+            }
+        }
     }
 
     /// The answer with what its headers say of it.
@@ -228,6 +273,9 @@ impl HttpFront {
         let headers = answer.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
         headers.insert(UID, value(id.to_string()));
+        // A proxy cannot know when the data changes.
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+        headers.insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
         // Complete answers do not have these rows, and most formats have no other place to say so.
         let left_out = self.service.left_out();
         if !left_out.is_empty() {
@@ -320,6 +368,8 @@ struct EncodedAnswer {
     /// Rows that are not written yet.
     batches: VecDeque<RecordBatch>,
     footer: Option<Footer>,
+    /// From the footer, once the last rows have arrived.
+    data_version: String,
     is_whole: bool,
 }
 
@@ -334,6 +384,7 @@ impl EncodedAnswer {
             slices: None,
             batches: VecDeque::new(),
             footer: None,
+            data_version: String::new(),
             is_whole: false,
         }
     }
@@ -371,6 +422,7 @@ impl EncodedAnswer {
         if let Some(footer) = self.footer.take()
             && let Some(encoder) = self.encoder.take()
         {
+            self.data_version.clone_from(&footer.coverage.manifest_version);
             let (end, ()) = self.write(encoder, move |encoder| encoder.finish(&footer)).await?;
             self.is_whole = true;
             return Ok(end);

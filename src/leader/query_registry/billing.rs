@@ -39,11 +39,12 @@ impl QueryRegistry {
     }
 
     /// A running query will read so many rows, as far as planning can tell; the meter counts what it spends from now
-    /// on.
-    pub fn planned(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>) {
+    /// on. `tables_version` identifies the tables that it reads, if its result depends on nothing else.
+    pub fn planned(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>, tables_version: Option<u128>) {
         self.admission.planned(id, rows);
         if let Some(query) = self.queries.get_mut(&id) {
             query.meter = Some(meter);
+            query.tables_version = tables_version;
         }
     }
 

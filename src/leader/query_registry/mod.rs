@@ -56,6 +56,8 @@ pub struct Query {
     footer: Option<Footer>,
     /// A gap is known.
     partial: bool,
+    /// See [`QueryRegistry::planned`].
+    tables_version: Option<u128>,
     /// Of a result that was read to its end and let go.
     total_chunks: Option<u64>,
     changed: watch::Sender<()>,
@@ -95,6 +97,7 @@ pub struct ReadyChunks {
     pub share: Share,
     /// A gap is known.
     pub partial: bool,
+    pub tables_version: Option<u128>,
     pub total_chunks: Option<u64>,
     /// With the last chunk.
     pub footer: Option<Footer>,
@@ -148,6 +151,7 @@ impl QueryRegistry {
             failure: None,
             footer: None,
             partial: false,
+            tables_version: None,
             total_chunks: None,
             changed: watch::Sender::new(()),
         };
@@ -332,6 +336,7 @@ impl QueryRegistry {
             encoding,
             share: self.turn_share(id),
             partial: query.is_some_and(|query| query.partial),
+            tables_version: query.and_then(|query| query.tables_version),
             total_chunks: self.results.get(id).ok().and_then(|result| result.total_chunks()),
             footer: query.filter(|_| ends).and_then(|query| query.footer.clone()),
         }))

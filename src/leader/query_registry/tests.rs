@@ -37,7 +37,7 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
     registry.offer(id, spec(), share(id), at(60_000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(id));
     let meter = Arc::new(Meter::default());
-    registry.planned(id, 1000, Arc::clone(&meter));
+    registry.planned(id, 1000, Arc::clone(&meter), None);
     let charged = |registry: &QueryRegistry| registry.admission().flows[&Flow(None)].charged;
     for (spent, expected) in [(500, 500), (0, 500), (250, 750)] {
         meter.add(Usage { cpu: Duration::from_millis(spent), ..Usage::default() });
@@ -189,7 +189,7 @@ fn it_is_known_whose_plans_hold_most() {
         registry.offer(id, spec(), Share { flow: flow.clone(), ..share(id) }, at(9000), at(0)).unwrap();
         assert_eq!(registry.start_next(at(0)), Some(id));
         let meter = Arc::new(Meter::default());
-        registry.planned(id, 1000, Arc::clone(&meter));
+        registry.planned(id, 1000, Arc::clone(&meter), None);
         meter.hold(bytes);
     }
     assert_eq!(registry.holds_most(), Some((QueryId(3), 70)));

@@ -3,6 +3,7 @@
 
 mod adding;
 mod answers;
+mod appends;
 mod bench;
 mod caches;
 mod crowded;
@@ -22,4 +23,5 @@ mod one_host;
 mod refusals;
 mod unconfigured;
 mod unread;
+mod versions;
 mod writes;
