@@ -30,9 +30,10 @@ use overlay::engine::exchange::scan_relay::ScanStream;
 use overlay::engine::message::ScanRequest;
 use overlay::routing::NodeId;
 use overlay::routing::trace::{Trace, TraceHop, TraceRequest};
-use overlay::transport::cluster_key::{ClusterKey, KeyCheck, KeyStep};
+use overlay::transport::access_control::{AccessControl, CallerTrust};
+use overlay::transport::cluster_key::{ClusterKey, KeyStep};
 use overlay::transport::connection_limiter::ConnectionLimiter;
-use overlay::transport::connector::{Connection, Connector, Incoming, SharedConnector, Tcp};
+use overlay::transport::connector::{Caller, Connection, Connector, Incoming, SharedConnector, Tcp};
 use overlay::transport::leader::NodeConnection;
 use overlay::transport::listener::tcp_incoming;
 use overlay::transport::server::serve;
@@ -71,11 +72,18 @@ fn not_here<T>() -> Result<T, Failure> {
 }
 
 #[async_trait]
-impl ClientService for Ready {
-    async fn check_caller(&self, _: Option<IpAddr>) -> Result<(), Failure> {
+impl CallerTrust for Ready {
+    async fn check_host(&self, _: IpAddr) -> Result<(), Failure> {
         Ok(())
     }
 
+    async fn is_local_owner(&self, _: &Caller) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl ClientService for Ready {
     async fn submit(&self, _: QuerySpec, _: &str) -> Result<QueryHandle, Failure> {
         not_here()
     }
@@ -282,6 +290,12 @@ pub fn bench(criterion: &mut Criterion) {
             (tcp_incoming(listener, ConnectionLimiter::new(10)), Arc::new(Tcp), address)
         };
         let ready = Arc::new(Ready { large: vec![7; MESSAGE_BYTES].into(), small: vec![7; 100].into() });
+        let access = AccessControl {
+            key: ClusterKey::default(),
+            trust: Arc::clone(&ready) as _,
+            host_name: String::new(),
+            front_rejection: |_, _| None,
+        };
         let (_health, serving) = serve(
             incoming,
             Arc::new(NoPeers),
@@ -292,7 +306,7 @@ pub fn bench(criterion: &mut Criterion) {
                 members: Arc::new(NoPeers),
             },
             Router::new(),
-            KeyCheck::default(),
+            Arc::new(access),
             std::future::pending(),
         );
         let server = runtime.spawn(serving);

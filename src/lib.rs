@@ -82,8 +82,8 @@
 //! copy of them that it starts from and hands to others (`node::copies`). A node that is cut off from the Leader makes
 //! a link of its own for the time being ([`routing::adoption`], `node::adopted`). Who leads each node finds out for
 //! itself ([`routing::succession`]). A data set that is ingested again is taken over by the nodes while they run
-//! (`node::dataset_reload`), and queries wait until they agree (`node::settling`). On several hosts nodes let in only
-//! who has the cluster's key ([`transport::cluster_key`]).
+//! (`node::dataset_reload`), and queries wait until they agree (`node::settling`). Every request is checked against
+//! one deny-by-default table ([`transport::access_policy`]); calls that change state need the [`transport::cluster_key`].
 //!
 //! More nodes may join while it runs ([`routing::joined`], `node::joining`): every node has them in its topology. Each
 //! publishes its own address, and stops if another process has its id (`node::identity`). A member is removed after

@@ -94,12 +94,12 @@ impl CacheWriter {
     /// gives: the folder is the user's.
     pub(crate) fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
         let list = || Error::io("list", &self.folder);
-        let has_older = has_older(&self.folder);
+        let (has_older, named) = (has_older(&self.folder), manifest.file_names());
         for entry in fs::read_dir(&self.folder).map_err(list())? {
             let entry = entry.map_err(list())?;
             let name = entry.file_name();
             let is_left =
-                |name: &str| is_ours(name) && !manifest.names(name) || has_older && OLDER_NAMES.contains(&name);
+                |name: &str| is_ours(name) && !named.contains(name) || has_older && OLDER_NAMES.contains(&name);
             if name.to_str().is_some_and(is_left) {
                 let path = entry.path();
                 let removed = self.disk.allow(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));

@@ -6,7 +6,7 @@
 //! It has an underscore before its name, like everything in the folder but the partitions: pyarrow, Spark and others
 //! pass over such files when they are given a folder of Parquet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -319,11 +319,11 @@ impl Manifest {
         }
     }
 
-    /// Whether this is the name of a file of the cache.
-    pub(crate) fn names(&self, file: &str) -> bool {
-        self.partitions.iter().any(|entry| entry.file == file)
-            || self.rejects.as_ref().is_some_and(|rejects| rejects.file == file)
-            || self.counts.as_ref().is_some_and(|counts| counts.file == file)
+    /// Returns the names of the cache's files.
+    pub(crate) fn file_names(&self) -> BTreeSet<&str> {
+        let partitions = self.partitions.iter().map(|entry| entry.file.as_str());
+        let rejects = self.rejects.iter().map(|rejects| rejects.file.as_str());
+        partitions.chain(rejects).chain(self.counts.iter().map(|counts| counts.file.as_str())).collect()
     }
 
     /// Whether rows were rejected or files refused.

@@ -1,7 +1,7 @@
 //! What a run says at its end, for people and as JSON. Numbers are those of the run's range, also for days that were
 //! up to date and not read again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -111,7 +111,8 @@ impl Receipt {
             |days: DateRange| partitions.iter().filter(|entry| days.contains(entry.id.date)).map(|e| e.rows).sum();
         let is_of_no_team = |date| !teams.is_empty() && !teams.iter().any(|team| team.range.contains(date));
         let left_out = partitions.iter().filter(|entry| entry.rows > 0 && is_of_no_team(entry.id.date));
-        let redone = || partitions.iter().filter(|entry| outcome.redone.contains(&entry.id.date));
+        let redone_dates: BTreeSet<_> = outcome.redone.iter().collect();
+        let redone = || partitions.iter().filter(|entry| redone_dates.contains(&entry.id.date));
         let totals = Totals {
             files: files.len() as u64,
             rows_in: sum(|file| file.rows_in),

@@ -247,7 +247,7 @@ reasons! {
     Fingerprint = "FINGERPRINT", FailedPrecondition, 409, "55000", FAILED;
     /// The call has no key, or that of another cluster.
     ClusterKey = "CLUSTER_KEY", FailedPrecondition, 401, "28000", USAGE,
-        "copy cluster.key from the state folder of a host that has it, and restart what runs with another";
+        "run the command in a node's directory, or copy cluster.key from a state directory that has it; restart nodes that use another key";
     /// The query comes from a machine that is none of the overlay's.
     ForeignHost = "FOREIGN_HOST", FailedPrecondition, 403, "28000", USAGE,
         "ask on a machine of the overlay, or let anybody ask: \"clients_insecure\": true in the configuration";

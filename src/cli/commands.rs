@@ -52,7 +52,7 @@ pub enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Change the key that the nodes of several hosts have in common
+    /// Change the cluster key, which nodes and state-changing commands need
     #[command(subcommand)]
     Key(KeyCommand),
     /// Start every process of the configuration whose host is this machine

@@ -116,15 +116,31 @@ async fn end_without_folder(target: &Target, id: &NodeId) -> &'static str {
     const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
     let Ok(address) = target.address(id) else { return "was not running" };
     let client = target.client_of(&address);
-    let answers = async || client.status(LOOK_TIMEOUT).await.is_ok_and(|status| status.process_id == *id);
-    if !answers().await || client.node().shutdown(true, LOOK_TIMEOUT).await.is_err() {
-        return "was not running";
+    let pid = async || Some(client.status(LOOK_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
+    let answers = async || pid().await.is_some();
+    let Some(reported) = pid().await else { return "was not running" };
+    match client.node().shutdown(true, LOOK_TIMEOUT).await {
+        Ok(()) => {}
+        // The key was removed with the directory. Any program can report any process id, so it is verified first.
+        Err(failure) if failure.reason == Some(Reason::ClusterKey) => {
+            if !is_node_process(reported, id) || os::ask_to_end(reported).is_err() {
+                return "did not end: its cluster key is not in this state directory; stop it with a signal";
+            }
+        }
+        Err(_) => return "was not running",
     }
     let start = Instant::now();
     while answers().await && start.elapsed() < END_MAX {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     if answers().await { "did not end in time" } else { "ended" }
+}
+
+/// Returns whether the process was started as `node --id ID`.
+fn is_node_process(pid: u32, id: &NodeId) -> bool {
+    let arguments = os::command_line(pid);
+    arguments.iter().any(|argument| argument == "node")
+        && arguments.windows(2).any(|pair| pair == ["--id", id.as_str()])
 }
 
 /// Asks processes to end, all at once, and waits until they have; kills what does not end.

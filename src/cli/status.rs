@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use overlay_ingest::{Date, days};
+
 use super::arguments::{Common, ListFormat, OverrideArgs, StatusArgs};
 use super::error::{CliError, Exit};
 use super::left_out;
@@ -12,10 +14,12 @@ use crate::api::failure::Failure;
 use crate::api::status::{MemberStatus, NodeStatus};
 use crate::client::Client;
 use crate::node::state_dir;
-use crate::routing::{NodeId, Role};
+use crate::routing::{self, NodeId, Role};
 
 /// How long one look may take.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lines about partitions without a holder. `overlay partitions` lists all of them.
+const HOLE_LINES_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shows the overlay, after waiting for it if asked.
@@ -138,10 +142,35 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     }
     text.push_str(&on_disk(status));
     text.push_str(&hosts(status));
+    text.push_str(&holes(status));
+    text
+}
+
+/// Summarises the partitions without a holder as date ranges, one line per table and set of last holders.
+fn holes(status: &NodeStatus) -> String {
+    let mut groups: BTreeMap<(&str, &[NodeId]), BTreeSet<Date>> = BTreeMap::new();
     for partition in status.partitions.iter().filter(|partition| partition.holders.is_empty()) {
-        let last = partition.last_holders.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");
-        let held = if last.is_empty() { "never held".to_owned() } else { format!("last held by {last}") };
-        text.push_str(&format!("hole: {} ({held})\n", partition.date));
+        let dates = groups.entry((&partition.table, &partition.last_holders)).or_default();
+        dates.extend(partition.date.parse::<Date>().ok());
+    }
+    let mut text = String::new();
+    for ((table, last), dates) in groups.iter().take(HOLE_LINES_MAX) {
+        let held = if last.is_empty() {
+            "never held".to_owned()
+        } else {
+            format!("last held by {}", routing::names(*last, " "))
+        };
+        let count = if dates.len() == 1 {
+            "1 partition".to_owned()
+        } else {
+            format!("{} partitions", grouped(dates.len() as u64))
+        };
+        let ranges = days::named(&days::ranges(dates.iter().copied()));
+        text.push_str(&format!("hole: {ranges} ({count} of {table}, {held})\n"));
+    }
+    let omitted: usize = groups.values().skip(HOLE_LINES_MAX).map(BTreeSet::len).sum();
+    if omitted > 0 {
+        text.push_str(&format!("hole: {} more; `overlay partitions` lists them\n", grouped(omitted as u64)));
     }
     text
 }

@@ -11,7 +11,7 @@ use super::error::{CliError, Exit};
 use super::own_folder;
 use crate::client::Client;
 use crate::config::{Config, Overrides, join_host_port};
-use crate::node::{NodeError, cluster_key, dial_address, fingerprint, state_dir};
+use crate::node::{NodeError, dial_address, fingerprint, state_dir};
 use crate::routing::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::{SharedConnector, Tcp};
@@ -126,7 +126,7 @@ impl Target {
 
     /// The cluster's key, if this host has it. Without it nodes refuse what not everybody may do, and say so.
     fn key(&self) -> ClusterKey {
-        cluster_key::read(&self.config).ok().flatten().unwrap_or_default()
+        own_folder::key_in(&self.config.state_dir)
     }
 
     /// The address of a process, if it is known.

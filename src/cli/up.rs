@@ -21,6 +21,8 @@ use crate::routing::{self, NodeId};
 const START_MAX: Duration = Duration::from_secs(60);
 /// Once all of them serve, how long they may wait for others before `up` says so and goes on.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long nodes may load without gaining a row before `up` reports them as loading and goes on.
+const STALLED_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,6 +99,7 @@ pub fn run(common: &Common, arguments: &UpArgs) -> Result<Exit, CliError> {
 /// The cluster's key is made with the host of the Leader; every other host gets it from there.
 fn ensure_key(target: &Target) -> Result<(), CliError> {
     let config = &target.config;
+    // The first node creates it, and there is no other host to copy it to.
     if config.is_on_loopback() {
         return Ok(());
     }
@@ -135,20 +138,14 @@ fn elsewhere(target: &Target, id: &NodeId, command: &str) -> CliError {
         .hint(format!("type it on {host}: overlay {command} --only {id}"))
 }
 
-/// Waits until every started process serves, and a while longer until it is ready.
+/// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.
 pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) -> Result<Vec<NodeStatus>, CliError> {
     let start = Instant::now();
-    let mut all_serve_since = None;
+    let (mut all_served_at, mut idle_since) = (start, None);
+    let (mut rows_loaded, mut progressed_at, mut has_reported) = (0, start, false);
     loop {
-        for process in started.iter_mut() {
-            if let Ok(Some(code)) = process.child.try_wait() {
-                let words = spawn::last_words(&process.id);
-                return Err(CliError::new(
-                    Exit::FAILED,
-                    format!("{} ended while starting ({code})\n  {words}", process.id),
-                ));
-            }
-        }
+        check_running(started)?;
+        let polled_at = Instant::now();
         let mut statuses = Vec::with_capacity(started.len());
         for process in started.iter() {
             if let Ok(address) = target.address(&process.id)
@@ -160,7 +157,20 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             }
         }
         if statuses.len() == started.len() {
-            let since = *all_serve_since.get_or_insert_with(Instant::now);
+            all_served_at = Instant::now();
+            let rows: u64 = statuses.iter().map(|status| status.rows).sum();
+            if rows != rows_loaded {
+                (rows_loaded, progressed_at) = (rows, Instant::now());
+            }
+            // Loading can still fail, so the time limit for waiting on other nodes starts after it.
+            if statuses.iter().any(|status| status.state == "loading") && progressed_at.elapsed() < STALLED_MAX {
+                idle_since = None;
+                if !has_reported && start.elapsed() > WAIT_MAX {
+                    eprintln!("still loading partitions; {} rows so far", grouped(rows));
+                    has_reported = true;
+                }
+            }
+            let since = *idle_since.get_or_insert_with(Instant::now);
             // What counts is what the Leader has heard, or the first query would come too early.
             let complete = match look_at_leader(target).await {
                 Some(leader) if statuses.len() == target.config.processes.len() => status::not_ready(&leader).is_none(),
@@ -170,18 +180,33 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             // What was asked before may have changed since; the table shall not say `loading` of what is loaded.
             let shown_ready = statuses.iter().all(|status| status.state == "ready");
             if (complete && shown_ready) || since.elapsed() > WAIT_MAX {
-                return Ok(statuses);
+                return check_running(started).map(|()| statuses);
             }
         }
-        if start.elapsed() > START_MAX {
+        if all_served_at.elapsed() > START_MAX {
             let missing = started.iter().map(|process| &process.id);
             let missing = missing.filter(|id| !statuses.iter().any(|status| status.process_id == **id));
             let names = routing::names(missing, ", ");
             return Err(CliError::new(Exit::FAILED, format!("{names} did not serve within {} s", START_MAX.as_secs()))
                 .hint("look into logs/"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // A status lists every partition. Polling a large cluster at the full rate would slow its loading.
+        tokio::time::sleep(POLL_INTERVAL.max(polled_at.elapsed())).await;
     }
+}
+
+/// Fails if one of the processes has exited.
+fn check_running(started: &mut [NodeProcess]) -> Result<(), CliError> {
+    for process in started {
+        if let Ok(Some(code)) = process.child.try_wait() {
+            let words = spawn::last_words(&process.id);
+            return Err(CliError::new(
+                Exit::FAILED,
+                format!("{} ended while starting ({code})\n  {words}", process.id),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// What the Leader says, wherever it runs; `None` if it cannot be reached.

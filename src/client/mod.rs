@@ -86,6 +86,11 @@ impl Client {
         Client { key, ..self }.on_another_connection()
     }
 
+    /// Returns the cluster key that this client presents.
+    pub fn key(&self) -> &ClusterKey {
+        &self.key
+    }
+
     /// The same client under a name of its own choice, as which it is known from one process to the next.
     pub fn named(self, id: &str) -> Client {
         Client { id: id.into(), ..self }

@@ -9,7 +9,9 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::response::Response;
 
+use crate::api::failure::Failure;
 use crate::transport::services::ClientService;
 
 #[cfg(any(feature = "flight-sql", feature = "http"))]
@@ -21,11 +23,11 @@ pub mod http;
 
 type Service = Arc<dyn ClientService>;
 
-/// What HTTP answers, for a node that clients reach as `host`; nothing in a build without it.
+/// What HTTP answers; nothing in a build without it.
 #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "there is no HTTP"))]
-pub(crate) fn http_routes(clients: &Service, host: &str) -> Router {
+pub(crate) fn http_routes(clients: &Service) -> Router {
     #[cfg(feature = "http")]
-    return http::routes(Arc::clone(clients), host);
+    return http::routes(Arc::clone(clients));
     #[cfg(not(feature = "http"))]
     Router::new()
 }
@@ -37,4 +39,18 @@ pub(crate) fn grpc_routes(clients: &Service) -> Router {
     return flight_sql::routes(Arc::clone(clients));
     #[cfg(not(feature = "flight-sql"))]
     Router::new()
+}
+
+/// Formats an access failure for the front end that serves `path`. Returns `None` if no front end does.
+#[cfg_attr(not(any(feature = "flight-sql", feature = "http")), expect(unused_variables, reason = "no front end"))]
+pub(crate) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
+    #[cfg(feature = "flight-sql")]
+    if let Some(response) = flight_sql::rejection(path, failure) {
+        return Some(response);
+    }
+    #[cfg(feature = "http")]
+    if http::paths().any(|served| served == path) {
+        return Some(http::refused(failure));
+    }
+    None
 }

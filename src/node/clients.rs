@@ -1,6 +1,5 @@
 //! What clients may ask of any node over gRPC: queries, which are [`QueryService`]'s, and how things are.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,6 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 
 use super::context::NodeContext;
-use super::known_hosts::KnownHosts;
 use super::log_stream::LogStreams;
 use super::query_service::QueryService;
 use super::trace::Tracer;
@@ -32,15 +30,10 @@ pub struct ClientApi {
     pub view: StatusView,
     pub tracer: Tracer,
     pub log: Arc<LogStreams>,
-    pub hosts: KnownHosts,
 }
 
 #[async_trait]
 impl ClientService for ClientApi {
-    async fn check_caller(&self, host: Option<IpAddr>) -> Result<(), Failure> {
-        self.hosts.check(&self.node, host).await
-    }
-
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         self.queries.submit(spec, client).await
     }

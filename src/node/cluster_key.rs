@@ -1,7 +1,8 @@
 //! Where a host has the cluster's key: `STATE_DIR/cluster.key`, which nobody but its owner may read.
 //!
 //! It is made on the host of the Leader, and has to be copied to the others by a person: who can do that may take part.
-//! Where all nodes listen to their own machine alone, there is none.
+//! A node that joins receives it from the Leader. A cluster on loopback has a key too, because other users of the machine
+//! can reach its ports.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -22,6 +23,8 @@ const FILE_BYTES_MAX: u64 = 1024;
 pub enum KeyError {
     #[error("this cluster is on several hosts, and its key is not on this one: {} is missing", .path.display())]
     Missing { path: PathBuf, leader_host: String },
+    #[error("this node joined a cluster and does not have its key: {} is missing", .path.display())]
+    NotReceived { path: PathBuf },
     #[error("{} can be read by others than its owner", .path.display())]
     ReadableByOthers { path: PathBuf },
     #[error("{} has no key; 64 hexadecimal digits are wanted", .path.display())]
@@ -47,6 +50,7 @@ impl KeyError {
                      mkdir -p {folder} && scp -p {leader_host}:{from} {folder}/"
                 )
             }
+            KeyError::NotReceived { .. } => "start the Leader first, then start this node again".to_owned(),
             KeyError::ReadableByOthers { path } => format!("chmod 600 {}", path.display()),
             KeyError::Damaged { path } => {
                 format!("copy it again from another host, with its rights: {}", path.display())
@@ -92,9 +96,9 @@ fn text_in(state_dir: &Path) -> Result<Option<String>, KeyError> {
     Ok(Some(text.trim_end().to_owned()))
 }
 
-/// The key as a newcomer is told it, if the cluster has one.
+/// Reads the key as text, for a node that joins.
 pub fn text(config: &Config) -> Result<Option<String>, KeyError> {
-    if config.is_on_loopback() { Ok(None) } else { text_in(&config.state_dir) }
+    text_in(&config.state_dir)
 }
 
 /// Keeps the key that this host was told, unless it has one.
@@ -108,19 +112,24 @@ pub fn keep(state_dir: &Path, text: &str) -> Result<(), KeyError> {
 
 /// Puts another key in the place of this host's.
 pub fn replace(state_dir: &Path, text: &str) -> Result<(), KeyError> {
-    write(state_dir, text, true).map_err(|source| KeyError::Io { path: path_in(state_dir), source })
+    let path = path_in(state_dir);
+    if ClusterKey::read(text).is_none() {
+        return Err(KeyError::Damaged { path });
+    }
+    write(state_dir, text, true).map_err(|source| KeyError::Io { path, source })
 }
 
-/// The key of this host, if the cluster wants one; the host of the Leader makes it.
+/// Reads this host's key, and creates it if this is the Leader's host.
 pub fn of_host(config: &Config, has_leader: bool) -> Result<ClusterKey, KeyError> {
-    if config.is_on_loopback() {
-        return Ok(ClusterKey::default());
-    }
     if let Some(key) = read(config)? {
         return Ok(key);
     }
     let path = path(config);
-    if !has_leader {
+    // A key created here would differ from the cluster's.
+    if config.joined.is_some() {
+        return Err(KeyError::NotReceived { path });
+    }
+    if !has_leader && !config.is_on_loopback() {
         return Err(KeyError::missing(config));
     }
     let made = make().and_then(|text| write(&config.state_dir, &text, false));

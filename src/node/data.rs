@@ -113,7 +113,7 @@ impl LocalData {
         self.source().remark(&self.config)
     }
 
-    /// The partitions of the range, with their statistics where they are known before the rows are read.
+    /// The partitions of the range by date, with their statistics where they are known before the rows are read.
     pub fn known(&self) -> Arc<Vec<KnownPartition>> {
         Arc::clone(&self.view().known)
     }

@@ -126,8 +126,8 @@ impl ChangeOver {
     /// Sees to it that old and new fit into memory together, or else the old ones go first.
     fn make_room(&self, newer: &NewerData, replacing: &[PartitionId]) {
         let max = self.membership.config().limits.data_bytes_max;
-        let is_new = |id: &PartitionId| newer.known().iter().any(|known| known.id == *id);
-        let added = newer.known().iter().filter(|known| replacing.contains(&known.id));
+        let is_new = |id: &PartitionId| newer.known().binary_search_by_key(id, |known| known.id).is_ok();
+        let added = newer.known().iter().filter(|known| replacing.binary_search(&known.id).is_ok());
         let added: u64 = added.filter_map(|known| known.stats.as_ref().map(|stats| stats.rows)).sum();
         if self.store.memory_bytes().saturating_add(added.saturating_mul(ROW_BYTES)) <= max {
             return;
@@ -178,6 +178,7 @@ impl ChangeOver {
         let is_elsewhere = |(placed, holders): (&PartitionId, &Vec<NodeId>)| {
             placed != id && self.membership.is_held_by_all(placed, holders)
         };
-        placement.holders.iter().filter(|(placed, _)| is_of_day(placed)).all(is_elsewhere)
+        let of_date = PartitionId { digest: 0, ..*id }..=PartitionId { digest: u128::MAX, ..*id };
+        placement.holders.range(of_date).filter(|(placed, _)| is_of_day(placed)).all(is_elsewhere)
     }
 }

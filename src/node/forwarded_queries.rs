@@ -6,7 +6,6 @@
 //! forwarded twice. What this node holds of the time when it led is still had from it.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ impl ForwardedQueries {
 
     /// A connection for one call: a client that does not read, or waits for long, holds up none of the others.
     fn connection(&self, address: String) -> NodeConnection {
-        NodeConnection::new(Arc::clone(&self.connector), address, self.key.clone()).of_node()
+        NodeConnection::of_node(Arc::clone(&self.connector), address, self.key.clone())
     }
 
     /// Who has this query, if it is not this node.
@@ -92,10 +91,6 @@ fn is_unreachable(failure: &Failure) -> bool {
 
 #[async_trait]
 impl ClientService for ForwardedQueries {
-    async fn check_caller(&self, host: Option<IpAddr>) -> Result<(), Failure> {
-        self.own.check_caller(host).await
-    }
-
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         let membership = &self.own.node.membership;
         let time = spec.time_left.unwrap_or(Duration::from_secs(membership.config().limits.deadline_s));

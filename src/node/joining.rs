@@ -1,12 +1,9 @@
 //! Admits nodes to a running cluster. The Leader gives a new node an id, a team, the shared configuration and the member
 //! table. Any node readmits a restarted member, so that a cold start needs no Leader. Removal is in [`super::leaving`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
 
 use super::adopted::AdoptedLinks;
 use super::cluster_key;
@@ -20,22 +17,16 @@ use super::membership::datasets::unix_ms;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::config::is_name;
-use crate::moment::Moment;
 use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Team};
 use crate::transport::cluster_key::KeyStep;
 use crate::transport::services::{Hello, JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
 
-const TOKEN_VALID: Duration = Duration::from_secs(3600);
-/// Tokens that nobody has used yet; then the oldest is worth nothing.
-const TOKENS_MAX: usize = 100;
 /// Nodes that joined, at the same time.
 const MEMBERS_MAX: usize = 500;
 
 /// What the Leader does for nodes that come and go.
 pub struct MemberKeeper {
     pub node: Arc<NodeContext>,
-    /// With the moment until which each is good.
-    pub tokens: Mutex<BTreeMap<String, Moment>>,
     pub key: KeyKeeper,
     pub departures: Arc<Departures>,
     pub dialer: Dialer,
@@ -44,15 +35,6 @@ pub struct MemberKeeper {
 }
 
 impl MemberKeeper {
-    /// Uses a token up.
-    fn take_token(&self, token: &str) -> Result<(), Failure> {
-        let until = self.tokens.lock().remove(token);
-        match until.is_some_and(|until| until > self.node.now()) {
-            true => Ok(()),
-            false => Err(self.node.fail(Reason::JoinToken, "who joins needs a token, and this is none that is good")),
-        }
-    }
-
     /// What a newcomer is to be called that wants to be called something. One that is not there any more may be it again,
     /// as after the loss of its disk.
     fn check_name(&self, name: &NodeId) -> Result<(), Failure> {
@@ -133,30 +115,22 @@ impl MemberKeeper {
 #[async_trait]
 impl MemberService for MemberKeeper {
     fn create_token(&self) -> Result<String, Failure> {
-        self.node.check_leads("nodes are let in and out")?;
-        let token = self.node.new_query_id()?.to_string();
-        let mut tokens = self.tokens.lock();
-        let now = self.node.now();
-        tokens.retain(|_, until| *until > now);
-        while tokens.len() >= TOKENS_MAX {
-            let oldest = tokens.iter().min_by_key(|(_, until)| **until).map(|(token, _)| token.clone());
-            oldest.and_then(|oldest| tokens.remove(&oldest));
-        }
-        tokens.insert(token.clone(), now + TOKEN_VALID);
-        Ok(token)
+        self.key.tokens.issue()
     }
 
     fn revoke_tokens(&self) -> Result<u32, Failure> {
         self.node.check_leads("nodes are let in and out")?;
-        let now = self.node.now();
-        let revoked = std::mem::take(&mut *self.tokens.lock()).into_values().filter(|until| *until > now).count();
-        Ok(u32::try_from(revoked).unwrap_or(u32::MAX))
+        Ok(u32::try_from(self.key.tokens.revoke()).unwrap_or(u32::MAX))
     }
 
     async fn join(&self, offer: JoinOffer) -> Result<Welcome, Failure> {
         let JoinOffer { id, admitted_ms, name, team, host, port, token } = offer;
         if id.is_none() || token.is_some() {
-            self.node.check_leads("nodes are let in and out")?;
+            self.node.until_leading("nodes are let in and out").await?;
+        }
+        // First, because the errors below describe the cluster.
+        if let Some(token) = &token {
+            self.key.tokens.verify(token)?;
         }
         let (membership, config) = (&self.node.membership, self.node.membership.config());
         let admission = self.admission.lock().await;
@@ -190,7 +164,7 @@ impl MemberService for MemberKeeper {
         }
         // Last of what may fail, so that a mistake costs none.
         if let Some(token) = token {
-            self.take_token(&token)?;
+            self.key.tokens.redeem(&token)?;
         }
         let host_of_team = &config.host_of(&team).id;
         // Behind its team leader alone it would share that one's fate, and be given no copy which is there for that. One
@@ -216,13 +190,12 @@ impl MemberService for MemberKeeper {
     }
 
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
+        self.node.until_leading("nodes are let in and out").await?;
         self.departures.remove(id, force).await
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
         self.node.check_leads("the cluster's key is changed")?;
-        // They would be exchanged for the new key.
-        self.revoke_tokens()?;
         self.key.rotate(&self.node).await
     }
 

@@ -4,6 +4,7 @@
 //! then the one before is worth nothing. So no two members refuse each other on the way. A Leader that is lost in the
 //! midst leaves members with either key that still take both; rotating again ends it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 
 use super::cluster_key;
 use super::context::NodeContext;
+use super::join_tokens::JoinTokens;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::routing::NodeId;
@@ -26,6 +28,8 @@ const TOLD_MAX: Duration = Duration::from_secs(5);
 pub struct KeyKeeper {
     pub connector: SharedConnector,
     pub key: ClusterKey,
+    /// A token is exchanged for the key, so none may outlive the key that it was issued under.
+    pub tokens: Arc<JoinTokens>,
 }
 
 impl KeyKeeper {
@@ -37,6 +41,7 @@ impl KeyKeeper {
             kept.map_err(|error| node.fail(Reason::Storage, error.to_string()))?;
         }
         self.key.change(step, &next);
+        self.tokens.revoke();
         tracing::info!(?step, "the cluster gets another key");
         Ok(())
     }
@@ -45,9 +50,6 @@ impl KeyKeeper {
     pub async fn rotate(&self, node: &NodeContext) -> Result<KeyRotation, Failure> {
         let membership = &node.membership;
         let storage = |error: &dyn std::error::Error| node.fail(Reason::Storage, error.to_string());
-        if cluster_key::text(membership.config()).map_err(|error| storage(&error))?.is_none() {
-            return Err(node.fail(Reason::Query, "all nodes are on one machine, and have no key"));
-        }
         let text = cluster_key::make().map_err(|error| storage(&error))?;
         let (mut told, mut untold): (Vec<NodeId>, Vec<NodeId>) = membership
             .topology()

@@ -1,19 +1,24 @@
-//! Whose queries are answered: those that come from a machine of the overlay, since nobody is asked who he is. The
-//! configuration can let anybody ask (`clients_insecure`).
+//! Identifies callers without the cluster key: hosts of the cluster, which may read, and the node's own user, who may
+//! add nodes to a loopback-only cluster. With `clients_insecure`, every host may read.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::context::NodeContext;
+use super::os;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::moment::Moment;
+use crate::transport::access_control::CallerTrust;
+use crate::transport::connector::Caller;
 
 /// How long an address that was found is believed to be a machine's. Longer asks the name service less often, and lets
 /// one ask for longer that has gone.
@@ -24,23 +29,45 @@ const MISSED_TIME: Duration = Duration::from_secs(2);
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 
 /// The addresses of the overlay's machines, as they were found last.
-#[derive(Default)]
-pub struct KnownHosts(Mutex<Option<(Moment, BTreeSet<IpAddr>)>>);
+pub struct KnownHosts {
+    node: Arc<NodeContext>,
+    /// The TCP port that this node listens on.
+    port: u16,
+    found: Mutex<Option<(Moment, BTreeSet<IpAddr>)>>,
+}
 
-impl KnownHosts {
-    /// Refuses a caller from elsewhere.
-    pub async fn check(&self, node: &NodeContext, caller: Option<IpAddr>) -> Result<(), Failure> {
-        let Some(caller) = caller.map(|caller| caller.to_canonical()) else { return Ok(()) };
-        if caller.is_loopback() || node.membership.config().clients_insecure || self.knows(node, caller).await {
+#[async_trait]
+impl CallerTrust for KnownHosts {
+    async fn check_host(&self, host: IpAddr) -> Result<(), Failure> {
+        let caller = host.to_canonical();
+        if caller.is_loopback() || self.node.membership.config().clients_insecure || self.knows(caller).await {
             return Ok(());
         }
         let message = format!("{caller} is no machine of this overlay, and queries from elsewhere are not answered");
-        Err(node.fail(Reason::ForeignHost, message))
+        Err(self.node.fail(Reason::ForeignHost, message))
     }
 
-    async fn knows(&self, node: &NodeContext, caller: IpAddr) -> bool {
+    async fn is_local_owner(&self, caller: &Caller) -> bool {
+        let Some(host) = caller.host.filter(|_| self.node.membership.config().is_on_loopback()) else { return false };
+        // The Unix socket accepts no other user.
+        if caller.is_over_unix_socket {
+            return true;
+        }
+        let (from, port) = (SocketAddr::new(host, caller.port), self.port);
+        tokio::task::spawn_blocking(move || os::is_own_users_connection(from, port)).await.unwrap_or(false)
+    }
+}
+
+impl KnownHosts {
+    /// Creates the checks for a node that listens on `port`.
+    pub fn new(node: Arc<NodeContext>, port: u16) -> KnownHosts {
+        KnownHosts { node, port, found: Mutex::default() }
+    }
+
+    async fn knows(&self, caller: IpAddr) -> bool {
+        let node = &self.node;
         let now = node.now();
-        if let Some((looked_at, found)) = &*self.0.lock() {
+        if let Some((looked_at, found)) = &*self.found.lock() {
             let is_known = found.contains(&caller);
             if now.since(*looked_at) < if is_known { FOUND_TIME } else { MISSED_TIME } {
                 return is_known;
@@ -50,7 +77,7 @@ impl KnownHosts {
         let addresses = topology.members.keys().filter_map(|id| node.membership.dial_address(id));
         let found: BTreeSet<IpAddr> = join_all(addresses.map(found_at)).await.into_iter().flatten().collect();
         let is_known = found.contains(&caller);
-        *self.0.lock() = Some((now, found));
+        *self.found.lock() = Some((now, found));
         is_known
     }
 }

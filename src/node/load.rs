@@ -1,8 +1,9 @@
 //! Reads partitions into memory until it is full.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::sync_channel;
+use std::thread::{self, Scope, ScopedJoinHandle};
 
 use overlay_ingest::{Copies, Partition, PartitionId, PartitionStats};
 
@@ -59,13 +60,8 @@ pub(super) fn fill(
     ids: &[PartitionId],
     bytes_max: u64,
 ) -> Result<LoadOutcome, LoadError> {
-    use rayon::prelude::*;
-    // Threads that end with the loading: what they held for the decoder goes with them. What stays is allocated by
-    // threads of its own: between blocks that stay, the decoder's could not be given back.
-    let mut threads = Vec::new();
-    let (decoding, keeping) = (pool("load", &mut threads)?, pool("keep", &mut threads)?);
     let room = AtomicU64::new(bytes_max.saturating_sub(store.memory_bytes()));
-    let load = |id: &PartitionId| {
+    let load = |id: &PartitionId, compact: &dyn Fn(Partition) -> Option<(Partition, HeldPartition)>| {
         let on_disk = files.on_disk(id);
         // The first that did not fit left no room, so that the others are not read in vain.
         if room.load(Ordering::Relaxed) == 0
@@ -78,7 +74,7 @@ pub(super) fn fill(
             Ok(partition) => partition,
             Err(error) => return Some((*id, Err(error))),
         };
-        let held = keeping.install(|| HeldPartition::new(&partition));
+        let (partition, held) = compact(partition)?;
         let taken = room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(held.memory_bytes));
         match on_disk {
             Some(on_disk) if taken.is_err() => {
@@ -89,14 +85,35 @@ pub(super) fn fill(
         }
         Some((*id, Ok(partition.stats)))
     };
-    let loaded: Vec<_> = decoding.install(|| ids.par_iter().filter_map(load).collect());
-    drop((decoding, keeping));
-    // The memory of a thread is free only once it has ended.
-    for thread in threads {
-        thread.join().map_err(|_| LoadError::Interrupted("a thread panicked".to_owned()))?;
-    }
+    // Each decoding thread has a partner that allocates what stays in memory: between such blocks, the decoder's could
+    // not be returned to the system. These are plain threads, because a rayon worker that waits for another pool steals
+    // the next partition onto its own stack, and thousands of partitions overflow it.
+    let next = AtomicUsize::new(0);
+    let decode = || -> Result<Vec<_>, LoadError> {
+        thread::scope(|scope| {
+            let ((send_decoded, decoded), (send_held, held)) = (sync_channel::<Partition>(1), sync_channel(1));
+            let partner = spawn(scope, "keep", move || {
+                for partition in decoded {
+                    let held = HeldPartition::new(&partition);
+                    // Fails only if the decoding thread has panicked, which also ends this loop.
+                    let _ = send_held.send((partition, held));
+                }
+            })?;
+            let compact = |partition| send_decoded.send(partition).ok().and_then(|()| held.recv().ok());
+            let taken = std::iter::from_fn(|| ids.get(next.fetch_add(1, Ordering::Relaxed)));
+            let loaded = taken.filter_map(|id| load(id, &compact)).collect();
+            drop(send_decoded);
+            join(partner).map(|()| loaded)
+        })
+    };
+    let width = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
+    let loaded: Vec<Result<Vec<_>, LoadError>> = thread::scope(|scope| {
+        let decoders: Vec<_> = (0..width).map(|_| spawn(scope, "load", decode)).collect();
+        decoders.into_iter().map(|decoder| join(decoder?)?).collect()
+    });
+    let loaded = loaded.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut filled = LoadOutcome::default();
-    for (id, stats) in loaded {
+    for (id, stats) in loaded.into_iter().flatten() {
         match stats {
             Ok(stats) => drop(filled.counted.insert(id, stats)),
             Err(error) => drop(filled.failed.insert(id, error)),
@@ -105,16 +122,20 @@ pub(super) fn fill(
     Ok(filled)
 }
 
-/// A pool whose threads can be waited for: they end some time after the pool is dropped.
-fn pool(name: &str, threads: &mut Vec<JoinHandle<()>>) -> Result<rayon::ThreadPool, LoadError> {
-    let builder = rayon::ThreadPoolBuilder::new().spawn_handler(|thread| {
-        let named = std::thread::Builder::new().name(format!("{name}-{}", thread.index()));
-        // While there are queries they come first.
-        threads.push(named.spawn(|| {
-            begin_to_scan();
-            thread.run();
-        })?);
-        Ok(())
+/// Starts a thread that yields to queries.
+fn spawn<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'scope,
+) -> Result<ScopedJoinHandle<'scope, T>, LoadError> {
+    let started = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, || {
+        begin_to_scan();
+        work()
     });
-    builder.build().map_err(|error| LoadError::Interrupted(error.to_string()))
+    started.map_err(|error| LoadError::Interrupted(error.to_string()))
+}
+
+/// Waits until the thread has exited, which frees the memory that it cached.
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T, LoadError> {
+    thread.join().map_err(|_| LoadError::Interrupted("a thread panicked".to_owned()))
 }

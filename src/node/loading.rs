@@ -39,8 +39,9 @@ const ASK_PAUSE: Duration = Duration::from_secs(1);
 const ATTEMPTS_UNTOLD: u32 = 10;
 /// Copies that are made at the same time.
 const COPIED_AT_ONCE: usize = 2;
-/// Copies that are made before what was got so far is answered for.
-const OBTAINED_AT_ONCE: usize = 16;
+/// How long copies are fetched before they are loaded and announced. Each round costs time in proportion to all
+/// partitions, so rounds of a fixed number of copies would make a repair quadratic.
+const OBTAIN_ROUND: Duration = Duration::from_secs(3);
 
 /// Days that could not be had; at most all that there are.
 type Retries = BTreeMap<PartitionId, Retry>;
@@ -145,7 +146,7 @@ impl Loader {
                 return true;
             }
             let set = catalog.entry(id).and_then(|entry| entry.known.dataset.of(self.data.sets()));
-            set.is_some_and(|set| !ids(set).iter().any(|known| known.date == id.date))
+            set.is_some_and(|set| set.known().binary_search_by_key(&id.date, |known| known.id.date).is_err())
         };
         let placed = placement.holds(self.membership.me()).into_iter();
         let is_needed = |id: &PartitionId| placement.holders.contains_key(id) && !self.is_held_as_placed(placement, id);
@@ -197,11 +198,12 @@ impl Loader {
         for set in parsed.into_iter().chain(cached) {
             let of_set: Vec<PartitionId> = ids(set).into_iter().filter(|id| missing.contains(id)).collect();
             let why = self.fill(of_set.clone(), set.view(), max).await?;
-            missing.retain(|id| !of_set.contains(id) || why.contains_key(id));
+            missing.retain(|id| of_set.binary_search(id).is_err() || why.contains_key(id));
             failed.extend(why.into_iter().map(|(id, error)| (id, Unobtainable::Here(error))));
         }
         // Some at a time: they are answered for at once, and the placement may be another by then.
-        self.obtain(missing.iter().copied().take(OBTAINED_AT_ONCE), &mut failed).await;
+        let begun = Instant::now();
+        self.obtain(missing.iter().copied().take_while(|_| begun.elapsed() < OBTAIN_ROUND), &mut failed).await;
         self.load_copies(&mut missing, &mut failed, max).await?;
         failed.retain(|id, _| missing.contains(id));
         if missing.len() > failed.len() {
@@ -232,7 +234,7 @@ impl Loader {
         let copies = self.data.copies();
         let copied: Vec<PartitionId> = missing.iter().copied().filter(|id| copies.get(id).is_some()).collect();
         let unreadable = self.fill(copied.clone(), Arc::clone(copies), max).await?;
-        missing.retain(|id| !copied.contains(id) || unreadable.contains_key(id));
+        missing.retain(|id| copied.binary_search(id).is_err() || unreadable.contains_key(id));
         for (id, error) in unreadable {
             if error.is_damage() {
                 set_aside(copies, &id, &error);
@@ -281,11 +283,13 @@ impl Loader {
     /// Leaves days to their files until so much more fits into memory.
     fn make_room(&self, needed: u64, max: u64) {
         let on_disk: BTreeSet<PartitionId> = self.store.ids_on_disk().into_iter().collect();
+        let mut used = self.store.memory_bytes();
         for id in self.store.ids().into_iter().filter(|id| !on_disk.contains(id)) {
-            if self.store.memory_bytes().saturating_add(needed) <= max {
+            if used.saturating_add(needed) <= max {
                 return;
             }
             if let Some(file) = self.data.on_disk(&id) {
+                used = used.saturating_sub(self.store.get(&id).map_or(0, |held| held.memory_bytes));
                 self.store.insert_on_disk(file);
             }
         }

@@ -19,6 +19,7 @@ mod forwarded_queries;
 pub mod host_cache;
 mod host_data;
 mod identity;
+mod join_tokens;
 mod joining;
 mod journal;
 mod key_rotation;

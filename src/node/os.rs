@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -151,6 +152,49 @@ pub fn raise_descriptors() {
         // Refused where "as many as the system has" is more than it has; then all stays as it was.
         let _refused = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     }
+}
+
+/// Returns whether a process of this user has the TCP connection from the local address `from` to `port` open. Always
+/// false on systems other than Linux.
+pub fn is_own_users_connection(from: SocketAddr, port: u16) -> bool {
+    #[cfg(unix)]
+    let user = Some(rustix::process::geteuid().as_raw());
+    #[cfg(not(unix))]
+    let user = None;
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    user.is_some_and(|user| connection_owner(&tables.concat(), from, port) == Some(user))
+}
+
+/// Finds the user who owns a connection in the text of `/proc/net/tcp`; see proc_net(5). Returns `None` unless all
+/// matching rows name the same user.
+fn connection_owner(table: &str, from: SocketAddr, port: u16) -> Option<u32> {
+    let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+    let mut owners = table.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, _, _, _, _, user, _, inode, ..] = fields[..] else { return None };
+        let is_match = socket_address(local)? == from && socket_address(remote)?.port() == port;
+        // A socket that its process has closed has no inode, and may be listed as root's.
+        is_match.then(|| user.parse::<u32>().ok().filter(|_| inode != "0"))
+    });
+    let first = owners.next()?;
+    first.filter(|_| owners.all(|owner| owner == first))
+}
+
+/// Parses an address such as `0100007F:EA93`, whose host part consists of 32-bit words in native byte order.
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    let (host, port) = text.split_once(':')?;
+    let word = |index: usize| u32::from_str_radix(host.get(index * 8..index * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let host = match host.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(1)?, word(2)?, word(3)?].concat()).ok()?),
+    };
+    Some(SocketAddr::new(host.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+/// Returns the command line of a process. Empty on systems other than Linux.
+pub fn command_line(pid: u32) -> Vec<String> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    text.split_terminator('\0').map(str::to_owned).collect()
 }
 
 /// The bytes of memory that a process has resident, where the system tells: on Linux.
@@ -479,6 +523,21 @@ pub fn tell_service_manager(state: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_endian = "little")]
+    #[test]
+    fn finds_the_owner_of_open_connections_only() {
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
+            0: 0100007F:0050 0100007F:0001 01 00000000:00000000 00:00000000 00000000     0        0 11 1
+            1: 0100007F:0001 0100007F:0050 01 00000000:00000000 00:00000000 00000000  1000        0 12 1
+            2: 0100007F:0002 0100007F:0050 05 00000000:00000000 03:00000AF0 00000000     0        0 0 3
+            3: 00000000000000000000000001000000:0003 00000000000000000000000001000000:0050 01 0:0 0:0 0 1001 0 13 1";
+        let owner = |from: &str, port| connection_owner(table, from.parse().expect("an address"), port);
+        assert_eq!(owner("127.0.0.1:1", 80), Some(1000));
+        assert_eq!(owner("[::1]:3", 80), Some(1001));
+        assert_eq!(owner("127.0.0.1:1", 81), None, "a connection to another port");
+        assert_eq!(owner("127.0.0.1:2", 80), None, "a closed socket");
+    }
 
     #[cfg(target_os = "linux")]
     #[test]

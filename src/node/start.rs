@@ -26,6 +26,7 @@ use super::forwarded_queries::ForwardedQueries;
 use super::host_cache::HostCache;
 use super::host_data::HostData;
 use super::identity::keep_identity;
+use super::join_tokens::JoinTokens;
 use super::joining::{MemberKeeper, keep_joined_links};
 use super::key_rotation::KeyKeeper;
 use super::known_hosts::KnownHosts;
@@ -60,7 +61,7 @@ use crate::scheduling::admission::{Admission, AdmissionLimits};
 use crate::scheduling::fairness;
 use crate::scheduling::guarded_state::GuardedState;
 use crate::scheduling::result_reservations::ResultReservations;
-use crate::transport::cluster_key::KeyCheck;
+use crate::transport::access_control::AccessControl;
 use crate::transport::connection_limiter::ConnectionLimiter;
 use crate::transport::connector::Incoming;
 use crate::transport::peer::PeerLinks;
@@ -82,9 +83,9 @@ impl Node {
             let known = routing::names(config.processes.keys(), ", ");
             return Err(NodeError::UnknownProcess { id: id.clone(), known });
         };
-        let key = cluster_key::of_host(&config, config.leader().host == process.host)?;
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
+        let key = cluster_key::of_host(&config, config.leader().host == process.host)?;
         let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
         if environment.is_real_host && config.unix_sockets {
             port = port.with_unix_socket(&config);
@@ -157,7 +158,6 @@ impl Node {
             view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
             tracer,
             log: Arc::clone(&log),
-            hosts: KnownHosts::default(),
         };
         let direct = Arc::new(clients);
         let any_node = ForwardedQueries::new(Arc::clone(&direct), Arc::clone(&environment.connector), key.clone());
@@ -167,10 +167,11 @@ impl Node {
             runner: Arc::clone(&runner),
             writing: Default::default(),
         };
-        let key_keeper = KeyKeeper { connector: Arc::clone(&environment.connector), key: key.clone() };
+        let tokens = Arc::new(JoinTokens::new(Arc::clone(&node)));
+        let key_keeper =
+            KeyKeeper { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(&tokens) };
         let members = MemberKeeper {
             node: Arc::clone(&node),
-            tokens: Mutex::default(),
             key: key_keeper,
             departures: Arc::new(Departures::new(Arc::clone(&node), dialer.clone(), data.clone())),
             dialer: dialer.clone(),
@@ -181,22 +182,29 @@ impl Node {
         let clients = ClientServices { direct, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
-            HttpPort::Default | HttpPort::Own(_) => front::http_routes(&clients.any_node, &process.host),
+            HttpPort::Default | HttpPort::Own(_) => front::http_routes(&clients.any_node),
         };
         let fronts = front::grpc_routes(&clients.any_node).merge(http.clone());
-        let let_in = KeyCheck(key.clone());
+        let access = Arc::new(AccessControl {
+            key: key.clone(),
+            trust: Arc::new(KnownHosts::new(Arc::clone(&node), port.number)),
+            host_name: process.host.clone(),
+            front_rejection: front::rejection,
+        });
         let end = closed(closing.clone());
-        let (health, serving) = server::serve(port.incoming, Arc::new(peers), clients, fronts, let_in, end);
+        let (health, serving) =
+            server::serve(port.incoming, Arc::new(peers), clients, fronts, Arc::clone(&access), end);
         node.membership.state_dir().write_address(&node.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
+        tasks.spawn(async move { match tokens.watch().await {} });
         let prober = Prober { node: Arc::clone(&node), port: gossip, key, lessons: lessons.clone() };
         prober.start(&mut tasks, probes.handle(), closed(closing.clone()));
         let http_address = http_port.as_ref().map(|port| port.address.clone());
         if let Some(port) = http_port {
             node.membership.state_dir().write_http_address(&port.address)?;
-            let serving = server::serve_http(port.incoming, http, closed(closing));
+            let serving = server::serve_http(port.incoming, http, access, closed(closing));
             tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         }
         keep_links(&mut tasks, &process, &node, &links, &dialer, &adopted);

@@ -58,12 +58,13 @@ impl StatusView {
                     csv_bytes: entry.known.csv_bytes,
                     last_holders: if holders.is_empty() { membership.last_holders(&id) } else { Vec::new() },
                     on_disk: membership.with_announcements(|said| {
-                        let reads = |node: &NodeId| said.get(node).is_some_and(|said| said.on_disk.contains(&id));
+                        let reads =
+                            |node: &NodeId| said.get(node).is_some_and(|said| said.on_disk.binary_search(&id).is_ok());
                         holders.iter().filter(|node| reads(node)).cloned().collect()
                     }),
                     quarantined: membership.with_announcements(|said| {
                         said.iter()
-                            .filter(|said| said.quarantined.contains(&id))
+                            .filter(|said| said.quarantined.binary_search(&id).is_ok())
                             .map(|said| said.origin.clone())
                             .collect()
                     }),

@@ -1,5 +1,5 @@
-//! The key that the nodes of a cluster have in common, and nobody else has. Calls between nodes carry it, and those that
-//! read a log, change a setting or end a node. Queries of clients do not. Datagrams are signed with it.
+//! The secret that the nodes of a cluster share. [`super::access_policy`] lists the calls that require it. Datagrams are
+//! signed with it.
 //!
 //! It is sent as it is, and so are rows: whoever can read what goes over the network has both. Where that matters, the
 //! hosts need an encrypted network below, such as WireGuard.
@@ -8,11 +8,11 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use tonic::codegen::http::HeaderMap;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use super::status::to_status;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 
@@ -83,6 +83,18 @@ impl ClusterKey {
         (fits(ring.own.as_ref()) || ring.other.as_ref().is_some_and(|other| fits(Some(other)))).then_some(datagram)
     }
 
+    /// Fails unless the request carries this key. A node without a key accepts none.
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Failure> {
+        let ring = self.0.read();
+        let mut accepted = ring.own.iter().chain(&ring.other);
+        let message = match headers.get(HEADER) {
+            Some(given) if accepted.any(|key| is_same(given.as_bytes(), key.as_bytes())) => return Ok(()),
+            Some(_) => "the call has the key of another cluster",
+            None => "the call has no key, and this cluster wants its own",
+        };
+        Err(Failure::new(Reason::ClusterKey, message))
+    }
+
     /// Puts it into a call.
     pub(super) fn attach(&self, metadata: &mut MetadataMap) {
         if let Some(key) = &self.0.read().own {
@@ -101,34 +113,6 @@ impl Interceptor for ClusterKey {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         self.attach(request.metadata_mut());
         Ok(request)
-    }
-}
-
-/// Lets calls in that have the key; everybody, if there is none.
-#[derive(Clone, Default)]
-pub struct KeyCheck(pub ClusterKey);
-
-impl KeyCheck {
-    /// Refuses a call without the key, or with another.
-    pub(super) fn check(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let ring = self.0.0.read();
-        let Some(own) = &ring.own else { return Ok(()) };
-        let is_good = |given: &AsciiMetadataValue| {
-            let mut good = [Some(own), ring.other.as_ref()].into_iter().flatten();
-            good.any(|good| is_same(given.as_bytes(), good.as_bytes()))
-        };
-        let message = match metadata.get(HEADER) {
-            Some(given) if is_good(given) => return Ok(()),
-            Some(_) => "the call has the key of another cluster",
-            None => "the call has no key, and this cluster wants its own",
-        };
-        Err(to_status(Failure::new(Reason::ClusterKey, message)))
-    }
-}
-
-impl Interceptor for KeyCheck {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        self.check(request.metadata()).map(|()| request)
     }
 }
 
@@ -151,14 +135,14 @@ mod tests {
         let check = |given: &ClusterKey, own: &ClusterKey, expected| {
             let mut metadata = MetadataMap::new();
             given.attach(&mut metadata);
-            assert_eq!(KeyCheck(own.clone()).check(&metadata).is_ok(), expected);
+            assert_eq!(own.check(&metadata.into_headers()).is_ok(), expected);
         };
         let (one, other, none) = (key("a"), key("b"), ClusterKey::default());
         check(&one, &one, true);
         check(&one, &other, false);
         check(&none, &one, false);
-        check(&one, &none, true);
-        check(&none, &none, true);
+        check(&one, &none, false);
+        check(&none, &none, false);
     }
 
     /// Whatever step each of two nodes has made, as long as they are no more than one apart, they hear each other; who has
@@ -177,7 +161,7 @@ mod tests {
         let hears = |one: &ClusterKey, other: &ClusterKey| {
             let mut metadata = MetadataMap::new();
             other.attach(&mut metadata);
-            let takes_calls = KeyCheck(one.clone()).check(&metadata).is_ok();
+            let takes_calls = one.check(&metadata.into_headers()).is_ok();
             assert_eq!(one.verify("ours", &other.sign("ours", b"ping")).is_some(), takes_calls);
             takes_calls
         };

@@ -2,7 +2,7 @@
 //! a simulated network in a simulation.
 
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -58,6 +58,8 @@ pub struct Connection {
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     pub host: Option<IpAddr>,
+    /// The caller's TCP port; 0 for other transports.
+    pub port: u16,
     pub place: Option<ConnectionLease>,
     pub is_over_unix_socket: bool,
 }
@@ -84,8 +86,9 @@ impl Connection {
     }
 
     /// Says who called, and which of the node's places that takes.
-    pub fn from_host(self, host: IpAddr, place: ConnectionLease) -> Connection {
-        Connection { caller: Caller { host: Some(host), place: Some(place), is_over_unix_socket: false }, ..self }
+    pub fn from_host(self, address: SocketAddr, place: ConnectionLease) -> Connection {
+        let (host, port) = (Some(address.ip()), address.port());
+        Connection { caller: Caller { host, port, place: Some(place), is_over_unix_socket: false }, ..self }
     }
 
     /// Says that it arrived at a Unix socket.

@@ -11,7 +11,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::cluster_key::{ClusterKey, KeyCheck};
+use super::cluster_key::ClusterKey;
 use super::convert_copy::{copy_piece_from_wire, copy_piece_to_wire};
 use super::convert_dataset::{
     addition_from_wire, addition_to_wire, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, ids,
@@ -30,16 +30,15 @@ use crate::datasets::{ChangeId, DatasetEntry};
 /// Largest message that a client may send: a piece, or the days of some decades.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// The service on the wire. `key` is for calls that change something.
-pub(super) fn server(datasets: Arc<dyn DatasetService>, key: KeyCheck) -> DatasetsServer<DatasetWire> {
-    DatasetsServer::new(DatasetWire { datasets, key })
+/// The service on the wire.
+pub(super) fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
+    DatasetsServer::new(DatasetWire { datasets })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub(super) struct DatasetWire {
     datasets: Arc<dyn DatasetService>,
-    key: KeyCheck,
 }
 
 #[async_trait]
@@ -58,13 +57,11 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetOffer>,
     ) -> Result<Response<wire::DatasetWants>, Status> {
-        self.key.check(request.metadata())?;
         let partitions = ids(request.into_inner().partitions).map_err(to_status)?;
         Ok(Response::new(wants_to_wire(&self.datasets.offer(partitions).await.map_err(to_status)?)))
     }
 
     async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
-        self.key.check(request.metadata())?;
         let piece = piece_from_wire(request.into_inner()).map_err(to_status)?;
         let received = self.datasets.upload(piece).await.map_err(to_status)?;
         Ok(Response::new(wire::PieceReply { received }))
@@ -74,7 +71,6 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetAddRequest>,
     ) -> Result<Response<wire::DatasetAddReply>, Status> {
-        self.key.check(request.metadata())?;
         let addition = addition_from_wire(request.into_inner()).map_err(to_status)?;
         Ok(Response::new(outcome_to_wire(&self.datasets.add(addition).await.map_err(to_status)?)))
     }
@@ -83,7 +79,6 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetEditRequest>,
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
-        self.key.check(request.metadata())?;
         let (name, edit, change) = edit_from_wire(request.into_inner()).map_err(to_status)?;
         let nodes_told = self.datasets.edit(&name, edit, change).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))

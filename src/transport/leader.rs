@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -38,21 +39,23 @@ use crate::routing::trace::Trace;
 /// Says in a call that the Leader itself is wanted: another node does not ask it, but says who it is.
 pub(super) const WANTS_LEADER: &str = "overlay-wants-leader";
 
-/// Puts it into every call.
-type WantsLeader = fn(Request<()>) -> Result<Request<()>, Status>;
+/// Adds [`WANTS_LEADER`] to every call, and the key if there is one.
+#[derive(Clone)]
+struct CallHeaders(ClusterKey);
 
-fn wants_leader(mut request: Request<()>) -> Result<Request<()>, Status> {
-    request.metadata_mut().insert(WANTS_LEADER, AsciiMetadataValue::from_static("1"));
-    Ok(request)
+impl Interceptor for CallHeaders {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        request.metadata_mut().insert(WANTS_LEADER, AsciiMetadataValue::from_static("1"));
+        self.0.call(request)
+    }
 }
 
 /// A connection to one node. Cheap to clone; clones share the connection.
 #[derive(Clone)]
 pub struct NodeConnection {
-    client: OverlayClient<InterceptedService<Channel, WantsLeader>>,
+    client: OverlayClient<InterceptedService<Channel, CallHeaders>>,
     /// For calls that not everybody may make.
     key: ClusterKey,
-    is_of_node: bool,
     datasets: DatasetConnection,
     members: MemberConnection,
 }
@@ -60,18 +63,23 @@ pub struct NodeConnection {
 impl NodeConnection {
     /// Dials when it is first used.
     pub fn new(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
+        NodeConnection::with_headers(connector, address, key, CallHeaders(ClusterKey::default()))
+    }
+
+    /// Creates a connection for a node that forwards its clients' queries. Every call carries the key, so the node is
+    /// authorised whichever address it calls from.
+    pub fn of_node(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
+        NodeConnection::with_headers(connector, address, key.clone(), CallHeaders(key))
+    }
+
+    fn with_headers(connector: SharedConnector, address: String, key: ClusterKey, headers: CallHeaders) -> Self {
         let channel = channel(connector, Arc::new(move || Some(address.clone())));
         let datasets = DatasetConnection::new(channel.clone(), key.clone());
         let members = MemberConnection::new(channel.clone(), key.clone());
-        let client = OverlayClient::with_interceptor(channel, wants_leader as WantsLeader)
+        let client = OverlayClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        NodeConnection { client, key, is_of_node: false, datasets, members }
-    }
-
-    /// For a node that asks for its clients: its queries carry the key, by which it is known wherever it calls from.
-    pub fn of_node(self) -> NodeConnection {
-        NodeConnection { is_of_node: true, ..self }
+        NodeConnection { client, key, datasets, members }
     }
 
     /// For who joins or leaves, over the same connection.
@@ -92,7 +100,6 @@ impl NodeConnection {
         timeout: Option<Duration>,
     ) -> Result<QueryHandle, Failure> {
         let request = timed(spec_to_wire(spec, client_id), timeout);
-        let request = if self.is_of_node { self.keyed(request) } else { request };
         submitted_from_wire(self.client.clone().query(request).await.map_err(failed)?.into_inner())
     }
 

@@ -101,7 +101,7 @@ pub fn placed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let placed = Backoff::new(accepted, ACCEPT_PAUSE).filter_map(move |(stream, address)| {
         let place = places.take(address.ip());
         let stream = HandshakeTimeout::new(Coalescing::new(stream), FIRST_WORDS_MAX, FIRST_REQUEST_MAX);
-        std::future::ready(place.map(|place| Ok(Connection::new(stream).from_host(address.ip(), place))))
+        std::future::ready(place.map(|place| Ok(Connection::new(stream).from_host(address, place))))
     });
     Box::pin(placed)
 }

@@ -8,7 +8,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::cluster_key::{ClusterKey, KeyCheck, KeyStep};
+use super::access_control::TokenExemption;
+use super::cluster_key::{ClusterKey, KeyStep};
 use super::convert_peer::{is_address, names, nodes};
 use super::services::{JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
 use super::status::{from_status, malformed, to_status};
@@ -22,35 +23,32 @@ use crate::routing::{NodeId, Team};
 const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle];
 
 /// The service on the wire.
-pub(super) fn server(members: Arc<dyn MemberService>, key: KeyCheck) -> MembersServer<MemberWire> {
-    MembersServer::new(MemberWire { members, key })
+pub(super) fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
+    MembersServer::new(MemberWire { members })
 }
 
 pub(super) struct MemberWire {
     members: Arc<dyn MemberService>,
-    key: KeyCheck,
 }
 
 #[async_trait]
 impl Members for MemberWire {
     async fn create_join_token(
         &self,
-        request: Request<wire::JoinTokenRequest>,
+        _: Request<wire::JoinTokenRequest>,
     ) -> Result<Response<wire::JoinTokenReply>, Status> {
-        self.key.check(request.metadata())?;
         Ok(Response::new(wire::JoinTokenReply { token: self.members.create_token().map_err(to_status)? }))
     }
 
     async fn revoke_join_tokens(
         &self,
-        request: Request<wire::RevokeTokensRequest>,
+        _: Request<wire::RevokeTokensRequest>,
     ) -> Result<Response<wire::RevokeTokensReply>, Status> {
-        self.key.check(request.metadata())?;
         Ok(Response::new(wire::RevokeTokensReply { revoked: self.members.revoke_tokens().map_err(to_status)? }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
-        let has_key = self.key.check(request.metadata()).is_ok();
+        let needs_token = request.extensions().get::<TokenExemption>().is_none();
         let request = request.into_inner();
         if !is_address(&request.host) {
             return Err(to_status(malformed("this is no host")));
@@ -63,7 +61,7 @@ impl Members for MemberWire {
             team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
             host: request.host,
             port,
-            token: (!has_key).then_some(request.token),
+            token: needs_token.then_some(request.token),
         };
         let Welcome { id, team, neighbors, agreed, key } = self.members.join(offer).await.map_err(to_status)?;
         let (id, team, neighbors) = (id.to_string(), team.to_string(), names(&neighbors));
@@ -71,23 +69,17 @@ impl Members for MemberWire {
     }
 
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveReply>, Status> {
-        self.key.check(request.metadata())?;
         let wire::LeaveRequest { id, force } = request.into_inner();
         let outcome = self.members.leave(&NodeId::from(id.as_str()), force).await.map_err(to_status)?;
         Ok(Response::new(wire::LeaveReply { partitions: outcome.partitions, abandoned: outcome.abandoned }))
     }
 
-    async fn rotate_key(
-        &self,
-        request: Request<wire::RotateKeyRequest>,
-    ) -> Result<Response<wire::RotateKeyReply>, Status> {
-        self.key.check(request.metadata())?;
+    async fn rotate_key(&self, _: Request<wire::RotateKeyRequest>) -> Result<Response<wire::RotateKeyReply>, Status> {
         let KeyRotation { told, untold } = self.members.rotate_key().await.map_err(to_status)?;
         Ok(Response::new(wire::RotateKeyReply { told: names(&told), untold: names(&untold) }))
     }
 
     async fn change_key(&self, request: Request<wire::KeyChange>) -> Result<Response<wire::KeyChanged>, Status> {
-        self.key.check(request.metadata())?;
         let wire::KeyChange { key, step } = request.into_inner();
         let step = KEY_STEPS.get(step as usize).ok_or_else(|| to_status(malformed("this is no step to a key")))?;
         self.members.change_key(*step, &key).map_err(to_status)?;

@@ -6,8 +6,9 @@
 //!   small frames together.
 //! - [`unix_sockets`] take the place of TCP within a host; [`cached_scan`] is a scan as it lies in the host's cache.
 //! - [`datagrams`] go between any two members, for their probes.
-//! - [`services`] are what a node must offer to be served; [`server`] serves them, some only to who has the
-//!   [`cluster_key`].
+//! - [`services`] are what a node must offer to be served; [`server`] serves them.
+//! - [`access_policy`] lists the permission that each method and route requires. [`access_control`] enforces it, using the
+//!   [`cluster_key`] and the browser checks of `cross_site`.
 //! - [`peer`] talks to a neighbour and implements [`crate::engine::exchange::scan_relay::RemoteScan`]; [`leader`] talks
 //!   to a Leader, [`datasets`] has the calls about those that are added, [`members`] those of nodes that join.
 //! - [`foreign_calls`] are what a bench sends to services that no client of ours speaks.
@@ -15,6 +16,8 @@
 //! - the `convert_*` modules turn our words into messages and back; nothing from the wire is trusted, and `bounds` says
 //!   what its numbers can be.
 
+pub mod access_control;
+pub mod access_policy;
 mod bounds;
 pub mod cached_scan;
 mod chunk_batch;
@@ -30,6 +33,7 @@ mod convert_peer;
 mod convert_status;
 mod convert_trace;
 mod counted_calls;
+mod cross_site;
 pub mod datagrams;
 pub mod datasets;
 pub mod disturbed;

@@ -5,22 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::Router;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::{Router, middleware};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tower::layer::layer_fn;
 
+use super::access_control::{self, AccessControl, not_found};
 use super::chunk_batch::ChunkBatch;
-use super::cluster_key::KeyCheck;
 use super::connector::{Caller, Incoming};
 use super::convert_answer::{
     batch_to_wire, chunk_to_wire, query_id, query_status_to_wire, spec_from_wire, submitted_to_wire,
@@ -84,30 +81,29 @@ pub struct ServeError(tonic::transport::Error);
 pub fn serve_http(
     incoming: Incoming,
     routes: Router,
+    access: Arc<AccessControl>,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
-    serve_routes(incoming, Routes::from(routes.fallback(unknown)), end)
+    serve_routes(incoming, Routes::from(routes.fallback(not_found)), access, end)
 }
 
-/// Serves gRPC, and the front ends beside it, until `end` is done and the calls under way have ended. `key` is for calls
-/// between nodes, and for those that read a log, change a setting or end the node. `health` starts
+/// Serves gRPC, and the front ends beside it, until `end` is done and the calls under way have ended. `health` starts
 /// as not serving.
 pub fn serve(
     incoming: Incoming,
     peers: Arc<dyn PeerService>,
     clients: ClientServices,
     fronts: Router,
-    key: KeyCheck,
+    access: Arc<AccessControl>,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> (Health, impl Future<Output = Result<(), ServeError>> + Send) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let peers = PeerServer::new(PeerWire(peers))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let peers = InterceptedService::new(peers, key.clone());
-    let datasets = datasets::server(Arc::clone(&clients.datasets), key.clone());
-    let members = members::server(Arc::clone(&clients.members), key.clone());
-    let clients = OverlayServer::new(ClientWire { clients, key })
+    let datasets = datasets::server(Arc::clone(&clients.datasets));
+    let members = members::server(Arc::clone(&clients.members));
+    let clients = OverlayServer::new(ClientWire { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let described = || {
@@ -118,21 +114,24 @@ pub fn serve(
     let written = "the build wrote descriptors";
     // Older tools ask for the older version.
     let (reflection, alpha) = (described().build_v1().expect(written), described().build_v1alpha().expect(written));
-    let routes = Routes::from(fronts.fallback(unknown))
+    let routes = Routes::from(fronts.fallback(not_found))
         .add_service(health)
         .add_service(peers)
         .add_service(clients)
         .add_service(datasets)
         .add_service(members);
-    let serving = serve_routes(incoming, routes.add_service(reflection).add_service(alpha), end);
+    let serving = serve_routes(incoming, routes.add_service(reflection).add_service(alpha), access, end);
     (Health(reporter), serving)
 }
 
+/// Serves one listener. Every listener passes through here, so no route can bypass the access policy.
 fn serve_routes(
     incoming: Incoming,
     routes: Routes,
+    access: Arc<AccessControl>,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
+    let routes = routes.into_axum_router().layer(middleware::from_fn_with_state(access, access_control::enforce));
     let serving = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -142,19 +141,9 @@ fn serve_routes(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .accept_http1(true)
         .layer(layer_fn(CountedCalls))
-        .add_routes(routes)
+        .add_routes(Routes::from(routes))
         .serve_with_incoming_shutdown(incoming, end);
     async move { serving.await.map_err(ServeError) }
-}
-
-/// What nobody serves, in the words of who asks.
-async fn unknown(request: axum::extract::Request) -> axum::response::Response {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        return Status::unimplemented("").into_http();
-    }
-    let known = "there is /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and /readyz\n";
-    (StatusCode::NOT_FOUND, known).into_response()
 }
 
 struct PeerWire(Arc<dyn PeerService>);
@@ -323,8 +312,6 @@ fn fitting<M: Message>(message: M) -> Result<M, Status> {
 
 struct ClientWire {
     clients: ClientServices,
-    /// For what not everybody may do.
-    key: KeyCheck,
 }
 
 impl ClientWire {
@@ -332,21 +319,11 @@ impl ClientWire {
         let wants_leader = metadata.contains_key(WANTS_LEADER);
         if wants_leader { self.clients.direct.as_ref() } else { self.clients.any_node.as_ref() }
     }
-
-    /// Who has the cluster's key may ask from anywhere.
-    async fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
-        match self.key.check(request.metadata()) {
-            Ok(()) => Ok(()),
-            Err(_) => self.clients.direct.check_caller(caller).await.map_err(to_status),
-        }
-    }
 }
 
 #[async_trait]
 impl Overlay for ClientWire {
     async fn query(&self, request: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReply>, Status> {
-        self.check_caller(&request).await?;
         let clients = self.of(request.metadata());
         let (spec, client) = asked(request)?;
         let submitted = clients.submit(spec, &client).await.map_err(to_status)?;
@@ -384,7 +361,6 @@ impl Overlay for ClientWire {
     type AskStream = WireStream<ChunkBatch>;
 
     async fn ask(&self, request: Request<wire::QueryRequest>) -> Result<Response<Self::AskStream>, Status> {
-        self.check_caller(&request).await?;
         let clients = self.of(request.metadata());
         let (spec, client) = asked(request)?;
         let id = clients.submit(spec, &client).await.map_err(to_status)?.id;
@@ -437,7 +413,6 @@ impl Overlay for ClientWire {
     type GetLogsStream = WireStream<wire::LogsReply>;
 
     async fn get_logs(&self, request: Request<wire::LogsRequest>) -> Result<Response<Self::GetLogsStream>, Status> {
-        self.key.check(request.metadata())?;
         let request = request.into_inner();
         let asked = LogRequest {
             node: NodeId::from(request.process_id.as_str()),
@@ -450,14 +425,12 @@ impl Overlay for ClientWire {
     }
 
     async fn control(&self, request: Request<wire::ControlRequest>) -> Result<Response<wire::ControlReply>, Status> {
-        self.key.check(request.metadata())?;
         let name = Some(request.into_inner().fairness_strategy).filter(|name| !name.is_empty());
         let fairness_strategy = self.clients.direct.control(name.as_deref()).map_err(to_status)?;
         Ok(Response::new(wire::ControlReply { fairness_strategy }))
     }
 
     async fn shutdown(&self, request: Request<wire::ShutdownRequest>) -> Result<Response<wire::ShutdownReply>, Status> {
-        self.key.check(request.metadata())?;
         self.clients.direct.shutdown(request.into_inner().graceful);
         Ok(Response::new(wire::ShutdownReply { status: "draining".to_owned() }))
     }

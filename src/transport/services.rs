@@ -2,7 +2,6 @@
 //! puts them on the wire.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -236,7 +235,7 @@ pub struct JoinOffer {
     /// Where it will listen.
     pub host: String,
     pub port: u16,
-    /// What lets it in; `None` at the Leader: it has the cluster's key, or there is none.
+    /// The join token. At the Leader, `None` means that the caller is authorised without one.
     pub token: Option<String>,
 }
 
@@ -341,10 +340,6 @@ pub struct ClientServices {
 /// For clients.
 #[async_trait]
 pub trait ClientService: Send + Sync + 'static {
-    /// Whether a client on that machine may ask; `None` is this process itself. To be asked before
-    /// [`ClientService::submit`].
-    async fn check_caller(&self, host: Option<IpAddr>) -> Result<(), Failure>;
-
     /// Opens a query. `client` is what the client calls itself: queries of one name share what the team gets with those
     /// of other names.
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure>;

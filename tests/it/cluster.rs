@@ -16,8 +16,9 @@ use overlay::api::status::{MemberStatus, NodeStatus};
 use overlay::client::Client;
 use overlay::config::Config;
 use overlay::node::environment::Environment;
-use overlay::node::{Node, NodeError};
+use overlay::node::{Node, NodeError, cluster_key};
 use overlay::routing::NodeId;
+use overlay::transport::cluster_key::ClusterKey;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
@@ -267,7 +268,12 @@ impl Cluster {
 
     /// A new connection to a node.
     pub fn client_of(&self, id: &str) -> Client {
-        Client::new(self.node(id).address())
+        Client::new(self.node(id).address()).with_key(self.key())
+    }
+
+    /// Reads the cluster key, which the first node to start has created.
+    pub fn key(&self) -> ClusterKey {
+        cluster_key::read(&self.config).expect("a readable key").expect("a node has started")
     }
 
     /// A new connection to the Leader.

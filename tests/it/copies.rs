@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use overlay::api::answer::QueryState;
-use overlay::transport::cluster_key::ClusterKey;
 use overlay::transport::connector::Tcp;
 use overlay::transport::peer::PeerLink;
 use overlay_ingest::{Cache, PartitionId};
@@ -195,7 +194,7 @@ async fn a_copy_that_is_damaged_while_it_is_read_gives_no_wrong_row_and_is_made_
 
 fn link_to(cluster: &Cluster, id: &str) -> PeerLink {
     let address = cluster.node(id).address().to_owned();
-    PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), ClusterKey::default())
+    PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key())
 }
 
 #[tokio::test]

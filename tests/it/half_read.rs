@@ -12,7 +12,6 @@ use overlay::engine::message::{NodeInstance, ScanMessage, ScanRequest, ZonePaylo
 use overlay::routing::NodeId;
 use overlay::routing::assignment::Order;
 use overlay::routing::path::Path;
-use overlay::transport::cluster_key::ClusterKey;
 use overlay::transport::connector::Tcp;
 use overlay::transport::peer::{PeerLink, PeerLinks};
 use overlay_ingest::{Layout, observations};
@@ -89,10 +88,7 @@ async fn half_read_scans() {
     let next = NodeId::from("B");
     let address = worker.address().to_owned();
     let links = PeerLinks::default();
-    links.insert(
-        next.clone(),
-        PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), ClusterKey::default()),
-    );
+    links.insert(next.clone(), PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key()));
     let path = Path::try_from(vec![NodeId::from("A"), next.clone()]).expect("a path");
     // Every column many times, so that it does not fit into a stream's window.
     let projection = std::iter::repeat_n(0..observations().fields().len(), 16).flatten().collect();

@@ -436,6 +436,18 @@ fn columns_of_observations_are_named_at_the_edge() {
     }
 }
 
+/// A rayon worker that waits for another pool steals further jobs onto its stack, without a bound.
+#[test]
+fn no_code_waits_for_another_rayon_pool() {
+    for package in ["", "bench", "ingest"] {
+        for (file, text) in sources(package) {
+            for call in [".install(", ".in_place_scope(", ".scope(", ".scope_fifo(", ".broadcast("] {
+                assert!(!code(own(&text)).any(|line| line.contains(call)), "{} calls {call}", file.display());
+            }
+        }
+    }
+}
+
 #[test]
 fn a_shared_thing_has_a_home() {
     for package in ["", "bench", "ingest"] {

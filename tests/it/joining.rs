@@ -10,7 +10,7 @@ use std::time::Instant;
 use overlay::api::reason::Reason;
 use overlay::api::status::NodeStatus;
 use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
-use overlay::node::NodeError;
+use overlay::node::{NodeError, cluster_key};
 use overlay::routing::{NodeId, Role};
 use overlay::transport::services::JoinOffer;
 use serde_json::json;
@@ -52,6 +52,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         holds_data: true,
     };
     let state_dir: PathBuf = cluster.folder().join(format!("state of {} at {}", welcome.id, free.port()));
+    cluster_key::keep(&state_dir, welcome.key.as_deref().expect("the key")).expect("the key is stored");
     let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
     let mut config = Config::of_newcomer(&welcome.agreed, newcomer).expect("what was agreed");
     config.limits.threads = 1;

@@ -15,7 +15,6 @@ use overlay::routing::path::Path;
 use overlay::routing::{Load, NodeId};
 use overlay::scheduling::executor::ScanPool;
 use overlay::scheduling::share::{Flow, Share};
-use overlay::transport::cluster_key::ClusterKey;
 use overlay::transport::connector::Tcp;
 use overlay::transport::peer::{PeerLink, PeerLinks};
 use serde_json::json;
@@ -48,10 +47,7 @@ async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
     let next = NodeId::from(id);
     let address = cluster.node(id).address().to_owned();
     let links = PeerLinks::default();
-    links.insert(
-        next.clone(),
-        PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), ClusterKey::default()),
-    );
+    links.insert(next.clone(), PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key()));
     let path = Path::try_from(vec![NodeId::from("A"), next.clone()]).expect("a path");
     let request = ScanRequest {
         query: QueryId(9),

@@ -3,6 +3,8 @@
 
 #![allow(clippy::disallowed_methods)]
 
+#[cfg(all(target_os = "linux", feature = "flight-sql", feature = "http"))]
+mod access;
 mod added_datasets;
 mod adopted;
 mod air_quality;

@@ -307,7 +307,15 @@ impl World {
         let (mut random, client) = (Rng::with_seed(self.seed), self.client(0));
         sleep(Duration::from_millis(random.u64(1_000..15_000))).await;
         let team = Some(["green", "pink"][random.usize(..2)].into());
-        let offer = JoinOffer { id: None, admitted_ms: 0, name: Some("N".into()), team, host: "n".into(), port: PORT, token: None };
+        let offer = JoinOffer {
+            id: None,
+            admitted_ms: 0,
+            name: Some("N".into()),
+            team,
+            host: "n".into(),
+            port: PORT,
+            token: None,
+        };
         let Ok(welcome) = client.at_leader(async |node| node.members().join(offer.clone()).await).await else {
             return Ok(());
         };

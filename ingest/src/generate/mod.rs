@@ -26,7 +26,7 @@ use crate::progress::{Progress, Silent};
 use site::{Hour, Region, Site};
 
 /// The most days and sites of a generated data set: 1.4 billion rows, or twice as many with every hour.
-pub const DAYS_MAX: u32 = 3660;
+pub const DAYS_MAX: u32 = 10_000;
 pub const SITES_MAX: u32 = 20_000;
 
 /// Where files are written until all of them are there.

@@ -143,9 +143,9 @@ fn a_data_set_gets_a_folder_of_its_own() {
     fs::write(path("file"), "mine").unwrap();
     assert!(matches!(generate(&path("file"), &options), Err(Error::NotAFolder(_))));
     assert_eq!(fs::read(path("file")).unwrap(), b"mine");
-    for (days, sites) in [(0, 1), (1, 0), (3661, 1), (1, 20_001)] {
+    for (days, sites) in [(0, 1), (1, 0), (10_001, 1), (1, 20_001)] {
         let error = generate(&path("none"), &OPTIONS(days, sites, 1)).unwrap_err();
-        assert!(error.to_string().contains("days must be 1 to 3660, sites 1 to 20000"), "{error}");
+        assert!(error.to_string().contains("days must be 1 to 10000, sites 1 to 20000"), "{error}");
         assert!(!path("none").exists());
     }
 }

@@ -49,12 +49,10 @@ pub fn configuration(common: &Common, target: &Target, local: &[NodeId]) -> Vec<
     findings
 }
 
-/// Whether this host may take part; nothing where nobody else can.
+/// Checks the cluster key. On loopback the nodes create it themselves, so only an unusable one is reported.
 fn cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
-    if config.is_on_loopback() {
-        return None;
-    }
     Some(match cluster_key::read(config) {
+        Ok(_) if config.is_on_loopback() => return None,
         Ok(Some(_)) => Finding::ok("this host has the cluster's key"),
         Ok(None) if has_leader => Finding::ok("the cluster has no key yet; `overlay up` makes it here"),
         Ok(None) => {

@@ -86,9 +86,16 @@ pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
     renamed.map_err(|error| CliError::caused(Exit::FAILED, format!("{} cannot be renamed", current.display()), &error))
 }
 
-/// The cluster's key, if this folder has it.
+/// Returns the cluster key of the current directory; see [`key_in`].
 pub fn key() -> ClusterKey {
-    cluster_key::read_in(Path::new(STATE_DIR)).ok().flatten().unwrap_or_default()
+    key_in(Path::new(STATE_DIR))
+}
+
+/// Returns the cluster key of a state directory, or else that of the environment. Without either, nodes reject the
+/// calls that need a key and explain the remedy.
+pub fn key_in(state_dir: &Path) -> ClusterKey {
+    let given = || ClusterKey::read(std::env::var(KEY_VARIABLE).ok()?.trim());
+    cluster_key::read_in(state_dir).ok().flatten().or_else(given).unwrap_or_default()
 }
 
 /// Keeps the key of the environment, unless this host has one: that may have been changed since.

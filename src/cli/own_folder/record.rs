@@ -81,7 +81,8 @@ impl JoinRecord {
             CliError::caused(Exit::FAILED, what, error)
         };
         if let Some(key) = key {
-            cluster_key::keep(Path::new(STATE_DIR), key).map_err(|error| failed(&error))?;
+            // A key that is already here may predate a rotation.
+            cluster_key::replace(Path::new(STATE_DIR), key).map_err(|error| failed(&error))?;
         }
         fs::create_dir_all(folder()).map_err(|error| failed(&error))?;
         let text = serde_json::to_vec_pretty(self).map_err(|error| failed(&error))?;

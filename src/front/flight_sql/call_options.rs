@@ -2,7 +2,6 @@
 //! options that begin with `adbc.flight.sql.rpc.call_header.`, JDBC takes them as properties of the connection.
 
 use std::fmt::Display;
-use std::net::IpAddr;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
@@ -33,8 +32,6 @@ const NAMES: [&str; 7] = [
 pub struct CallOptions {
     /// The team that is billed.
     pub team: Option<Team>,
-    /// Where the client is.
-    pub caller: Option<IpAddr>,
     /// As the client calls itself, or else its address.
     pub client: String,
     pub time_left: Option<Duration>,
@@ -56,7 +53,7 @@ impl CallOptions {
     pub fn of<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
         let client = caller.map(|host| host.to_string()).unwrap_or_default();
-        let mut options = CallOptions { caller, client, ..CallOptions::default() };
+        let mut options = CallOptions { client, ..CallOptions::default() };
         for name in request.metadata().keys() {
             let KeyRef::Ascii(key) = name else { continue };
             let name = key.as_str();
@@ -124,7 +121,6 @@ mod tests {
             ("overlay-team", "blue"),
         ]);
         let expected = CallOptions {
-            caller: None,
             team: Some(Team::from("blue")),
             client: "notebook".to_owned(),
             time_left: Some(Duration::from_millis(2500)),

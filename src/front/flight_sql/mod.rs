@@ -94,6 +94,12 @@ pub fn routes(service: Service) -> Router {
     Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), others)
 }
 
+/// Formats an access failure, if `path` is a method of this service.
+pub(super) fn rejection(path: &str, failure: &Failure) -> Option<axum::response::Response> {
+    let is_flight = path.split('/').nth(1) == Some(FlightServiceServer::<FlightSql>::NAME);
+    is_flight.then(|| to_status(failure.clone()).into_http())
+}
+
 #[derive(Clone)]
 struct FlightSql(Service);
 
@@ -107,7 +113,7 @@ enum Question {
 }
 
 impl FlightSql {
-    async fn asked(&self, command: &[u8], options: &CallOptions) -> Result<Question, Status> {
+    fn asked(&self, command: &[u8]) -> Result<Question, Status> {
         match read_command(command)? {
             Command::CommandStatementQuery(asked) => {
                 without_transaction(asked.transaction_id.as_deref())?;
@@ -118,7 +124,6 @@ impl FlightSql {
                 Ok(Question::Statement(prepared.into_statement(&*self.0).map_err(to_status)?))
             }
             other => {
-                self.0.check_caller(options.caller).await.map_err(to_status)?;
                 let rows = metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(broken(&error)))?;
                 rows.map(Question::Metadata).ok_or_else(|| unknown(other.type_url()))
             }
@@ -126,7 +131,6 @@ impl FlightSql {
     }
 
     async fn submit(&self, statement: String, options: &CallOptions, limit: Option<u64>) -> Result<QueryId, Failure> {
-        self.0.check_caller(options.caller).await?;
         let spec = QuerySpec {
             encoding: row_block::NAME,
             limit,
@@ -171,7 +175,7 @@ impl FlightSql {
     }
 
     async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
-        match self.asked(&descriptor.cmd, options).await? {
+        match self.asked(&descriptor.cmd)? {
             Question::Statement(statement) => {
                 let (ticket, head) = self.start(statement, options, None).await.map_err(to_status)?;
                 info_of_answer(&ticket, &head, descriptor, options)
@@ -218,7 +222,7 @@ impl FlightSql {
             Command::TicketStatementQuery(_) => {
                 rows::of_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
             }
-            _ => match self.asked(ticket, &options).await? {
+            _ => match self.asked(ticket)? {
                 Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
                 // A statement starts when its info is asked for.
                 Question::Statement(_) => Err(malformed(&"a statement is no ticket; ask for its FlightInfo")),
@@ -347,7 +351,7 @@ impl FlightService for FlightSql {
         let descriptor = request.into_inner();
         let ticket = match QueryTicket::read(&descriptor.cmd) {
             Ok(ticket) => ticket,
-            Err(_) => match self.asked(&descriptor.cmd, &options).await? {
+            Err(_) => match self.asked(&descriptor.cmd)? {
                 Question::Statement(statement) => {
                     let id = self.submit(statement, &options, None).await.map_err(to_status)?;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
@@ -369,7 +373,7 @@ impl FlightService for FlightSql {
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
         let options = CallOptions::of(&request).map_err(to_status)?;
-        let schema = match self.asked(&request.get_ref().cmd, &options).await? {
+        let schema = match self.asked(&request.get_ref().cmd)? {
             Question::Statement(statement) => self.described(statement, &options).await.map_err(to_status)?,
             Question::Metadata(rows) => rows.schema(),
         };

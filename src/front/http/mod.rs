@@ -12,7 +12,6 @@ mod parameters;
 mod rows;
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
@@ -65,31 +64,37 @@ struct HttpFront {
     kept: KeptAnswers,
     readers: RangeReaders,
     collecting: Semaphore,
-    /// As the node's host is called in its configuration.
-    host: String,
 }
 
-/// The routes, for a node whose host is called so in its configuration.
-pub fn routes(service: Service, host: &str) -> Router {
+/// Builds the router.
+pub fn routes(service: Service) -> Router {
     let front = Arc::new(HttpFront {
         service,
         kept: KeptAnswers::default(),
         readers: RangeReaders::default(),
         collecting: Semaphore::new(COLLECTING_MAX),
-        host: host.to_owned(),
     });
+    let router = handlers().fold(Router::new(), |router, (path, handler)| router.route(&path, handler));
+    router.layer(middleware::from_fn_with_state(Arc::clone(&front), expire_results)).with_state(front)
+}
+
+/// Lists the paths of all routes. Each needs a row in [`crate::transport::access_policy`].
+pub fn paths() -> impl Iterator<Item = String> {
+    handlers().map(|(path, _)| path)
+}
+
+fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFront>>)> {
+    let fixed = [
+        (QUERY, get(query).post(query)),
+        ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
+        ("/api/v1/status", get(status)),
+        ("/metrics", get(metrics)),
+        ("/healthz", get(|| async { "ok\n" })),
+        ("/readyz", get(ready)),
+    ];
     // Some programs go by the end of a name.
-    let named = AnswerFormat::names().map(|name| format!("{QUERY}.{name}"));
-    let queries = named.fold(Router::new(), |routes, path| routes.route(&path, get(query).post(query)));
-    queries
-        .route(QUERY, get(query).post(query))
-        .route("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) }))
-        .route("/api/v1/status", get(status))
-        .route("/metrics", get(metrics))
-        .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .layer(middleware::from_fn_with_state(Arc::clone(&front), from_here))
-        .with_state(front)
+    let named = AnswerFormat::names().map(|name| (format!("{QUERY}.{name}"), get(query).post(query)));
+    fixed.into_iter().map(|(path, handler)| (path.to_owned(), handler)).chain(named)
 }
 
 /// Only ready is ready: what a balancer may send queries to.
@@ -144,7 +149,6 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
         return Err(Failure::new(Reason::Query, message));
     }
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
-    front.service.check_caller(caller).await?;
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
     let wanted = ByteSelection::of(&head)?;
     let question = format!("{} {asked} {}", format.media_type(), String::from_utf8_lossy(&body));
@@ -311,48 +315,9 @@ const UID: header::HeaderName = header::HeaderName::from_static("overlay-query-i
 /// Days that the data set has and no node can be given.
 const LEFT_OUT: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
 
-/// Pages of other sites can have a browser ask here: in their own name, or under a name of theirs that leads to this
-/// host, and then they read the answer too. Browsers say whose page it is and which name stands in the address, so only
-/// who names this host is answered.
-async fn from_here(State(front): State<Arc<HttpFront>>, request: Request, next: Next) -> Response {
+async fn expire_results(State(front): State<Arc<HttpFront>>, request: Request, next: Next) -> Response {
     front.kept.forget_old();
-    match check_origin(request.headers(), &front.host) {
-        Ok(()) => next.run(request).await,
-        Err(failure) => refused(&failure),
-    }
-}
-
-fn check_origin(headers: &HeaderMap, own: &str) -> Result<(), Failure> {
-    let text = |name: header::HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let named = text(header::HOST);
-    if let Some(name) = named.map(name_of).filter(|name| !is_own(name, own)) {
-        let shown: String = name.chars().take(64).collect();
-        let message = format!("this is {own}, not {shown:?}: ask by that name or by the address");
-        return Err(Failure::new(Reason::AnotherNode, message));
-    }
-    // Links may be followed from anywhere: then the answer is for who reads it, and no page does.
-    let is_followed = headers.get("sec-fetch-mode").is_some_and(|mode| mode == "navigate");
-    let is_foreign = text(header::ORIGIN).is_some_and(|origin| origin.split("://").nth(1) != named)
-        || headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site")
-            && !is_followed;
-    match is_foreign {
-        true => Err(Failure::new(Reason::ForeignPage, "pages of other sites are not answered")),
-        false => Ok(()),
-    }
-}
-
-/// Without the port.
-fn name_of(host: &str) -> &str {
-    match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    }
-}
-
-fn is_own(name: &str, own: &str) -> bool {
-    let address = name.trim_start_matches('[').trim_end_matches(']');
-    let name = name.trim_end_matches('.');
-    address.parse::<IpAddr>().is_ok() || ["localhost", own].iter().any(|known| name.eq_ignore_ascii_case(known))
+    next.run(request).await
 }
 
 /// The rows of an answer in their format, as they come.
@@ -475,7 +440,7 @@ impl EncodedAnswer {
 }
 
 /// The failure with its status code, for people and programs.
-fn refused(failure: &Failure) -> Response {
+pub(super) fn refused(failure: &Failure) -> Response {
     // Without a reason it is a connection to the Leader that failed.
     let code = failure.reason.map_or_else(
         || match failure.kind {

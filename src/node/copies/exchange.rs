@@ -286,10 +286,12 @@ impl CopyExchange {
         let me = self.node.me();
         self.node.membership.with_announcements(|said| {
             let graph = said.graph();
-            let knows = |said: &Announcement| said.known.iter().any(|known| known.iter().any(|known| known.id == *id));
+            let knows = |said: &Announcement| {
+                said.known.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
+            };
             let others = said.iter().filter(|said| said.origin != *me);
             let mut found: Vec<(bool, usize, Path)> = others
-                .map(|said| (said.holds.contains(id) || said.copies.contains(id), said))
+                .map(|said| (said.holds.binary_search(id).is_ok() || said.copies.binary_search(id).is_ok(), said))
                 .filter(|(holds, said)| *holds || knows(said))
                 .filter_map(|(holds, said)| {
                     let path = shortest(&graph, me, &said.origin, &|_| false, &BTreeSet::new())?;

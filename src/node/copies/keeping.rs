@@ -78,7 +78,7 @@ pub async fn keep_copies(exchange: Arc<CopyExchange>, store: Arc<Store>, data: A
 impl Keeper {
     async fn copy_held(&mut self) {
         let (held, begun) = (self.store.ids(), Instant::now());
-        self.again.retain(|id, _| held.contains(id));
+        self.again.retain(|id, _| held.binary_search(id).is_ok());
         for id in held {
             // The others after the next look: what a scan finds damaged does not wait for all of them.
             if begun.elapsed() >= LOOK_INTERVAL {

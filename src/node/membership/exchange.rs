@@ -16,6 +16,9 @@ use crate::transport::services::{HelloAnswer, News, NewsAnswer};
 const LINK_LIVE: Duration = Duration::from_secs(4);
 /// For how long digests may differ because news are on their way.
 const DIFFERENCE_MAX: Duration = Duration::from_millis(500);
+/// A message takes no further announcement once it has this many [`partition_entries`], which is about 3 MB. Together,
+/// the announcements of a few nodes with 10,000 partitions each exceed the message limit.
+const NEWS_ENTRIES_MAX: usize = 100_000;
 
 #[derive(Default)]
 pub(super) struct Neighbor {
@@ -60,7 +63,10 @@ impl Membership {
         let mut news = News { from: self.me.clone(), incarnation: state.incarnation, announcements, bases };
         let mut origins = Vec::new();
         if let Some(entry) = state.neighbors.get_mut(neighbor) {
-            for origin in std::mem::take(&mut entry.unsent) {
+            let mut entries = 0;
+            while entries < NEWS_ENTRIES_MAX
+                && let Some(origin) = entry.unsent.pop_first()
+            {
                 let Some(mut announcement) = state.announcements.last_of(&origin).cloned() else { continue };
                 let listed = (!announcement.lacks_known()).then_some(announcement.known_digest);
                 if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
@@ -73,7 +79,11 @@ impl Membership {
                     announcement = announcement.toggled(&base);
                 }
                 origins.push((origin, listed));
+                entries += partition_entries(&announcement);
                 news.announcements.push(announcement);
+            }
+            if !entry.unsent.is_empty() {
+                entry.news.notify_one();
             }
         }
         Outgoing { news, origins }
@@ -186,6 +196,13 @@ impl Membership {
         let state = self.lock();
         state.neighbors.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process)
     }
+}
+
+/// Estimates the size of an announcement in partition ids. A partition with its statistics counts as ten.
+fn partition_entries(said: &Announcement) -> usize {
+    let known = said.known.as_ref().map_or(0, |known| known.len());
+    let placed = said.placement.as_ref().map_or(0, |placement| placement.holders.len());
+    10 * known + 2 * placed + said.holds.len() + said.on_disk.len() + said.quarantined.len() + said.copies.len()
 }
 
 impl Neighbor {

@@ -68,7 +68,7 @@ impl Membership {
         let is_there = |node: &NodeId| Some(node) != gone && (*node == self.me || reachable.contains(node));
         let is_behind = |node: &NodeId| *node != self.me && !topology.links.neighbors(node).any(is_there);
         self.config.adopt_links
-            && state.announcements.iter().any(|said| said.holds.contains(id) && is_behind(&said.origin))
+            && state.announcements.iter().any(|said| said.holds.binary_search(id).is_ok() && is_behind(&said.origin))
     }
 
     /// The highest incarnation ever heard of a node.

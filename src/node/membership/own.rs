@@ -97,8 +97,8 @@ impl Membership {
             // What was counted of days that are parsed is in no file.
             let uncounted = known.iter_mut().filter(|known| known.stats.is_none());
             for known in uncounted {
-                let before = state.known.iter().find(|before| before.id == known.id);
-                known.stats = before.and_then(|before| before.stats.clone());
+                let before = state.known.binary_search_by_key(&known.id, |before| before.id).ok();
+                known.stats = before.and_then(|index| state.known[index].stats.clone());
             }
             state.known_digest = known_digest(&known);
             state.known = Arc::new(known);

@@ -44,7 +44,10 @@ fn a_killed_node_is_named_with_its_route_and_dates_and_comes_back() {
     });
     place.check(&["query", "--format", "table"], 1, &words);
     let status = place.check(&["status"], 1, &[]);
-    assert!(dates.iter().all(|date| status.contains(&format!("hole: {date} (last held by F)"))), "{status}");
+    let ranges = overlay_ingest::days::ranges(dates.iter().map(|date| date.parse().unwrap()));
+    let (ranges, count) = (overlay_ingest::days::named(&ranges), dates.len());
+    let holes: Vec<&str> = status.lines().filter(|line| line.starts_with("hole: ")).collect();
+    assert_eq!(holes, [format!("hole: {ranges} ({count} partitions of observations, last held by F)")]);
 
     let partial = place.run(&["query", "--allow-partial"]);
     partial.check(3, &["MISSING", "PARTIAL"]);

@@ -19,6 +19,7 @@ mod lifecycle;
 mod load;
 mod logs;
 #[cfg(target_os = "linux")]
+mod many_partitions;
 mod one_host;
 mod refusals;
 mod unconfigured;

@@ -223,6 +223,7 @@ fn one_node_is_an_overlay_that_others_join() {
     assert!(joined.errors().contains("NODE_ID is set: this node is west"), "{}", joined.errors());
     first.until_whole(2);
     let taken = Host::new();
+    taken.check(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
     taken.check(&["node", "--join", &address, "--id", "west"], 2, &["west is here already"]);
 
     // The power is gone everywhere. Who is back first knows whom to wait for, and what there was.
@@ -252,7 +253,7 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
     let (address, other) = (advertised(), advertised());
     let (_founder, said) = first.node(&["--advertise", &address], &[]);
     assert_eq!(said, address);
-    second.check(&["node", "--join", &address], 2, &["who joins needs a token"]);
+    second.check(&["node", "--join", &address], 2, &["joining needs a token"]);
     let token = |revoked: bool| {
         let line = first.check(&["join-token"], 0, &["lets one node in"]).trim().to_owned();
         if revoked {
@@ -260,7 +261,7 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
         }
         line
     };
-    second.check(&["node", "--join", &token(true)], 2, &["none that is good"]);
+    second.check(&["node", "--join", &token(true)], 2, &["expired or revoked"]);
     let (joined, _) = second.node(&["--join", &token(false), "--advertise", &other], &[]);
     first.until_whole(2);
 
@@ -279,7 +280,7 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
     assert_eq!(std::fs::read_to_string(key_of(&third)).unwrap(), before);
     let shut_out = ["--leader", &address, "join-token"];
     third.check(&shut_out, 2, &["the call has the key of another cluster"]);
-    third.check(&["node", "--join", &address], 2, &["who joins needs a token"]);
+    third.check(&["node", "--join", &address], 2, &["joining needs a token"]);
     // The others go on, and are members with it when they are started again.
     joined.terminate().check(0, &[]);
     let (_joined, _) = second.node(&[], &[]);

@@ -13,7 +13,7 @@ use overlay_ingest::observations;
 use tonic::Code;
 
 use super::protobuf::Message;
-use super::raw::{call, channel, check_status};
+use super::raw::{call, check_status, keyed_channel};
 use super::{NODES, Sound, seeded};
 use crate::asking::range;
 use crate::cluster::{Cluster, Setup, until};
@@ -293,7 +293,7 @@ fn sayings() -> Vec<(&'static str, Message, Option<Code>)> {
 
 async fn absurd_messages(sound: &Sound) {
     let mut random = seeded();
-    let leader = channel(&sound.place.address("A"));
+    let leader = sound.channel("A");
     for (what, message) in queries() {
         check_status(&leader, "Overlay/Query", message.0, what).await;
     }
@@ -303,7 +303,7 @@ async fn absurd_messages(sound: &Sound) {
     let config = Config::load(&sound.place.path("overlay.json")).expect("a configuration");
     let right = overlay::node::fingerprint(&config);
     for id in NODES {
-        let channel = channel(&sound.place.address(id));
+        let channel = sound.channel(id);
         for (what, message) in scans(id) {
             check_status(&channel, "Peer/Scan", message.0, what).await;
         }
@@ -362,7 +362,9 @@ async fn check_refuted(to: &str, of: &str, is_highest: bool) {
     let before = if is_highest { incarnation_max(now) } else { cluster.status(of).await.incarnation };
     let drains = Message::new().number(4, 3);
     let lie = announce(neighbor(to), of, before, MAX, drains);
-    call(&channel(cluster.node(to).address()), "Peer/Announce", lie.0).await.expect("nobody can know better");
+    call(&keyed_channel(cluster.node(to).address(), cluster.key()), "Peer/Announce", lie.0)
+        .await
+        .expect("nobody can know better");
     until("it counts on", async || {
         let now = cluster.status(of).await.incarnation;
         if now > before { Ok(()) } else { Err(format!("{of} still counts {now}")) }

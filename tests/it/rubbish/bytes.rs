@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::absurd::{announcement, query, scan};
 use super::protobuf::Message;
-use super::raw::{call, channel, check_status, frame, opened_call, throw};
+use super::raw::{call, check_status, frame, opened_call, throw};
 use super::{NODES, Sound, mutated, seeded};
 
 const METHODS: [&str; 10] = [
@@ -38,7 +38,7 @@ async fn bytes_that_are_no_message_get_a_status() {
     let mut random = seeded();
     let sound = tokio::task::spawn_blocking(Sound::start).await.expect("started");
     for id in NODES {
-        let channel = channel(&sound.place.address(id));
+        let channel = sound.channel(id);
         for method in METHODS {
             for bytes in [vec![], random_bytes(&mut random, 40), random_bytes(&mut random, 4000)] {
                 let code = check_status(&channel, method, no_message(bytes), id).await;

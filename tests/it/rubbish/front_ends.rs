@@ -2,11 +2,10 @@
 
 use fastrand::Rng;
 use futures::StreamExt;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::protobuf::Message;
-use super::raw::{channel, open_path};
+use super::raw::{Channel, channel, open_path};
 use super::{Sound, mutated, seeded};
 use crate::http;
 

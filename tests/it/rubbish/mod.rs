@@ -10,7 +10,7 @@ mod bytes;
 mod configs;
 mod front_ends;
 mod protobuf;
-mod raw;
+pub mod raw;
 mod unfinished;
 
 use std::fs;
@@ -68,6 +68,12 @@ impl Sound {
         let up = place.up(&[]);
         let pids = NODES.map(|id| place.pid(id)).to_vec();
         Sound { place, up, pids }
+    }
+
+    /// Connects to a node with the cluster key, so that messages reach their handlers.
+    fn channel(&self, id: &str) -> raw::Channel {
+        let key = overlay::node::cluster_key::read(&self.place.config()).expect("a readable key").expect("a key");
+        raw::keyed_channel(&self.place.address(id), key)
     }
 
     /// The same processes run, none of them panicked, and what they answer is right.

@@ -5,11 +5,13 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use futures::StreamExt;
+use overlay::transport::cluster_key::ClusterKey;
 use prost::bytes::{Buf, BufMut};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
 /// No call here takes as long, unless it hangs.
@@ -57,15 +59,24 @@ impl Decoder for Raw {
     }
 }
 
-/// A connection to a node.
+/// A connection whose calls carry a key, if it has one.
+pub type Channel = InterceptedService<tonic::transport::Channel, ClusterKey>;
+
+/// Connects to a node without a key.
 pub fn channel(address: &str) -> Channel {
-    Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy()
+    keyed_channel(address, ClusterKey::default())
+}
+
+/// Connects to a node with a key.
+pub fn keyed_channel(address: &str, key: ClusterKey) -> Channel {
+    Channel::new(Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy(), key)
 }
 
 /// A connection to a node whose client takes 64 KiB of answers at the most until it has read them.
 pub fn narrow_channel(address: &str) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
-    endpoint.initial_connection_window_size(65_535).initial_stream_window_size(65_535).connect_lazy()
+    let endpoint = endpoint.initial_connection_window_size(65_535).initial_stream_window_size(65_535);
+    Channel::new(endpoint.connect_lazy(), ClusterKey::default())
 }
 
 /// Calls a method with these bytes as its one message; the replies are still to be read.

@@ -43,6 +43,7 @@ use super::load::{about, rows_as_text};
 use super::nodes::Nodes;
 use crate::api::request::Ask;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::own_folder;
 use crate::client::Client;
 use crate::columnar::encoding;
 use crate::node::os;
@@ -347,7 +348,7 @@ async fn conservation(
     strategy: &str,
     costs: Costs,
 ) -> Result<Vec<Record>, CliError> {
-    let leader = Client::new(&nodes.leader);
+    let leader = Client::new(&nodes.leader).with_key(own_folder::key_in(&nodes.config.state_dir));
     let mut records = Vec::new();
     let order = CONSERVATION.iter().map(|(name, which)| (Some(*name), *which)).chain([(None, Conserving::Ours)]);
     for (name, which) in order {

@@ -18,6 +18,7 @@ use crate::api::metrics::Metrics;
 use crate::api::status::{MemberStatus, NodeStatus};
 use crate::cli::table::{TextTable, grouped};
 use crate::client::Client;
+use crate::transport::cluster_key::ClusterKey;
 use crate::transport::services::LogRequest;
 
 const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -45,7 +46,7 @@ pub struct Live {
 
 impl Live {
     /// Begins to look.
-    pub fn start(leader: &str, board: Arc<Board>, interval: Duration) -> Live {
+    pub fn start(leader: &str, key: ClusterKey, board: Arc<Board>, interval: Duration) -> Live {
         let (end, ended) = channel();
         let leader = leader.to_owned();
         let thread = std::thread::spawn(move || {
@@ -54,7 +55,7 @@ impl Live {
             let (begun, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
             while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(interval) {
                 let text = if is_terminal {
-                    let look = runtime.block_on(look(&leader, &board, begun.elapsed()));
+                    let look = runtime.block_on(look(&leader, &key, &board, begun.elapsed()));
                     // Back to the corner, and nothing left of the view before.
                     format!("\x1b[H\x1b[J{}", render(&look))
                 } else {
@@ -76,7 +77,7 @@ impl Drop for Live {
     }
 }
 
-async fn look(leader: &str, board: &Board, elapsed: Duration) -> LiveSnapshot {
+async fn look(leader: &str, key: &ClusterKey, board: &Board, elapsed: Duration) -> LiveSnapshot {
     let status = Client::new(leader).status(LOOK_TIMEOUT).await.ok();
     let members = status.iter().flat_map(|status| &status.members);
     let asked = members.map(|member| async {
@@ -85,7 +86,7 @@ async fn look(leader: &str, board: &Board, elapsed: Duration) -> LiveSnapshot {
     });
     let metrics = join_all(asked).await.into_iter().flatten().collect();
     let asked = status.iter().flat_map(|status| &status.members).map(|member| async {
-        let lines = last_lines(member).await;
+        let lines = last_lines(member, key).await;
         (!lines.is_empty()).then(|| (member.process_id.to_string(), lines))
     });
     let logs = join_all(asked).await.into_iter().flatten().collect();
@@ -93,8 +94,8 @@ async fn look(leader: &str, board: &Board, elapsed: Duration) -> LiveSnapshot {
 }
 
 /// The end of a node's log, wherever it runs; nothing if it does not tell.
-async fn last_lines(member: &MemberStatus) -> Vec<String> {
-    let client = Client::new(&member.address);
+async fn last_lines(member: &MemberStatus, key: &ClusterKey) -> Vec<String> {
+    let client = Client::new(&member.address).with_key(key.clone());
     let asked = LogRequest { node: member.process_id.clone(), lines: LOG_LINES, follow: false };
     let Ok(mut stream) = client.node().logs(asked, LOOK_TIMEOUT).await else { return Vec::new() };
     let mut lines = Vec::new();

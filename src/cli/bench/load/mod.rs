@@ -99,7 +99,7 @@ async fn measure(common: &Common, arguments: &LoadArgs, client: &Client, mut eno
 
     let board = Arc::new(Board::default());
     let meter = machine::CpuMeter::start(Vec::new());
-    let records = load(arguments, client.address(), &questions, manner, &board, &enough).await;
+    let records = load(arguments, client, &questions, manner, &board, &enough).await;
     let is_interrupted = *enough.borrow();
     if is_interrupted && records.is_empty() {
         return Err(interrupted());
@@ -161,12 +161,13 @@ async fn count(
 /// The warm-up and the measured requests.
 async fn load(
     arguments: &LoadArgs,
-    leader: &str,
+    client: &Client,
     questions: &[Arc<MixQuery>],
     manner: Manner,
     board: &Arc<Board>,
     enough: &Enough,
 ) -> Vec<Record> {
+    let leader = client.address();
     let warm_up = Duration::from_secs_f64(arguments.warm_up);
     let source = |pace, until| RequestSource {
         client: 0,
@@ -183,7 +184,9 @@ async fn load(
         grace: manner.deadline + Duration::from_secs(5),
         seed: arguments.seed,
     };
-    let show = || Live::start(leader, Arc::clone(board), Duration::from_secs_f64(arguments.update_interval));
+    let show = || {
+        Live::start(leader, client.key().clone(), Arc::clone(board), Duration::from_secs_f64(arguments.update_interval))
+    };
     if let Some(rate) = arguments.rate {
         let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DURATION));
         let source = source(Pace::Poisson { rate }, warm_up + duration);
