@@ -242,7 +242,7 @@ async fn pages_of_other_sites_cannot_run_statements() {
 /// Presents a token with a team that does not exist, so that a valid token is verified but not consumed.
 async fn try_token(address: &str, token: &str) -> Option<Reason> {
     let (team, token) = (Some("none".into()), Some(token.to_owned()));
-    let offer = JoinOffer { id: None, name: None, team, host: "127.0.0.1".into(), port: 1, token };
+    let offer = JoinOffer { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
 }
 

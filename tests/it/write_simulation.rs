@@ -338,7 +338,7 @@ impl World {
         let leaving = async {
             loop {
                 sleep(Duration::from_millis(random.u64(500..15_000))).await;
-                let _ = client.at_leader(async |node| node.members().leave(&welcome.id, false).await).await;
+                let _ = client.at_leader(async |node| node.members().leave(&welcome.id).await).await;
             }
         };
         tokio::select! {
