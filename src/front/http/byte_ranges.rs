@@ -159,9 +159,9 @@ impl ReaderKey {
 
 /// The result that each client opened last, least recently used first.
 #[derive(Default)]
-pub struct RangeReaders(Mutex<VecDeque<Reader>>);
+pub struct RangeReaders(Mutex<VecDeque<RangeReader>>);
 
-struct Reader {
+struct RangeReader {
     key: ReaderKey,
     /// The kind of request with which this client starts a read.
     opener: Discriminant<ByteSelection>,
@@ -205,7 +205,7 @@ impl RangeReaders {
             readers.pop_front();
         }
         let (opener, opened) = (discriminant(&wanted), Some(Arc::clone(result)));
-        readers.push_back(Reader { key, opener, active_at: Instant::now(), opened, superseded });
+        readers.push_back(RangeReader { key, opener, active_at: Instant::now(), opened, superseded });
     }
 
     /// Records that the client gets a stream, which no range can continue.

@@ -131,15 +131,6 @@ impl Progress {
     fn append(&self, place: &Place) -> usize {
         let hour = self.begun.fetch_add(1, Ordering::SeqCst);
         let directory = write_hour(place, hour, SITES);
-            std::process::Command::new("cp")
-                .arg("-rT")
-                .arg(place.path(&directory))
-                .arg(place.path("all"))
-                .status()
-                .unwrap();
-            "all".to_owned()
-        } else {
-            directory
         for failed in 0..ATTEMPTS_MAX {
             let ended = place.run(&["dataset", "add", "live", &directory]);
             if ended.code == Some(0) {
