@@ -52,11 +52,15 @@ pub struct UploadCount {
 impl Client {
     /// Makes a call that only the Leader answers, of whoever leads.
     pub async fn at_leader<T>(&self, call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>) -> Result<T, Failure> {
-        let mut search = LeaderSearch::new(None);
+        // The search begins at the first failure, which can follow a long upload.
+        let mut search = None;
         loop {
             let index = self.candidates.index();
             match call(self.candidates.at(index)).await {
-                Err(failure) => self.candidates.turn_to_next(index, failure, &mut search).await?,
+                Err(failure) => {
+                    let search = search.get_or_insert_with(|| LeaderSearch::new(None));
+                    self.candidates.turn_to_next(index, failure, search).await?;
+                }
                 answered => return answered,
             }
         }

@@ -231,10 +231,15 @@ impl DatasetCatalog {
         lacked.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
     }
 
-    /// Returns the patches of the proposal, unless the neighbour has it or a later one.
+    /// Returns the patches of the proposal, unless the neighbour has it or a later one, or has committed changes to its
+    /// datasets that are unknown here. Such a change is usually the proposal itself.
     pub fn proposal_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
-        let proposal = self.proposal.iter().filter(|proposal| Some(proposal.id()) > theirs.proposal);
-        proposal.flat_map(|proposal| &proposal.0).map(|(name, entry)| self.patch(name, entry, theirs)).collect()
+        let is_known = |(name, _): &(String, Arc<DatasetEntry>)| {
+            theirs.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
+        };
+        let is_lacked = |proposal: &&Proposal| Some(proposal.id()) > theirs.proposal && proposal.0.iter().all(is_known);
+        let entries = self.proposal.iter().filter(is_lacked).flat_map(|proposal| &proposal.0);
+        entries.map(|(name, entry)| self.patch(name, entry, theirs)).collect()
     }
 
     /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.

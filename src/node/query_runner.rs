@@ -395,7 +395,7 @@ impl QueryRunner {
     pub fn tend_cache(&self) {
         let (Some(cache), membership) = (&self.cache, &self.node.membership) else { return };
         cache.writer.sweep();
-        if membership.is_leader() {
+        if membership.is_leader() && membership.is_synchronized() {
             cache.writer.confirm_version(|| membership.catalog().data_version());
         }
     }

@@ -21,6 +21,7 @@ use crate::rows::{assert_same, texts};
 pub fn client(cluster: &Cluster, running: &str) -> Client {
     // The Leader first, then team leaders, then workers: the others are asked in vain.
     Client::among(Arc::new(Tcp), running.chars().map(|id| cluster.node(&id.to_string()).address().to_owned()).collect())
+        .with_key(cluster.key())
 }
 
 async fn check_whole(cluster: &Cluster, client: &Client, what: &str) {

@@ -78,11 +78,12 @@ fn paused_or_wiped_leader_serves_the_current_data() {
     add(&place, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
     // This request is the first thing that A sees when it resumes.
     let mut connection = TcpStream::connect(place.address("A")).unwrap();
-    write!(connection, "GET /api/v1/query.csv?sql=SELECT+count(*)+FROM+live HTTP/1.0\r\n\r\n").unwrap();
+    let path = "/api/v1/query.csv?sql=SELECT+sum(aqi)*1001+FROM+live";
+    write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     place.signal("A", Signal::CONT);
     let mut response = String::new();
     connection.read_to_string(&mut response).unwrap();
-    assert_eq!(response.lines().last(), Some("2"), "{response}");
+    assert!(response.lines().any(|line| line == "30030"), "{response}");
 
     // Only the other nodes still know F's partition list.
     place.check(&["down", "--only", "F", "--only", "A"], 0, &[]);
@@ -114,6 +115,6 @@ fn reads_the_catalog_of_release_0_1_0() {
     add(&place, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
     place.check(&["down"], 0, &[]);
     place.check(&["up", "--detach"], 0, &[]);
-    assert_eq!([values(&place, "live@8"), values(&place, "live@7")], ["10 20", "10"]);
+    assert_eq!([values(&place, "live"), values(&place, "live@7")], ["10 20", "10"]);
     assert!(place.check(&["dataset", "list", "--tag", "old"], 0, &[]).contains("live"));
 }
