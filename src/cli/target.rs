@@ -200,11 +200,11 @@ pub fn leader(common: &Common, runtime: &Runtime) -> Result<Client, CliError> {
     let _within = runtime.enter();
     if !common.leader.is_empty() {
         let client = Client::among(Arc::new(Tcp), common.leader.clone());
-        // The configuration is not needed for anything else.
-        return Ok(match Target::read(common, &OverrideArgs::default()) {
-            Ok(target) => client.with_key(target.key()),
-            Err(_) => client.with_key(own_folder::key()),
+        // The environment comes first, because this directory may belong to another cluster.
+        let key = own_folder::given_key().unwrap_or_else(|| {
+            Target::read(common, &OverrideArgs::default()).map_or_else(|_| own_folder::key(), |target| target.key())
         });
+        return Ok(client.with_key(key));
     }
     Target::read(common, &OverrideArgs::default())?.current_client(runtime)
 }

@@ -50,7 +50,7 @@ impl KeyError {
                      mkdir -p {folder} && scp -p {leader_host}:{from} {folder}/"
                 )
             }
-            KeyError::NotReceived { .. } => "start the Leader first, then start this node again".to_owned(),
+            KeyError::NotReceived { .. } => "start the first node before this one, or start every member once with the same OVERLAY_KEY (openssl rand -hex 32)".to_owned(),
             KeyError::ReadableByOthers { path } => format!("chmod 600 {}", path.display()),
             KeyError::Damaged { path } => {
                 format!("copy it again from another host, with its rights: {}", path.display())

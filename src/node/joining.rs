@@ -195,7 +195,8 @@ impl MemberService for MemberKeeper {
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
-        self.node.check_leads("the cluster's key is changed")?;
+        // A member that has not been heard yet would be locked out.
+        self.node.until_leading("the cluster's key is changed").await?;
         self.key.rotate(&self.node).await
     }
 

@@ -16,7 +16,8 @@ use tonic::{Request, Status};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 
-const HEADER: &str = "overlay-key";
+/// The request header that carries the key.
+pub const HEADER: &str = "overlay-key";
 /// Hexadecimal digits of a key.
 const DIGITS: usize = 64;
 /// What [`ClusterKey::sign`] adds.
@@ -55,6 +56,11 @@ impl ClusterKey {
         // Not to be shown where a request is.
         value.set_sensitive(true);
         Some(ClusterKey(Arc::new(RwLock::new(KeyRing { own: Some(value), other: None }))))
+    }
+
+    /// Returns whether calls carry a key.
+    pub fn is_set(&self) -> bool {
+        self.0.read().own.is_some()
     }
 
     /// Goes a step towards the next key. A step that was made before changes nothing.

@@ -75,7 +75,7 @@ pub struct NodeArgs {
     /// Which process of the configuration; without one, what it wants to be called
     #[arg(long, env = ID_VARIABLE, value_name = "ID")]
     pub id: Option<String>,
-    /// Join a running overlay, of which this is the address of a node, or a name that several have; no configuration is needed. `overlay join-token` says what to write where nodes are on several hosts
+    /// Join a running overlay, of which this is the address of a node, or a name that several have; no configuration is needed. `overlay join-token` prints the value; the token is optional only for the same user on loopback, on Linux
     #[arg(long, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
     /// Where others dial it, if that is not where it listens, as in a container

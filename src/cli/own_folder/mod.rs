@@ -94,8 +94,12 @@ pub fn key() -> ClusterKey {
 /// Returns the cluster key of a state directory, or else that of the environment. Without either, nodes reject the
 /// calls that need a key and explain the remedy.
 pub fn key_in(state_dir: &Path) -> ClusterKey {
-    let given = || ClusterKey::read(std::env::var(KEY_VARIABLE).ok()?.trim());
-    cluster_key::read_in(state_dir).ok().flatten().or_else(given).unwrap_or_default()
+    cluster_key::read_in(state_dir).ok().flatten().or_else(given_key).unwrap_or_default()
+}
+
+/// Returns the cluster key in the environment.
+pub fn given_key() -> Option<ClusterKey> {
+    ClusterKey::read(std::env::var(KEY_VARIABLE).ok()?.trim())
 }
 
 /// Keeps the key of the environment, unless this host has one: that may have been changed since.

@@ -39,6 +39,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     let key = ClusterKey::read(secret).unwrap_or_else(own_folder::key);
     let wished = arguments.id.as_deref().map(NodeId::from);
     let is_meant = |before: &JoinRecord| wished.as_ref().is_none_or(|wished| *wished == before.id);
+    // Another cluster on this machine may have taken over an address, and would admit the same user without a token.
+    let must_share_key = invitation.is_none() && key.is_set();
     let runtime = target::runtime()?;
     let mut candidates = to_be_again(is_meant);
     let record = loop {
@@ -67,7 +69,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             port: place.port,
             token: Some(secret.to_owned()),
         };
-        let (record, key) = match (runtime.block_on(ask_patiently(&peers, offer, &key)), &before) {
+        let (record, key) = match (runtime.block_on(ask_patiently(&peers, offer, &key, must_share_key)), &before) {
             (Ok((welcome, leader)), _) => {
                 eprintln!("{} joins team {} of the overlay that {leader} leads", welcome.id, welcome.team);
                 let Welcome { id, team, neighbors, agreed, key } = welcome;
@@ -117,13 +119,18 @@ fn is_transient(failure: &Failure) -> bool {
 }
 
 /// Asks to be admitted. A new node, which cannot start otherwise, waits for a Leader.
-async fn ask_patiently(peers: &[String], offer: JoinOffer, key: &ClusterKey) -> Result<(Welcome, NodeId), Failure> {
+async fn ask_patiently(
+    peers: &[String],
+    offer: JoinOffer,
+    key: &ClusterKey,
+    must_share_key: bool,
+) -> Result<(Welcome, NodeId), Failure> {
     if peers.is_empty() {
         return Err(Failure::unexplained(FailureKind::Unavailable, "no address is known"));
     }
     let (deadline, mut is_told) = (Instant::now() + LEADER_WAIT_MAX, false);
     loop {
-        match ask(peers, &offer, key).await {
+        match ask(peers, &offer, key, must_share_key).await {
             Err(failure) if offer.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut is_told, true) {
                     eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
@@ -136,24 +143,38 @@ async fn ask_patiently(peers: &[String], offer: JoinOffer, key: &ClusterKey) -> 
 }
 
 /// Asks the Leader that the first responding peer names. A restarted member falls back to that peer itself.
-async fn ask(peers: &[String], offer: &JoinOffer, key: &ClusterKey) -> Result<(Welcome, NodeId), Failure> {
-    let look = |peer: &String| {
-        let client = Client::new(peer).with_key(key.clone());
-        async move { client.status(LOOK_TIMEOUT).await.map(|status| (status, client)) }.boxed_local()
+async fn ask(
+    peers: &[String],
+    offer: &JoinOffer,
+    key: &ClusterKey,
+    must_share_key: bool,
+) -> Result<(Welcome, NodeId), Failure> {
+    let check_key = async |client: &Client| {
+        if !must_share_key {
+            return Ok(());
+        }
+        // This call requires the key and changes nothing.
+        let refusal = client.node().control(None, LOOK_TIMEOUT).await.err();
+        refusal.filter(|failure| failure.reason == Some(Reason::ClusterKey)).map_or(Ok(()), Err)
     };
-    let ((status, asked), _) = select_ok(peers.iter().map(look)).await?;
+    let look = async |peer: &String| {
+        let client = Client::new(peer).with_key(key.clone());
+        let status = client.status(LOOK_TIMEOUT).await?;
+        check_key(&client).await.map(|()| (status, client))
+    };
+    let ((status, asked), _) = select_ok(peers.iter().map(|peer| look(peer).boxed_local())).await?;
     let join = async |client: &Client| {
         let joined = timeout(JOIN_TIMEOUT, client.node().members().join(offer.clone())).await;
         joined.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} does not respond", client.address()))))
     };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leads_at = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
-    let welcome = match leads_at {
-        Some(address) => match join(&Client::new(address).with_key(key.clone())).await {
+    let welcome = match leads_at.map(|address| Client::new(address).with_key(key.clone())) {
+        Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
             Err(failure) if offer.id.is_some() && is_transient(&failure) => join(&asked).await,
             joined => joined,
         },
-        None => join(&asked).await,
+        _ => join(&asked).await,
     };
     Ok((welcome?, status.leader))
 }

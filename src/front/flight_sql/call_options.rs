@@ -12,6 +12,7 @@ use tonic::metadata::KeyRef;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::routing::Team;
+use crate::transport::cluster_key;
 use crate::transport::connector::Caller;
 
 const PREFIX: &str = "overlay-";
@@ -57,7 +58,8 @@ impl CallOptions {
         for name in request.metadata().keys() {
             let KeyRef::Ascii(key) = name else { continue };
             let name = key.as_str();
-            if !name.starts_with(PREFIX) {
+            // The access layer has checked the key, and no error may repeat it.
+            if !name.starts_with(PREFIX) || name == cluster_key::HEADER {
                 continue;
             }
             let mut values = request.metadata().get_all(key).into_iter().map(|value| value.to_str().ok());

@@ -165,6 +165,17 @@ fn a_cloned_state_directory_is_rejected() {
 }
 
 #[test]
+fn a_restarted_member_does_not_join_another_cluster_at_its_old_address() {
+    let (first, second, stranger) = (Host::new(), Host::new(), Host::new());
+    let (founder, address) = first.member(&[]);
+    let (member, _) = second.member(&["--join", &address]);
+    [member, founder].into_iter().for_each(kill);
+    let _other_cluster = stranger.node(&["--advertise", &address], &[]);
+    second.check(&["node"], 2, &["key"]);
+    assert_eq!(std::fs::read_to_string(second.0.path().join(".overlay/cluster.key")).unwrap().trim(), KEY);
+}
+
+#[test]
 fn removing_a_member_never_destroys_a_last_replica() {
     let (first, second) = (Host::new(), Host::new());
     kill(first.member(&[]).0);
