@@ -11,7 +11,7 @@
 //! case, as long as both were encoded by one release. Invariant: a copy that is listed was committed, and what is read
 //! of it is what was committed, or an error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -215,6 +215,8 @@ pub struct Copies {
     folder: PathBuf,
     disk: Disk,
     whole: RwLock<BTreeMap<PartitionId, Arc<Cache>>>,
+    /// The copies that are set aside. Nodes check every missing copy once a second, which must not touch the disk.
+    damaged: RwLock<BTreeSet<PartitionId>>,
 }
 
 impl Copies {
@@ -223,13 +225,14 @@ impl Copies {
     pub fn open(folder: impl Into<PathBuf>, disk: &Disk) -> Result<(Copies, Vec<Error>), Error> {
         let folder = folder.into();
         create_folder(&folder, disk)?;
-        let (mut whole, mut unusable) = (BTreeMap::new(), Vec::new());
+        let (mut whole, mut damaged, mut unusable) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         for entry in fs::read_dir(&folder).map_err(Error::io("list", &folder))? {
             let path = entry.map_err(Error::io("list", &folder))?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if name.ends_with(REMOVED) {
                 remove_folder(&path, disk)?;
             }
+            damaged.extend(name.strip_suffix(DAMAGED).and_then(|id| id.parse::<PartitionId>().ok()));
             let Ok(id) = name.parse::<PartitionId>() else { continue };
             match Cache::open(&path) {
                 Ok(cache) if cache.manifest().partition(id.date).is_some_and(|entry| entry.id == id) => {
@@ -240,7 +243,7 @@ impl Copies {
                 Err(error) => unusable.push(error),
             }
         }
-        Ok((Copies { folder, disk: disk.clone(), whole: RwLock::new(whole) }, unusable))
+        Ok((Copies { folder, disk: disk.clone(), whole: RwLock::new(whole), damaged: RwLock::new(damaged) }, unusable))
     }
 
     /// What there are copies of, ascending.
@@ -275,6 +278,7 @@ impl Copies {
         sync_folder(&self.folder, &self.disk)?;
         let cache = Cache::open(&folder)?;
         self.whole.write().insert(entry.id, Arc::new(cache));
+        self.damaged.write().remove(&entry.id);
         remove_folder(&self.damaged_folder_of(&entry.id), &self.disk)
     }
 
@@ -290,17 +294,20 @@ impl Copies {
         self.whole.write().remove(id);
         let (from, to) = (self.folder_of(id), self.damaged_folder_of(id));
         remove_folder(&to, &self.disk)?;
-        rename_folder(&from, &to, &self.disk)
+        rename_folder(&from, &to, &self.disk)?;
+        self.damaged.write().extend(to.exists().then_some(*id));
+        Ok(())
     }
 
     /// Whether a damaged copy is kept aside, and no whole one was written since.
     pub fn is_damaged(&self, id: &PartitionId) -> bool {
-        self.damaged_folder_of(id).exists()
+        self.damaged.read().contains(id)
     }
 
     /// Gives the copy up. Scans that read from it fail by name.
     pub fn remove(&self, id: &PartitionId) -> Result<(), Error> {
         self.whole.write().remove(id);
+        self.damaged.write().remove(id);
         remove_folder(&self.damaged_folder_of(id), &self.disk)?;
         let gone = self.folder.join(format!("{id}{REMOVED}"));
         remove_folder(&gone, &self.disk)?;

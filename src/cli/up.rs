@@ -25,6 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const STALLED_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// For the status of a started process, which lists every partition while the node is busy loading them.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts them, shows them, and without `--detach` stays until Ctrl-C.
 pub fn run(common: &Common, arguments: &UpArgs) -> Result<Exit, CliError> {
@@ -149,7 +151,7 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
         let mut statuses = Vec::with_capacity(started.len());
         for process in started.iter() {
             if let Ok(address) = target.address(&process.id)
-                && let Ok(status) = Client::new(&address).status(LOOK_TIMEOUT).await
+                && let Ok(status) = Client::new(&address).status(STATUS_TIMEOUT).await
                 && status.process_id == process.id
                 && status.pid == process.child.id()
             {

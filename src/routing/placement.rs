@@ -131,12 +131,12 @@ pub fn place(input: &PlacementInput) -> Placement {
     }
     let mut partitions: Vec<&ToPlace> = input.partitions.iter().collect();
     // Days of several data sets stay in the order in which these are named, whatever their digests have become.
-    partitions.sort_by_key(|partition| hash(&[partition.id.date.days()], ""));
+    partitions.sort_by_cached_key(|partition| hash(&[partition.id.date.days()], ""));
     let basis = basis(input);
     let previous = input.previous.as_deref().filter(|previous| previous.basis == basis);
     let previous_holders = |partition: &ToPlace| previous.and_then(|previous| previous.holders.get(&partition.id));
     // New partitions come last, when the load of the others is known.
-    partitions.sort_by_key(|partition| previous_holders(partition).is_none());
+    partitions.sort_by_cached_key(|partition| previous_holders(partition).is_none());
     let mut bytes_held: BTreeMap<&NodeId, u64> = BTreeMap::new();
     let mut holders = BTreeMap::new();
     let mut homeless = Vec::new();

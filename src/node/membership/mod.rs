@@ -50,7 +50,7 @@ pub use inventories::had_data;
 use joined::JOINED_FILE;
 pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
-use placing::CatalogCache;
+use placing::{CatalogCache, PlacementKey};
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
@@ -96,6 +96,7 @@ struct MembershipState {
     manifest_journal: Journal,
     /// The last catalog that somebody asked for.
     made: Option<CatalogCache>,
+    placed_from: Option<PlacementKey>,
     node_state: NodeState,
     known: Arc<Vec<KnownPartition>>,
     known_digest: u64,
@@ -176,6 +177,7 @@ impl Membership {
             stored,
             manifest_journal,
             made: None,
+            placed_from: None,
             node_state: if holds_data { NodeState::Waiting } else { NodeState::Ready },
             known_digest: known.as_ref().filter(|_| holds_data).map_or(UNLISTED, |known| known_digest(known)),
             known: known.unwrap_or_default(),

@@ -50,11 +50,52 @@ pub(super) struct CatalogCache {
     catalog: Arc<Catalog>,
 }
 
+/// The inputs of the last placement. The Leader checks its placement every second under the membership lock, and
+/// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
+pub(super) struct PlacementKey {
+    /// Stands for the topology, the joined nodes and the partition lists too; see [`CatalogCache`].
+    catalog: Arc<Catalog>,
+    preparing: Option<Arc<DatasetCatalog>>,
+    /// The `holds` and `copies` of each live member.
+    files: Vec<[Arc<Vec<PartitionId>>; 2]>,
+    gone: BTreeSet<NodeId>,
+    incarnation: u64,
+    /// The Leader, its incarnation and the version of the placement that was in force.
+    previous: Option<(NodeId, u64, u64)>,
+}
+
+impl PlacementKey {
+    fn new(state: &MembershipState, catalog: &Arc<Catalog>) -> PlacementKey {
+        PlacementKey {
+            catalog: Arc::clone(catalog),
+            preparing: state.preparing.clone(),
+            files: state.announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect(),
+            gone: state.gone.clone(),
+            incarnation: state.incarnation,
+            previous: state.placement.as_ref().map(|held| (held.leader.clone(), held.incarnation, held.version)),
+        }
+    }
+
+    fn matches(&self, other: &PlacementKey) -> bool {
+        Arc::ptr_eq(&self.catalog, &other.catalog)
+            && self.preparing.as_ref().map(Arc::as_ptr) == other.preparing.as_ref().map(Arc::as_ptr)
+            && self.files == other.files
+            && self.gone == other.gone
+            && self.incarnation == other.incarnation
+            && self.previous == other.previous
+    }
+}
+
 impl Membership {
     pub(super) fn place(&self, state: &mut MembershipState, now: Moment) {
         let catalog = self.catalog_of(state);
         let topology = self.topology();
         self.note_absence(state, now);
+        let key = PlacementKey::new(state, &catalog);
+        if state.placed_from.as_ref().is_some_and(|before| before.matches(&key)) {
+            return;
+        }
+        state.placed_from = Some(key);
         let mut gone = state.gone.clone();
         gone.extend(leaving(&state.joined).cloned());
         let within_reach: BTreeSet<PartitionId> = (state.announcements.iter())

@@ -36,6 +36,10 @@ fn place(shipped: &str, days: usize, replicas: u32) -> Place {
         config["teams"] = json!({ "all": { "from": "19900101", "to": "20301231" } });
         for process in config["processes"].as_object_mut().unwrap().values_mut() {
             process["team"] = json!("all");
+            // A team has one team leader.
+            if process["id"] == "E" {
+                process["role"] = json!("worker");
+            }
         }
         (config["replicas"], config["repair_after_s"]) = (json!(replicas), json!(5));
     });
@@ -89,6 +93,12 @@ fn up_fails_if_a_node_dies_while_loading() {
     let partition = files.find(|path| path.extension().is_some_and(|extension| extension == "parquet")).unwrap();
     std::fs::remove_file(&partition).unwrap();
     assert!(Command::new("mkfifo").arg(&partition).status().unwrap().success());
+    // The loader compares lengths first. A manifest without a digest is accepted as edited.
+    let path = place.path("cache").join(overlay_ingest::manifest::FILE_NAME);
+    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    manifest["digest"] = json!("");
+    manifest["partitions"][0]["file_bytes"] = json!(0);
+    std::fs::write(&path, manifest.to_string()).unwrap();
     let up = place.start(&["up", "--detach"]);
     eventually("up reports the delay", || (up.errors().contains("still loading") || up.has_ended()).then_some(()));
     place.kill("A");
