@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
 use super::patch::EntryPatch;
-use super::version_vector::{Stamp, VersionVector};
+use super::version_vector::{Stamp, VersionVector, WriterId};
 use crate::routing::NodeId;
 
 /// Tombstones retained; beyond this the oldest is dropped. A node that was offline since then would restore its dataset.
@@ -292,9 +292,16 @@ impl DatasetCatalog {
         }
         let mut catalog = DatasetCatalog::default();
         for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
-            for LegacyEntry { clock, changed_by, changed_at, tags, versions } in entries {
+            let clocks: Vec<VersionVector> = entries.iter().map(|entry| entry.clock.clone()).collect();
+            for LegacyEntry { mut clock, changed_by, changed_at, tags, versions } in entries {
                 let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
-                let stamp = stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
+                let mut stamp =
+                    stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
+                // Counters were wall-clock times, so a sibling by the same node can falsely include this entry.
+                if clocks.iter().filter(|clock| clock.includes(&stamp)).count() > 1 {
+                    stamp.writer = WriterId::new(&changed_by, changed_at);
+                    clock.extend([stamp.clone()]);
+                }
                 let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, versions, receipts: Vec::new() };
                 catalog.merge(&name, Arc::new(entry));
             }

@@ -315,3 +315,15 @@ fn limits_datasets_and_drops_the_oldest_tombstone() {
     removed.commit(|catalog, by| catalog.remove("fire", by)).unwrap();
     assert_eq!(["d0", "d1", "fire"].map(|name| removed.catalog.entries(name).len()), [0, 1, 1]);
 }
+
+#[test]
+fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
+    let entry = |clock, digest| {
+        serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
+            "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
+    };
+    let (before_wipe, after_wipe) = (serde_json::json!({ "A": 100, "B": 50 }), serde_json::json!({ "A": 300 }));
+    let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });
+    let upgraded = Replica { catalog: DatasetCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
+    assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");
+}

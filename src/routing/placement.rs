@@ -80,6 +80,10 @@ pub struct PlacementInput {
     pub replicas: Replicas,
     /// The placement in force, whichever Leader computed it.
     pub previous: Option<Arc<Placement>>,
+    /// The partitions of a write that is waiting for its replicas.
+    pub pending: BTreeSet<PartitionId>,
+    /// The members that are unreachable now. Pending partitions avoid them, so that the write gets all its replicas.
+    pub absent: BTreeSet<NodeId>,
 }
 
 /// Who should hold what.
@@ -152,8 +156,10 @@ pub fn place(input: &PlacementInput) -> Placement {
         };
         let fair_share = fair_shares.get(&partition.team).copied().unwrap_or(0);
         let mut chosen: Vec<NodeId> = Vec::with_capacity(wanted);
-        let is_valid =
-            |holders: &&Vec<NodeId>| holders.len() == wanted && holders.iter().all(|id| eligible.contains(id));
+        let is_avoided = |member: &NodeId| input.absent.contains(member) && input.pending.contains(&partition.id);
+        let is_valid = |holders: &&Vec<NodeId>| {
+            holders.len() == wanted && holders.iter().all(|id| eligible.contains(id) && !is_avoided(id))
+        };
         for holder in previous_holders(partition).filter(is_valid).into_iter().flatten() {
             *bytes_held.entry(holder).or_default() += partition.csv_bytes;
             chosen.push(holder.clone());
@@ -172,7 +178,15 @@ pub fn place(input: &PlacementInput) -> Placement {
                 let excess = if held < fair_share { 0 } else { held };
                 let score = hash(&[partition.id.date.days()], member.as_str());
                 let is_first = chosen.is_empty();
-                (shares_fate, shares_host, is_first && must_fetch, excess, u64::MAX - score, **member)
+                (
+                    is_avoided(member),
+                    shares_fate,
+                    shares_host,
+                    is_first && must_fetch,
+                    excess,
+                    u64::MAX - score,
+                    **member,
+                )
             });
             let best = *best.expect("fewer are chosen than are eligible");
             shared = Some(match shared {

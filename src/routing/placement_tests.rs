@@ -29,6 +29,8 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         graph: graph_of(links),
         replicas,
         previous: None,
+        pending: BTreeSet::new(),
+        absent: BTreeSet::new(),
     }
 }
 

@@ -291,6 +291,16 @@ async fn what_both_sides_of_a_split_added_stays_until_somebody_decides() {
     assert_eq!(merged.rows, [format!("{}|1.5", ours.oracle.rows.len() + 1)]);
 }
 
+/// The dead member keeps its place for `repair_after_s`, but a write must not count on it.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_gets_all_its_replicas_while_a_member_is_down() {
+    let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
+    let fire = made(cluster.folder(), "fire", "20200901", 8, 15);
+    cluster.kill("F");
+    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("added");
+    assert_eq!((outcome.copies, outcome.nodes_told), (2, 5));
+}
+
 /// The first attempt of each write is committed, but its response never reaches the client.
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_at_the_next_leader_returns_the_original_outcome() {

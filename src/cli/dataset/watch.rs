@@ -2,6 +2,8 @@
 //! does not delay the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,11 +13,14 @@ use overlay_ingest::{Dataset, Date, DateRange, Error, SourceFile};
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the size and modification time of a file must be unchanged before it counts as finished.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
+/// The same for a file without a final line end. Its writer may have stalled inside the site id of an unquoted row, and
+/// a row with a truncated key would never be updated.
+const UNTERMINATED_QUIET_PERIOD: Duration = Duration::from_secs(20);
 
 /// Tracks the files of one directory across polls.
 #[derive(Default)]
 pub struct FinishedFiles {
-    /// By path: the day of each file, its state at the last poll, and since when it has been in that state.
+    /// By path: the day of each file, its state at the last poll, and when it counts as finished if it stays so.
     seen: BTreeMap<String, (Date, SourceFile, Instant)>,
     /// The finished files that [`FinishedFiles::poll`] returned last, and whether all files were finished.
     reported: (Vec<(Date, SourceFile)>, bool),
@@ -27,11 +32,12 @@ impl FinishedFiles {
         let mut dataset = Dataset::open(directory)?;
         let observe = |(date, file): (Date, &SourceFile)| {
             let unchanged = self.seen.get(&file.path).filter(|(_, before, _)| before == file);
-            (file.path.clone(), (date, file.clone(), unchanged.map_or(now, |(_, _, since)| *since)))
+            let finished_at = unchanged.map_or_else(|| now + quiet_period(directory, file), |(_, _, at)| *at);
+            (file.path.clone(), (date, file.clone(), finished_at))
         };
         self.seen = files(&dataset).map(observe).collect();
-        let is_finished = |since: &Instant| now.duration_since(*since) >= QUIET_PERIOD;
-        let finished = self.seen.values().filter(|(_, _, since)| is_finished(since));
+        let is_finished = |at: &Instant| *at <= now;
+        let finished = self.seen.values().filter(|(_, _, at)| is_finished(at));
         let finished: Vec<_> = finished.map(|(date, file, _)| (*date, file.clone())).collect();
         let are_all_finished = finished.len() == self.seen.len();
         let current = (finished, are_all_finished);
@@ -39,7 +45,7 @@ impl FinishedFiles {
             return Ok(None);
         }
         self.reported = current;
-        dataset.retain_files(|file| self.seen.get(&file.path).is_some_and(|(_, _, since)| is_finished(since)));
+        dataset.retain_files(|file| self.seen.get(&file.path).is_some_and(|(_, _, at)| is_finished(at)));
         Ok(Some(dataset))
     }
 
@@ -61,6 +67,17 @@ impl FinishedFiles {
     }
 }
 
+fn quiet_period(directory: &Path, file: &SourceFile) -> Duration {
+    let last_byte = || -> io::Result<u8> {
+        let (mut opened, mut byte) = (File::open(directory.join(&file.path))?, [0]);
+        opened.seek(SeekFrom::End(-1))?;
+        opened.read_exact(&mut byte).map(|()| byte[0])
+    };
+    // Ingest reports files that are refused, empty or unreadable.
+    let is_unterminated = file.refused.is_none() && last_byte().is_ok_and(|byte| byte != b'\n');
+    if is_unterminated { UNTERMINATED_QUIET_PERIOD } else { QUIET_PERIOD }
+}
+
 fn files(dataset: &Dataset) -> impl Iterator<Item = (Date, &SourceFile)> {
     dataset.dates(DateRange::ALL).flat_map(|date| dataset.files(date).iter().map(move |file| (date, file)))
 }
@@ -76,11 +93,12 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let day = root.path().join("data/20200810");
         fs::create_dir_all(&day).unwrap();
-        let write = |hour: &str, bytes: usize| fs::write(day.join(format!("20200810-{hour}.csv")), "x".repeat(bytes));
+        let write = |hour: &str, bytes: usize| fs::write(day.join(format!("20200810-{hour}.csv")), "\n".repeat(bytes));
         let (mut watched, start) = (FinishedFiles::default(), Instant::now());
         let mut reports = Vec::new();
         write("00", 1).unwrap();
-        for second in 0..20 {
+        fs::write(day.join("20200810-02.csv"), "no line end").unwrap();
+        for second in 0..30 {
             if second < 10 {
                 write("01", second + 1).unwrap();
             }
@@ -88,7 +106,7 @@ mod tests {
                 reports.push((second, files(&dataset).count(), watched.are_all_finished()));
             }
         }
-        assert_eq!(reports, [(4, 1, false), (13, 2, true)]);
+        assert_eq!(reports, [(4, 1, false), (13, 2, false), (20, 3, true)]);
         assert!(watched.modified_dates(root.path()).unwrap().is_empty());
         write("00", 2).unwrap();
         assert_eq!(watched.modified_dates(root.path()).unwrap().len(), 1);

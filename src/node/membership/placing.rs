@@ -59,18 +59,20 @@ pub(super) struct PlacementKey {
     /// The `holds` and `copies` of each live member.
     files: Vec<[Arc<Vec<PartitionId>>; 2]>,
     gone: BTreeSet<NodeId>,
+    absent: BTreeSet<NodeId>,
     incarnation: u64,
     /// The Leader, its incarnation and the version of the placement that was in force.
     previous: Option<(NodeId, u64, u64)>,
 }
 
 impl PlacementKey {
-    fn new(state: &MembershipState, catalog: &Arc<Catalog>) -> PlacementKey {
+    fn new(state: &MembershipState, catalog: &Arc<Catalog>, absent: BTreeSet<NodeId>) -> PlacementKey {
         PlacementKey {
             catalog: Arc::clone(catalog),
             preparing: state.preparing.clone(),
             files: state.announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect(),
             gone: state.gone.clone(),
+            absent,
             incarnation: state.incarnation,
             previous: state.placement.as_ref().map(|held| (held.leader.clone(), held.incarnation, held.version)),
         }
@@ -81,6 +83,7 @@ impl PlacementKey {
             && self.preparing.as_ref().map(Arc::as_ptr) == other.preparing.as_ref().map(Arc::as_ptr)
             && self.files == other.files
             && self.gone == other.gone
+            && self.absent == other.absent
             && self.incarnation == other.incarnation
             && self.previous == other.previous
     }
@@ -91,7 +94,9 @@ impl Membership {
         let catalog = self.catalog_of(state);
         let topology = self.topology();
         self.note_absence(state, now);
-        let key = PlacementKey::new(state, &catalog);
+        let absent: BTreeSet<NodeId> =
+            topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
+        let key = PlacementKey::new(state, &catalog, absent.clone());
         if state.placed_from.as_ref().is_some_and(|before| before.matches(&key)) {
             return;
         }
@@ -105,6 +110,8 @@ impl Membership {
             })
             .collect();
         let preparing = state.preparing.clone().map(|next| self.build_catalog(state, &topology, &next));
+        let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.known.id);
+        let pending = prepared.filter(|id| catalog.entry(id).is_none()).collect();
         let mut seen = BTreeSet::new();
         // Versions of a data set have most days in common.
         let entries = catalog.entries().chain(preparing.iter().flat_map(|next| next.entries()));
@@ -131,6 +138,8 @@ impl Membership {
             graph: topology.links.clone(),
             replicas: self.config.replicas_with(&state.joined),
             previous: state.placement.clone(),
+            pending,
+            absent,
         });
         self.adopt_placement(state, Arc::new(placement));
     }

@@ -169,10 +169,13 @@ impl Membership {
     fn dissenters(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
         let (announcements, sync) = (&state.announcements, &state.sync);
         let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
-        // A draining node commits nothing more, and synchronises again when it restarts.
         let dissents = |said: &Announcement| {
             let is_equal = said.shared_digest == state.shared_digest && said.sync.lists_digest == lists_digest;
-            said.state != NodeState::Draining && !(is_equal && (!is_leader || said.sync.leader_term == sync.term))
+            match said.state {
+                // It commits nothing more and synchronises when it restarts, but this node may lack its last commits.
+                NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&said.origin),
+                _ => !is_equal || (is_leader && said.sync.leader_term != sync.term),
+            }
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
         let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
