@@ -39,7 +39,7 @@ pub struct LocalData {
     /// What is in use.
     view: RwLock<Arc<View>>,
     /// The manifest that was looked at last, taken over or not.
-    seen: Mutex<Option<Stamp>>,
+    seen: Mutex<Option<FileStamp>>,
 }
 
 /// The partitions of one moment.
@@ -51,7 +51,7 @@ pub(super) struct View {
 }
 
 /// What tells one committed manifest from another without reading it: every commit makes a new file.
-type Stamp = (Option<SystemTime>, u64);
+type FileStamp = (Option<SystemTime>, u64);
 
 /// A cache that was committed after the one in use.
 pub struct NewerData(View);
@@ -84,7 +84,7 @@ impl LocalData {
         LocalData::with(config, range, View::absent(), None)
     }
 
-    fn with(config: &DatasetConfig, range: DateRange, view: View, seen: Option<Stamp>) -> LocalData {
+    fn with(config: &DatasetConfig, range: DateRange, view: View, seen: Option<FileStamp>) -> LocalData {
         let (view, seen) = (RwLock::new(Arc::new(view)), Mutex::new(seen));
         LocalData { config: config.clone(), range, view, seen }
     }
@@ -249,7 +249,7 @@ impl RowFiles for View {
 }
 
 /// `None` if there is no manifest.
-fn stamp(cache: &Path) -> Option<Stamp> {
+fn stamp(cache: &Path) -> Option<FileStamp> {
     let metadata = std::fs::metadata(cache.join(FILE_NAME)).ok()?;
     Some((metadata.modified().ok(), metadata.len()))
 }

@@ -24,7 +24,6 @@ use overlay_ingest::disk::{Disk, FileChange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::membership::joined::JOINED_FILE;
 use crate::config::Config;
 use crate::config::fingerprint::Fingerprint;
 use crate::routing::announcements::incarnation_max;
@@ -37,6 +36,8 @@ const HTTP_ADDRESS: &str = "http_address";
 const PID: &str = "pid";
 const FINGERPRINT: &str = "fingerprint";
 const LOCK: &str = "lock";
+/// The member table.
+pub(super) const JOINED_FILE: &str = "joined.json";
 const COPIES: &str = "copies";
 const UPLOADS: &str = "uploads";
 /// Where the folders of the nodes are.

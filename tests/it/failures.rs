@@ -273,6 +273,8 @@ async fn a_second_process_of_one_id_is_refused() {
     // From another host, by the neighbour that knows the first one alive; both count this as their first start.
     let elsewhere = cluster.folder().join("elsewhere");
     let config = other_config(&cluster, |text| text["state_dir"] = elsewhere.to_string_lossy().into());
+    let key = overlay::node::cluster_key::text(&parse(&cluster.text)).expect("readable").expect("a key");
+    overlay::node::cluster_key::keep(&elsewhere, &key).expect("the key is copied");
     let first = cluster.take("F");
     cluster.start_with(&"F".into(), config).await.expect("it starts");
     until_refused(&cluster, "E refuses the link: another process runs as F").await;

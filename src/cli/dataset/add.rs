@@ -42,7 +42,7 @@ pub async fn run(common: &Common, client: &Client, arguments: DatasetAddArgs) ->
         return watch(common, client, &arguments).await;
     }
     let directory = arguments.folder.clone();
-    let source = read(move || Source::open(&directory)).await?;
+    let source = read(move || ParsedDirectory::open(&directory)).await?;
     let partitions = source.partitions().map(|entry| entry.id).collect();
     write(common, client, &arguments, &source, partitions, arguments.replace).await
 }
@@ -78,7 +78,7 @@ async fn write_finished(
     files: &mut FinishedFiles,
     added: &mut BTreeSet<PartitionId>,
 ) -> Result<(), CliError> {
-    let source = read(move || Source::parse(dataset)).await?;
+    let source = read(move || ParsedDirectory::parse(dataset)).await?;
     // A file that was reopened while it was parsed may end in the middle of a row.
     let modified = files.modified_dates(&arguments.folder).map_err(|error| unreadable(&error))?;
     // Replacing would remove the rows of every file that is not part of this write.
@@ -95,7 +95,9 @@ async fn write_finished(
     Ok(())
 }
 
-async fn read(parse: impl FnOnce() -> Result<Source, Error> + Send + 'static) -> Result<Source, CliError> {
+async fn read(
+    parse: impl FnOnce() -> Result<ParsedDirectory, Error> + Send + 'static,
+) -> Result<ParsedDirectory, CliError> {
     let reading = move || {
         // Nodes of this machine, and those who ask them, come first. Threads that are started from here do the same.
         os::give_way(READING_GIVES_WAY);
@@ -118,7 +120,7 @@ async fn write(
     common: &Common,
     client: &Client,
     arguments: &DatasetAddArgs,
-    source: &Source,
+    source: &ParsedDirectory,
     partitions: Vec<PartitionId>,
     replace: bool,
 ) -> Result<Exit, CliError> {
@@ -146,23 +148,23 @@ async fn write(
 }
 
 /// The parsed contents of a directory.
-struct Source {
+struct ParsedDirectory {
     cache: Arc<Cache>,
     /// Holds the cache if the directory is read-only.
     _temporary: Option<TempDir>,
 }
 
-impl Source {
+impl ParsedDirectory {
     /// Opens an export, or parses CSV files.
-    fn open(directory: &Path) -> Result<Source, Error> {
+    fn open(directory: &Path) -> Result<ParsedDirectory, Error> {
         match Cache::open(directory) {
-            Ok(cache) => Ok(Source { cache: Arc::new(cache), _temporary: None }),
-            Err(error) if error.is_absence() => Source::parse(Dataset::open(directory)?),
+            Ok(cache) => Ok(ParsedDirectory { cache: Arc::new(cache), _temporary: None }),
+            Err(error) if error.is_absence() => ParsedDirectory::parse(Dataset::open(directory)?),
             Err(error) => Err(error),
         }
     }
 
-    fn parse(dataset: Dataset) -> Result<Source, Error> {
+    fn parse(dataset: Dataset) -> Result<ParsedDirectory, Error> {
         let dataset = dataset.named(ADDED);
         match cached(&dataset, &dataset.root.join(CACHE)) {
             Err(Error::Io { source, .. })
@@ -171,9 +173,12 @@ impl Source {
                 let path = std::env::temp_dir();
                 let temporary =
                     tempfile::tempdir().map_err(|source| Error::Io { action: "make a folder in", path, source })?;
-                Ok(Source { cache: Arc::new(cached(&dataset, temporary.path())?), _temporary: Some(temporary) })
+                Ok(ParsedDirectory {
+                    cache: Arc::new(cached(&dataset, temporary.path())?),
+                    _temporary: Some(temporary),
+                })
             }
-            cache => Ok(Source { cache: Arc::new(cache?), _temporary: None }),
+            cache => Ok(ParsedDirectory { cache: Arc::new(cache?), _temporary: None }),
         }
     }
 

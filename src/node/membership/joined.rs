@@ -12,9 +12,8 @@ use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::config::{Config, join_host_port};
 use crate::node::dial_address;
+use crate::node::state_dir::JOINED_FILE;
 use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Topology};
-
-pub(in crate::node) const JOINED_FILE: &str = "joined.json";
 
 impl Membership {
     /// All of them, those that left included.

@@ -26,7 +26,7 @@ use overlay_ingest::PartitionId;
 use tokio::sync::{Notify, watch};
 
 use super::journal::Journal;
-use super::state_dir::StateDir;
+use super::state_dir::{JOINED_FILE, StateDir};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::cluster::{Liveness, ProbeVerdict};
@@ -47,7 +47,6 @@ use crate::transport::services::{News, NewsAnswer};
 use datasets::Writer;
 use exchange::Neighbor;
 pub use inventories::had_data;
-use joined::JOINED_FILE;
 pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
 use placing::{CatalogCache, PlacementKey};
