@@ -115,15 +115,10 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
     let interrupt = Interrupt::listen(END_MAX)?;
     let runtime = if answer.local { target::computing_runtime() } else { target::runtime() }?;
     let mut reading = Reading::default();
+    // Finding the Leader may block on the runtime, so it cannot run inside it.
+    let client = (!answer.local).then(|| target::leader(common, &runtime));
     let asked = runtime.block_on(async {
-        if answer.local {
-            let target = Target::read(common, &OverrideArgs::default())?;
-            let local = open_local(&target, &interrupt).await?;
-            let footer = ask_local(&local, &target, &ask, answer, &interrupt).await?;
-            let note = note(AnswerSource::Here(&local), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
-            Ok((unless_interrupted(note, &interrupt).await, footer))
-        } else {
-            let client = target::leader(common, &runtime)?;
+        if let Some(client) = client.transpose()? {
             let client = if answer.no_resume { client.without_resuming() } else { client };
             let (spec, asked) = (spec(ask.clone(), answer), Instant::now());
             let footer = match look_up(common, &client, &spec, answer).await {
@@ -131,6 +126,12 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
                 None => ask_leader(&client, spec, answer, &interrupt, &mut reading).await?,
             };
             let note = note(AnswerSource::Leader(&client), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
+            Ok((unless_interrupted(note, &interrupt).await, footer))
+        } else {
+            let target = Target::read(common, &OverrideArgs::default())?;
+            let local = open_local(&target, &interrupt).await?;
+            let footer = ask_local(&local, &target, &ask, answer, &interrupt).await?;
+            let note = note(AnswerSource::Here(&local), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
             Ok((unless_interrupted(note, &interrupt).await, footer))
         }
     });

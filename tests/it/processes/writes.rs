@@ -25,7 +25,7 @@ fn write_hour(place: &Place, directory: &str, hour: u8, rows: &[(u8, u8)]) {
 
 /// Returns the AQI values of a table, ordered by time and site.
 fn values(place: &Place, table: &str) -> String {
-    let text = format!("SELECT aqi FROM \"{table}\" ORDER BY utc, full_aqs_id");
+    let text = format!("SELECT aqi FROM \"{table}\" ORDER BY utc, full_aqs_id, parameter");
     place.run(&["sql", &text, "--format", "csv"]).text().lines().skip(1).collect::<Vec<_>>().join(" ")
 }
 
