@@ -36,7 +36,8 @@ struct Replica {
 
 impl Replica {
     fn new(node: &str) -> Replica {
-        let by = Author { node: node.into(), writer: node.into(), change: ChangeId(0), unix_ms: 0 };
+        let change = ChangeId(u64::from(node.as_bytes()[0] - b'A') << 16);
+        let by = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
         Replica { catalog: DatasetCatalog::default(), journal: Vec::new(), by }
     }
 
@@ -83,6 +84,13 @@ impl Replica {
             self.pull(other);
             other.pull(self);
         }
+    }
+
+    /// Returns all entries. After a resolution, the order of the receipts depends on the base of the patch.
+    fn entries(&self) -> Vec<DatasetEntry> {
+        let mut entries: Vec<_> = self.catalog.iter().flat_map(|(_, all)| all).map(|entry| (**entry).clone()).collect();
+        entries.iter_mut().for_each(|entry| entry.receipts.sort_by_key(|receipt| receipt.change.0));
+        entries
     }
 
     /// Lists each table as `name [day:digest ...]`.
@@ -251,11 +259,12 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
             }
         }
         let (hub, others) = replicas.split_first_mut().unwrap();
-        for _ in 0..2 {
+        // Concurrent entries are sent latest first, so a node with many needs several rounds.
+        for _ in 0..5 {
             others.iter_mut().for_each(|other| hub.sync(other));
         }
         for other in others {
-            assert!(other.catalog.iter().eq(hub.catalog.iter()), "seed {seed}");
+            assert_eq!(other.entries(), hub.entries(), "seed {seed}");
             assert_eq!(other.catalog.digest(), hub.catalog.digest(), "seed {seed}");
         }
         for name in ["fire", "smoke"] {
