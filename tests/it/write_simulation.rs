@@ -542,18 +542,27 @@ fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
                     world.lose_disk(host, fault == 3);
                 }
                 run_for(&mut sim, random.u64(100..7_000));
+                // Clients reach the node before its links are up.
+                let others = || HOSTS.iter().filter(|other| **other != host);
                 sim.bounce(host);
+                others().for_each(|other| sim.hold(host, *other));
+                run_for(&mut sim, random.u64(..1_500));
+                others().for_each(|other| sim.release(host, *other));
             }
             _ => {
                 // Each side has a node of both teams, so that both can accept writes.
                 let side = ["a", "b", "d"];
                 split(&sim, &side, true);
-                if fault >= 6 {
-                    side.iter().for_each(|host| sim.crash(*host));
+                // After an outage of all nodes, this side returns first, from empty or restored disks.
+                let is_outage = fault >= 6;
+                let late = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
+                if is_outage {
+                    HOSTS.iter().for_each(|host| sim.crash(*host));
                     side.iter().for_each(|host| world.lose_disk(host, fault == 7));
                     side.iter().for_each(|host| sim.bounce(*host));
                 }
-                run_for(&mut sim, random.u64(6_000..12_000));
+                run_for(&mut sim, random.u64(8_000..14_000));
+                late.for_each(|host| sim.bounce(*host));
                 split(&sim, &side, false);
             }
         }
