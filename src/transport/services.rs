@@ -189,7 +189,7 @@ pub struct DatasetAddition {
     pub team: Option<Team>,
     /// Removes all rows of the dataset that are not in `partitions`.
     pub replace: bool,
-    /// The same in every retry of this write.
+    /// Identifies this write across retries.
     pub change: ChangeId,
 }
 

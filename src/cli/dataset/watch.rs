@@ -13,7 +13,7 @@ use overlay_ingest::{Dataset, Date, DateRange, Error, SourceFile};
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the size and modification time of a file must be unchanged before it counts as finished.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
-/// The same for a file without a final line end. Its writer may have stalled inside the site id of an unquoted row, and
+/// The quiet period of a file without a final line end. Its writer may have stalled inside the site id of an unquoted row, and
 /// a row with a truncated key would never be updated.
 const UNTERMINATED_QUIET_PERIOD: Duration = Duration::from_secs(20);
 

@@ -26,7 +26,7 @@ use crate::routing::announcements::NodeState;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after its removal from the catalog, for queries that began earlier.
 const SERVED_AFTER_REMOVAL: Duration = Duration::from_secs(60);
-/// The same for a partition that this process never saw in the catalog: it belongs to a write that may be repeated.
+/// How long a partition is served that this process never saw in the catalog. Its write may yet be repeated.
 const SERVED_WITHOUT_DATASET: Duration = Duration::from_secs(3600);
 /// How much longer its file is retained. A Leader may have seen it served and be adding it to a dataset again.
 const DELETION_DELAY: Duration = Duration::from_secs(10);
