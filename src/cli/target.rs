@@ -85,7 +85,7 @@ impl Target {
         }
     }
 
-    /// A client of whoever leads, joined nodes included. To be made within the runtime on which its connections live.
+    /// Returns a client that finds the Leader among all members. Call it within the runtime that drives its connections.
     pub fn client(&self) -> Result<Client, CliError> {
         self.client_from(None)
     }

@@ -56,7 +56,7 @@ pub(super) struct HandedOut {
     due: DueRows,
     /// Of those before.
     schema: Option<SchemaRef>,
-    /// Of the delivered rows; `None` if running the query again may not reproduce them.
+    /// The table version of the delivered rows; `None` if running the query again may not reproduce them.
     tables_version: Option<u128>,
     /// The version that the current result must have, because rows of an earlier one were delivered.
     required_version: Option<u128>,

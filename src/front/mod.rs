@@ -23,7 +23,7 @@ pub mod http;
 
 type Service = Arc<dyn ClientService>;
 
-/// What HTTP answers; nothing in a build without it.
+/// Returns the HTTP routes; empty in a build without HTTP.
 #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "there is no HTTP"))]
 pub(crate) fn http_routes(clients: &Service) -> Router {
     #[cfg(feature = "http")]

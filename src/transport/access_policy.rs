@@ -5,7 +5,7 @@
 
 use Permission::{Admin, Join, Peer, Public, Read, Write};
 
-/// What a caller must be allowed to do.
+/// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
     /// Health, status, metrics and API descriptions. Granted to every caller.

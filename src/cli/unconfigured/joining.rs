@@ -92,7 +92,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
                 (before.clone().at(&place), None)
             }
             (Err(_), None) if peers.is_empty() => {
-                let error = CliError::new(Exit::UNREACHABLE, "this node knows nobody whom it could ask");
+                let error = CliError::new(Exit::UNREACHABLE, "no address of a cluster member is known");
                 return Err(error.hint("overlay node --join HOST:PORT"));
             }
             (Err(failure), _) => return Err(CliError::from_failure(&failure, &peers.join(", "))),

@@ -119,7 +119,7 @@ pub fn inexact(why: &str) -> Failure {
     Failure::new(Reason::ByteRange, why)
 }
 
-/// What identifies an encoded result once its bytes are gone.
+/// Identifies an encoded result after its bytes have been evicted.
 pub struct FileLayout {
     /// The digest of the bytes.
     pub tag: u64,
