@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::nodes::hears;
-use super::probe::Probe;
+use super::probe::{Probe, elsewhere};
 use crate::api::status::MemberStatus;
 use crate::config::Config;
 use crate::routing::{NodeId, names};
@@ -68,13 +68,86 @@ fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Fin
     Finding::problem(text, hint)
 }
 
-/// Whether a node reaches a neighbour, in its own words or as it announced to others; `None` if it is not heard.
+/// Returns whether `from` has a link to `to`, by its own status or else by its announcement; `None` if it is down.
 fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
-    let own = probes.iter().find(|probe| probe.id == *from).and_then(Probe::status);
-    if let Some(own) = own {
+    let probe = probes.iter().find(|probe| probe.id == *from);
+    if let Some(own) = probe.and_then(Probe::status) {
         return Some(own.links.contains(to));
+    }
+    // The last announcement of a node outlives it by a few seconds.
+    if probe.is_some_and(|probe| probe.is_gone() && elsewhere(probes, probe).is_none()) {
+        return None;
     }
     let others = probes.iter().filter_map(Probe::status).filter(|status| hears(status, from));
     let said = others.flat_map(|status| &status.members).find(|member| member.process_id == *from);
     said.map(|member| member.links.contains(to))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::probe::{ClockOffset, ProbeAnswer};
+    use super::*;
+    use crate::api::status::NodeStatus;
+    use crate::routing::Role;
+
+    /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
+    fn probe_of_a() -> Probe {
+        let e = MemberStatus {
+            process_id: "E".into(),
+            role: Role::Worker,
+            team: "pink".into(),
+            address: String::new(),
+            announced_address: String::new(),
+            state: "ready".to_owned(),
+            rows: 0,
+            partitions: 0,
+            links: vec!["A".into()],
+            socket_links: Vec::new(),
+            neighbors: Vec::new(),
+            liveness: "alive".to_owned(),
+            liveness_reason: String::new(),
+            liveness_ms: 0,
+            incarnation: 1,
+            announcements: 1,
+            cores: 1,
+            disk_bytes_free: 0,
+        };
+        let status = NodeStatus {
+            process_id: "A".into(),
+            role: Role::Leader,
+            team: "green".into(),
+            state: "ready".to_owned(),
+            waiting_for: String::new(),
+            rows: 0,
+            pid: 1,
+            incarnation: 1,
+            fingerprint: String::new(),
+            version: String::new(),
+            fingerprint_keys: Default::default(),
+            unix_us: 0,
+            data_source: String::new(),
+            disk: String::new(),
+            links: Vec::new(),
+            leader: "A".into(),
+            unheard: Vec::new(),
+            members: vec![e],
+            partitions: Vec::new(),
+            left_out: Vec::new(),
+        };
+        let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
+        probe("A", ProbeAnswer::Answers { status: Box::new(status), clock })
+    }
+
+    fn probe(id: &str, seen: ProbeAnswer) -> Probe {
+        Probe { id: id.into(), host: String::new(), address: None, local: false, seen }
+    }
+
+    #[test]
+    fn announcement_of_a_stopped_node_is_no_evidence_of_a_link() {
+        let e_reaches_a = |seen| reaches(&[probe_of_a(), probe("E", seen)], &"E".into(), &"A".into());
+        assert_eq!(e_reaches_a(ProbeAnswer::Refused), None);
+        assert_eq!(e_reaches_a(ProbeAnswer::Silent("a firewall".to_owned())), Some(true));
+    }
 }
