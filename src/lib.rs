@@ -213,4 +213,5 @@ pub mod node;
 pub mod routing;
 pub mod scheduling;
 pub mod suggestion;
+pub mod time_zone;
 pub mod transport;

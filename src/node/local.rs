@@ -158,7 +158,7 @@ impl LocalOverlay {
         });
         let plan = self
             .engine
-            .plan(&context, ask, RowSelection { limit, fixed_order: false })
+            .plan(&context, ask, RowSelection { limit, ..RowSelection::default() })
             .await
             .map_err(|error| plan_failure(error, me))?;
         let planned = (self.relay.clock)().since(start);

@@ -86,7 +86,8 @@ impl QueryRunner {
                     Ask::Sql(sql) if sql.len() > SHORT_SQL_BYTES => self.pool.long_turn(&share).await,
                     _ => self.pool.turn(&share).await,
                 };
-                let wanted = RowSelection { limit: spec.limit, fixed_order: spec.fixed_order };
+                let wanted =
+                    RowSelection { limit: spec.limit, fixed_order: spec.fixed_order, ..RowSelection::default() };
                 let (plan, cpu) = self.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
                 drop(turn);
                 self.bill_planning(id, cpu);

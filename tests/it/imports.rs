@@ -228,15 +228,15 @@ fn seen() -> BTreeMap<String, BTreeSet<String>> {
     let rooms: BTreeSet<String> = modules
         .iter()
         .filter_map(|module| room_of(module))
-        .filter(|room| !["moment", "suggestion"].contains(&&**room))
+        .filter(|room| !["moment", "suggestion", "time_zone"].contains(&&**room))
         .collect();
     let mut seen: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (file, text) in &sources {
         let module = module_of(file);
         let is_test = module.last().is_some_and(|name| name.ends_with("tests"));
-        let Some(room) = room_of(&module)
-            .filter(|room| !is_test && !["lib", "main", "engine", "moment", "suggestion"].contains(&&**room))
-        else {
+        let Some(room) = room_of(&module).filter(|room| {
+            !is_test && !["lib", "main", "engine", "moment", "suggestion", "time_zone"].contains(&&**room)
+        }) else {
             continue;
         };
         let text = own(text);

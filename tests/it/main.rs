@@ -55,6 +55,7 @@ mod scan_paths;
 mod simulation;
 mod spool;
 mod sql;
+mod sql_logic;
 mod sql_meaning;
 mod sql_refused;
 mod stages;

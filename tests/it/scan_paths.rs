@@ -29,6 +29,7 @@ use overlay::routing::assignment::{NodeView, Snapshot};
 use overlay::routing::{Graph, Load, NodeId, Role, forwarding};
 use overlay::scheduling::executor::InlinePool;
 use overlay::scheduling::stop::Stop;
+use overlay::time_zone::TimeZone;
 use overlay::transport::peer::PeerLinks;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
@@ -46,6 +47,7 @@ pub(super) struct Alone {
     pub relay: Arc<ScanRelay>,
     pub overview: Arc<dyn Overview>,
     pub engine: Engine,
+    pub time_zone: TimeZone,
     partitions: Arc<Vec<PinnedPartition>>,
 }
 
@@ -155,6 +157,7 @@ impl Alone {
             overview: overview(std::slice::from_ref(&relay), Graph::default()),
             relay,
             engine,
+            time_zone: TimeZone::UTC,
             partitions: Arc::new(partitions),
         }
     }
@@ -165,6 +168,7 @@ impl Alone {
             relay: Arc::clone(&self.relay),
             overview: Arc::clone(&self.overview),
             engine,
+            time_zone: self.time_zone,
             partitions: Arc::clone(&self.partitions),
         }
     }
@@ -217,7 +221,8 @@ impl Alone {
             plain_texts: false,
             meter: Arc::default(),
         });
-        let plan = self.engine.plan(&context, &Ask::Sql(sql.to_owned()), RowSelection::default()).await;
+        let wanted = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
+        let plan = self.engine.plan(&context, &Ask::Sql(sql.to_owned()), wanted).await;
         Ok((context, plan.map_err(|error| error.to_string())?))
     }
 

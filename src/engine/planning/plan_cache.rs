@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::query_tables::{QueryTable, QueryTables, reads_observations};
 use crate::engine::storage::cache_figures::{CacheFigures, Lookups};
+use crate::time_zone::TimeZone;
 
 /// Plans that are kept. More serve more different statements; each takes some ten kilobytes, seldom more.
 pub const PLANS_MAX: usize = 128;
@@ -43,6 +44,8 @@ pub struct RowSelection {
     pub limit: Option<u64>,
     /// See [`super::fixed_order`].
     pub fixed_order: bool,
+    /// The session time zone.
+    pub time_zone: TimeZone,
 }
 
 /// What a plan is kept under.
