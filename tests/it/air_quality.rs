@@ -191,14 +191,14 @@ async fn hours_are_a_table() {
             "2020-08-10T02:00:00Z|2020-08-10T03:00:00Z",
         ),
         ("SELECT count(*) FROM hours('2020-08-10T01:10', '2020-08-10T01:50')", "0"),
-        ("SELECT * FROM hours('2020-08-10', '2020-08-10', 1)", "refused: write hours(from, to) with two times"),
+        ("SELECT * FROM hours('2020-08-10', '2020-08-10', 1)", "refused: write hours('2020-08-10', "),
         ("SELECT count(*) FROM hours('2020-08-10', '2031-12-31')", "99841"),
         ("SELECT * FROM hours('2020-08-10', '2032-12-31')", "refused: at most 100000 rows"),
         ("SELECT * FROM hours('2020-08-11', '2020-08-10')", "refused: the first time is after the second"),
         ("SELECT count(hours.utc) FROM HOURS('2020-08-10', '2020-08-10T03:00')", "4"),
         ("SELECT hours('2020-08-10', '2020-08-11')", "refused: hours is a table: write FROM hours(…)"),
-        ("SELECT * FROM hours('soon', '2020-08-10')", "refused: write hours(from, to) with two times"),
-        ("SELECT * FROM hours('2020-08-10')", "refused: write hours(from, to) with two times"),
+        ("SELECT * FROM hours('soon', '2020-08-10')", "refused: invalid date or time"),
+        ("SELECT * FROM hours('2020-08-10')", "refused: write hours('2020-08-10', "),
         ("SELECT * FROM generate_series(1, 3)", "refused: "),
     ])
     .await;

@@ -40,7 +40,7 @@ const SEES: &[(&str, &[&str])] = &[
         &["api", "columnar", "engine::message", "engine::scan", "engine::storage", "routing", "scheduling"],
     ),
     ("engine::aggregation", &["columnar", "engine::wire_predicate"]),
-    ("engine::functions", &[]),
+    ("engine::functions", &["columnar"]),
     ("engine::message", &["api", "columnar", "engine::aggregation", "engine::wire_predicate", "routing", "scheduling"]),
     (
         "engine::planning",

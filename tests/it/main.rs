@@ -37,6 +37,7 @@ mod imports;
 mod joining;
 mod leader_restart;
 mod live_load;
+mod local_time;
 mod membership;
 mod message_sizes;
 mod oracle;

@@ -41,8 +41,22 @@ const WIRE_BYTES_MAX: usize = 64 << 10;
 const EXPRESSION_PARTS_MAX: usize = 64;
 
 /// The functions that a holder computes for others: each takes about as long for any value.
-const FUNCTIONS: [&str; 9] =
-    ["date_trunc", "date_part", "positive_zero", "abs", "floor", "ceil", "round", "nullif", "distance_km"];
+const FUNCTIONS: [&str; 14] = [
+    "date_trunc",
+    "date_part",
+    "date_bin",
+    "time_bucket",
+    "timezone",
+    "add_interval",
+    "in_microseconds",
+    "positive_zero",
+    "abs",
+    "floor",
+    "ceil",
+    "round",
+    "nullif",
+    "distance_km",
+];
 
 /// What a state is made of, whatever the aggregate is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

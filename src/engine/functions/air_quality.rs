@@ -80,7 +80,8 @@ fn as_concentration(data_type: &DataType) -> Option<DataType> {
 /// Either the name of a standard, or a time.
 fn as_standard(data_type: &DataType) -> Option<DataType> {
     match data_type {
-        DataType::Timestamp(..) | DataType::Date32 => Some(DataType::Timestamp(TimeUnit::Second, Some("UTC".into()))),
+        DataType::Timestamp(_, Some(_)) => Some(DataType::Timestamp(TimeUnit::Second, Some("UTC".into()))),
+        DataType::Timestamp(_, None) | DataType::Date32 => Some(DataType::Timestamp(TimeUnit::Second, None)),
         other => as_text(other),
     }
 }

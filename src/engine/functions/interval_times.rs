@@ -13,14 +13,15 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility,
+    Volatility, cast, lit,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
+use super::canonical::Canonical;
 use super::null_where_an_argument_is;
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
-const DAY_NANOS: f64 = 86_400e9;
+const DAY_SECONDS: f64 = 86_400.0;
 
 /// The function, for the registry of a session.
 pub fn function() -> Arc<ScalarUDF> {
@@ -31,37 +32,44 @@ pub fn function() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// Plans the product of an interval and a number.
+/// Plans the product or quotient of an interval and a number.
 #[derive(Debug)]
 pub struct IntervalProducts;
 
 impl ExprPlanner for IntervalProducts {
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        if expr.op != BinaryOperator::Multiply {
+        if !matches!(expr.op, BinaryOperator::Multiply | BinaryOperator::Divide) {
             return Ok(PlannerResult::Original(expr));
         }
-        let types = (expr.left.get_type(schema)?, expr.right.get_type(schema)?);
-        let args = match types {
-            (DataType::Interval(_), number) if number.is_numeric() => vec![expr.left, expr.right],
-            (number, DataType::Interval(_)) if number.is_numeric() => vec![expr.right, expr.left],
+        let is_length = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
+        let (left, right) = (expr.left.get_type(schema)?, expr.right.get_type(schema)?);
+        let (length, length_type, factor) = match expr.op {
+            BinaryOperator::Divide if is_length(&left) && right.is_numeric() => {
+                (expr.left, left, lit(1.0) / cast(expr.right, DataType::Float64))
+            }
+            BinaryOperator::Multiply if is_length(&left) && right.is_numeric() => (expr.left, left, expr.right),
+            BinaryOperator::Multiply if is_length(&right) && left.is_numeric() => (expr.right, right, expr.left),
             _ => return Ok(PlannerResult::Original(expr)),
         };
+        let is_difference = matches!(length_type, DataType::Duration(_));
+        let args = vec![if is_difference { Canonical::Days.of(length) } else { length }, factor];
         Ok(PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))))
     }
 }
 
-/// A part of a day becomes time; a part of a month has no length, and neither has what is too long.
+/// Multiplies as PostgreSQL does: a fraction of a month becomes days, at 30 a month, and a fraction of a day becomes
+/// time. The result is rounded to microseconds.
 fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
-    let months = f64::from(interval.months) * factor;
-    let days = f64::from(interval.days) * factor;
-    let nanos = interval.nanoseconds as f64 * factor + days.fract() * DAY_NANOS;
-    let fits = months.fract() == 0.0
-        && months.abs() <= f64::from(i32::MAX)
-        && days.abs() <= f64::from(i32::MAX)
-        && nanos.abs() < i64::MAX as f64;
+    let to_millionths = |value: f64| (value * 1e6).round() / 1e6;
+    let (months, days) = (f64::from(interval.months) * factor, f64::from(interval.days) * factor);
+    let month_days = to_millionths(months.fract() * 30.0);
+    let seconds = to_millionths((days.fract() + month_days.fract()) * DAY_SECONDS);
+    let days = days.trunc() + month_days.trunc() + (seconds / DAY_SECONDS).trunc();
+    let micros = ((interval.nanoseconds / 1000) as f64 * factor + seconds % DAY_SECONDS * 1e6).round_ties_even();
+    let fits = months.abs() <= f64::from(i32::MAX) && days.abs() <= f64::from(i32::MAX) && micros.abs() < 9e15;
     match fits {
-        true => Ok(IntervalMonthDayNano::new(months as i32, days.trunc() as i32, nanos.round() as i64)),
-        false => Err(ArrowError::ComputeError(format!("{factor} times this interval is no interval"))),
+        true => Ok(IntervalMonthDayNano::new(months as i32, days as i32, micros as i64 * 1000)),
+        false => Err(ArrowError::ComputeError(format!("interval out of range when multiplied by {factor}"))),
     }
 }
 
@@ -116,9 +124,9 @@ mod tests {
             assert_eq!(found.map(|found| (found.months, found.days, found.nanoseconds)), expected);
         };
         check((0, 0, 3_600_000_000_000), -7.0, Some((0, 0, -25_200_000_000_000)));
-        check((1, 2, 3), 2.0, Some((2, 4, 6)));
+        check((1, 2, 3000), 2.0, Some((2, 4, 6000)));
         check((0, 1, 0), 1.5, Some((0, 1, 43_200_000_000_000)));
-        check((1, 0, 0), 0.5, None);
+        check((1, 0, 0), 0.5, Some((0, 15, 0)));
         check((0, 0, i64::MAX), 2.0, None);
         check((0, 1, 0), f64::NAN, None);
     }

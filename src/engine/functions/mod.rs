@@ -1,6 +1,7 @@
 //! Functions that plans name, here and at the nodes that hold the rows, beside those of DataFusion.
 //!
 //! - [`exact`] and [`exact_sum`] compute whole numbers without a bit too few;
+//! - [`datetime`] has the date and time functions;
 //! - [`distance`] is between two places;
 //! - [`air_quality`] and [`nowcast`] say what concentrations mean;
 //! - [`moving`] adds up over windows that move;
@@ -11,6 +12,7 @@
 
 pub mod air_quality;
 pub mod canonical;
+pub mod datetime;
 pub mod distance;
 pub mod exact;
 pub mod exact_sum;

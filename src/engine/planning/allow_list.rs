@@ -9,7 +9,7 @@ use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 
 use super::sql;
 use crate::engine::functions::text_sizes::GROWING;
-use crate::engine::functions::{air_quality, distance, nowcast};
+use crate::engine::functions::{air_quality, datetime, distance, nowcast};
 
 /// DataFusion's functions that give no more than their arguments have, or a few bytes. Those that give more are let in
 /// with a bound ([`GROWING`]) or not at all.
@@ -32,7 +32,7 @@ const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row
 
 /// The functions of a row that we add to DataFusion's.
 pub fn own_scalars() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    sql::functions().chain([distance::function()]).chain(air_quality::functions())
+    sql::functions().chain([distance::function()]).chain(air_quality::functions()).chain(datetime::functions())
 }
 
 /// The names of all others that are let in.

@@ -32,6 +32,7 @@ use arrow::datatypes::SchemaRef;
 use super::leaf::OverlayScanExec;
 use super::row_count::RowCountExec;
 use super::sql_policy;
+use super::time_ranges::as_ranges;
 use crate::api::request::RangeFilter;
 use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext};
@@ -40,6 +41,7 @@ use crate::engine::planning::sql::analysis;
 use crate::engine::range_predicate::RangePredicate;
 use crate::engine::wire_predicate::WirePredicate;
 use crate::routing::DatasetId;
+use crate::time_zone::TimeZone;
 
 /// What is recognised of a question.
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl ShortPlanner {
         dataset: DatasetId,
         filter: &RangeFilter,
         partitions: &[PinnedPartition],
+        zone: TimeZone,
     ) -> Option<ShortAsk> {
         let mut columns = Vec::new();
         for name in &filter.columns {
@@ -156,7 +159,7 @@ impl ShortPlanner {
         if columns.is_empty() {
             columns.extend(0..self.schema.fields().len());
         }
-        Some(ShortAsk { dataset, want: Want::Columns(columns), condition: filter.to_expr(partitions) })
+        Some(ShortAsk { dataset, want: Want::Columns(columns), condition: filter.to_expr(partitions, zone).ok()? })
     }
 
     /// The plan; nothing is sent yet.
@@ -166,11 +169,12 @@ impl ShortPlanner {
         context: &Arc<QueryContext>,
         state: &SessionState,
         limit: Option<u64>,
+        zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
         let (predicate, conjunction) = match &ask.condition {
             None => (None, RangePredicate::default()),
             Some(condition) => {
-                let predicate = self.to_physical(condition, state)?;
+                let predicate = self.to_physical(condition, state, zone)?;
                 let conjunction = RangePredicate::of(&predicate, &self.schema)?;
                 (Some(predicate), conjunction)
             }
@@ -228,7 +232,7 @@ impl ShortPlanner {
     }
 
     /// The condition over the table's own columns, with constants of the columns' types.
-    fn to_physical(&self, condition: &Expr, state: &SessionState) -> Option<Arc<dyn PhysicalExpr>> {
+    fn to_physical(&self, condition: &Expr, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
         // Simplifying computes what is constant, so nothing is let in here that could be long in the computing.
         let mut is_plain = true;
         let walk = condition.apply(|expr| {
@@ -247,8 +251,8 @@ impl ShortPlanner {
             .build();
         let simplifier = ExprSimplifier::new(context);
         let coerce = |expr| simplifier.coerce(expr, &self.df_schema);
-        let typed = analysis::rewrite_expression(condition.clone(), &self.df_schema, coerce).ok()?;
-        let simple = simplifier.simplify(typed).ok()?;
+        let typed = analysis::rewrite_expression(condition.clone(), &self.df_schema, zone, coerce).ok()?;
+        let simple = as_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
         let planning = PhysicalPlanningContext::default();
         create_physical_expr(&simple, &self.df_schema, &ExecutionProps::new(), &planning).ok()
     }

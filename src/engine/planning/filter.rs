@@ -1,16 +1,21 @@
 //! The filter query of the earlier systems: a parameter, a range, dates, a box, columns.
 
-use datafusion::functions::datetime::expr_fn::date_part;
+use datafusion::common::Result;
 use datafusion::functions::string::expr_fn::{btrim, contains, lower};
 use datafusion::logical_expr::{Expr, col, lit};
 use datafusion::scalar::ScalarValue;
+use overlay_ingest::Date;
 
 use crate::api::request::RangeFilter;
 use crate::engine::exchange::leaf_reader::PinnedPartition;
+use crate::engine::functions::datetime::calendar::SECOND;
+use crate::engine::functions::datetime::call;
+use crate::engine::functions::datetime::zone_rules::ZoneRules;
+use crate::time_zone::TimeZone;
 
 impl RangeFilter {
-    /// The conditions as one expression, or `None` when every row matches.
-    pub fn to_expr(&self, partitions: &[PinnedPartition]) -> Option<Expr> {
+    /// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
+    pub fn to_expr(&self, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
         let mut conditions = Vec::new();
         if let Some(parameter) = &self.parameter {
             conditions.push(same_parameter(parameter, partitions));
@@ -22,9 +27,12 @@ impl RangeFilter {
             conditions.push(col("concentration").lt_eq(lit(max)));
         }
         if let Some(dates) = self.dates {
-            let second = |seconds| lit(ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())));
-            conditions.push(col("utc").gt_eq(second(dates.from.unix_seconds())));
-            conditions.push(col("utc").lt(second(dates.to.next().unix_seconds())));
+            let start_of = |date: Date| {
+                let seconds = ZoneRules::from(zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;
+                lit(ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())))
+            };
+            conditions.push(col("utc").gt_eq(start_of(dates.from)));
+            conditions.push(col("utc").lt(start_of(dates.to.next())));
         }
         if let Some(bbox) = self.bbox {
             conditions.push(col("latitude").between(lit(bbox.south), lit(bbox.north)));
@@ -42,12 +50,13 @@ impl RangeFilter {
             conditions.push(contains(lower(col("site_name")), lit(part.to_lowercase())));
         }
         if let Some(hour) = self.hour {
-            conditions.push(date_part(lit("hour"), col("utc")).eq(lit(i32::from(hour))));
+            conditions
+                .push(call("date_part", vec![lit("hour"), col("utc"), lit(zone.name())])?.eq(lit(f64::from(hour))));
         }
         if let Some(min) = self.aqi_min {
             conditions.push(col("aqi").gt_eq(lit(min)));
         }
-        conditions.into_iter().reduce(Expr::and)
+        Ok(conditions.into_iter().reduce(Expr::and))
     }
 }
 

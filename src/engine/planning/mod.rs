@@ -14,8 +14,8 @@
 //! - [`fixed_order`] gives answers that are read in parts one order.
 //! - [`column_names`] are for columns that nobody named.
 //! - [`compared_texts`] is for saying why an answer is empty.
-//! - [`information_schema`] describes the tables, and [`hours`] is a table of hours.
-//! - [`memoised_functions`] computes once for each value what it need not compute for each row.
+//! - [`information_schema`] describes the tables.
+//! - [`time_ranges`] lets filters on local days prune partitions; [`output_types`] labels results with the time zone.
 
 pub mod aggregate_merge;
 pub mod aggregate_pushdown;
@@ -28,11 +28,10 @@ pub mod fast_path;
 pub mod filter;
 pub mod fixed_order;
 pub mod hash_window;
-pub mod hours;
 pub mod information_schema;
 pub mod leaf;
 pub mod listed_texts;
-pub mod memoised_functions;
+pub mod output_types;
 pub mod plan_cache;
 pub mod query_plan;
 pub mod query_tables;
@@ -45,4 +44,5 @@ pub mod sql_policy;
 pub mod sql_refusal;
 pub mod table;
 pub mod text_views;
+pub mod time_ranges;
 pub mod top_pushdown;

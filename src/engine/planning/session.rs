@@ -36,7 +36,7 @@ use super::exchange_strategy::{ExchangeStrategy, TreeExchange};
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
 use super::hash_window::HashWindows;
-use super::memoised_functions::{ExtractByDistinct, by_distinct};
+use super::output_types::{in_time_zone, with_integer_fields};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
@@ -44,7 +44,7 @@ use super::sql_error::{StatementFault, no_table};
 use super::sql_policy;
 use super::sql_refusal::SqlRefusal;
 use super::text_views::{with_dictionaries, with_views};
-use super::{allow_list, column_names, hours, information_schema};
+use super::{allow_list, column_names, information_schema};
 use crate::api::request::{Ask, CATALOG, RangeFilter, SCHEMA};
 use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{PinnedTable, QueryContext};
@@ -56,11 +56,12 @@ use crate::engine::planning::sql::bounded_rules::{bounded_rules, while_wanted};
 use crate::engine::planning::sql::fewer_claims::FewerClaims;
 use crate::engine::planning::sql::percentile::with_exact_percentile;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
-use crate::engine::planning::sql::times::FineTimes;
+use crate::engine::planning::sql::times::TimePlanner;
 use crate::engine::planning::sql::{analysis, labels};
 use crate::engine::storage::cache_figures::CacheFigures;
 use crate::routing::DatasetId;
 use crate::scheduling::metered_memory::metered;
+use crate::time_zone::TimeZone;
 
 /// Fewer rows than this out of all leaves are not worth dividing among threads: handing them over and bringing the
 /// parts together takes as long as what is done with them.
@@ -213,13 +214,14 @@ impl Engine {
             Ask::Range(_) => None,
             Ask::Sql(sql) => Some(sql_policy::parse(sql, self.short.schema())?),
         };
-        let short = self.plan_short(context, ask, statement.as_ref(), limit).filter(|_| !wanted.fixed_order);
+        let short = self.plan_short(context, ask, statement.as_ref(), wanted).filter(|_| !wanted.fixed_order);
         let is_short = short.is_some();
         let PhysicalPlan { plan, task, is_repeatable } = match short {
             // The short way takes columns and literals, and no function.
             Some(plan) => PhysicalPlan { plan, task: Arc::clone(&self.task), is_repeatable: true },
             None => self.plan_long(context, ask, statement, wanted).await?,
         };
+        let plan = in_time_zone(plan, wanted.time_zone)?;
         let (mut rows_estimate, mut partitions) = (None, Vec::new());
         register_leaves(&plan, context, MayStop::default(), &mut |leaf| {
             rows_estimate = leaf.rows_estimate();
@@ -241,7 +243,7 @@ impl Engine {
         context: &Arc<QueryContext>,
         ask: &Ask,
         statement: Option<&Statement>,
-        limit: Option<u64>,
+        RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Option<Arc<dyn ExecutionPlan>> {
         // The reference goes the long way, and so does a table with other columns, which only tests have.
         if context.scan_path == ScanPath::Reference || &context.relay.schema != self.short.schema() {
@@ -250,11 +252,11 @@ impl Engine {
         let short = match (ask, statement) {
             (Ask::Range(filter), _) => {
                 let dataset = dataset_of(filter, &context.tables).ok()?;
-                self.short.read_range(dataset, filter, &dataset.of(&context.tables)?.partitions)?
+                self.short.read_range(dataset, filter, &dataset.of(&context.tables)?.partitions, time_zone)?
             }
             (Ask::Sql(_), statement) => self.short.read_sql(statement?, &self.state)?,
         };
-        self.short.plan(&short, context, &self.state, limit)
+        self.short.plan(&short, context, &self.state, limit, time_zone)
     }
 
     /// Through all of DataFusion's planner. SQL that it refuses is planned again, in another spelling.
@@ -306,6 +308,7 @@ impl Engine {
     ) -> Result<PhysicalPlan, PlanError> {
         let tables = QueryTables::try_new(context)?;
         let mut state = self.session(&tables, spelling)?;
+        state.config_mut().options_mut().execution.time_zone = Some(wanted.time_zone.name().to_owned());
         let asked = match ask {
             Ask::Sql(sql) => Some(PlanKey { sql: sql.clone(), wanted }),
             Ask::Range(_) => None,
@@ -315,7 +318,9 @@ impl Engine {
             Some(kept) => (kept, None),
             None => {
                 let logical = match (ask, statement) {
-                    (Ask::Range(filter), _) => plan_range(&tables, dataset_of(filter, &context.tables)?, filter)?,
+                    (Ask::Range(filter), _) => {
+                        plan_range(&tables, dataset_of(filter, &context.tables)?, filter, wanted.time_zone)?
+                    }
                     (Ask::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
                     (Ask::Sql(_), None) => return Err(PlanError::Failed("a statement was not parsed".to_owned())),
                 };
@@ -409,7 +414,7 @@ async fn plan_sql(
     let only_reads = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     only_reads.verify_plan(&logical)?;
     sql_policy::check_plan(&logical)?;
-    Ok(logical)
+    Ok(with_integer_fields(logical)?)
 }
 
 /// The data set that is asked.
@@ -422,12 +427,17 @@ fn dataset_of(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId,
     })
 }
 
-fn plan_range(tables: &QueryTables, dataset: DatasetId, filter: &RangeFilter) -> Result<LogicalPlan, PlanError> {
+fn plan_range(
+    tables: &QueryTables,
+    dataset: DatasetId,
+    filter: &RangeFilter,
+    zone: TimeZone,
+) -> Result<LogicalPlan, PlanError> {
     let missing = || PlanError::Failed("a data set has no table".to_owned());
     let asked = tables.of(dataset).ok_or_else(missing)?;
     let schema = asked.table.schema();
     let mut builder = LogicalPlanBuilder::scan(&*asked.name, asked.source(), None)?;
-    if let Some(condition) = filter.to_expr(asked.table.partitions()) {
+    if let Some(condition) = filter.to_expr(asked.table.partitions(), zone)? {
         builder = builder.filter(condition)?;
     }
     if !filter.columns.is_empty() {
@@ -476,6 +486,8 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .with_default_catalog_and_schema(CATALOG, SCHEMA);
     let options = config.options_mut();
     options.execution.enable_recursive_ctes = false;
+    // Functions that are registered with this setting return instants. Each query then sets its own zone.
+    options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
     // What is never NULL to the logical plan may be NULL to the physical one, as CASE and coalesce are; GROUP BY and
     // DISTINCT would fail over the difference.
     options.execution.skip_physical_aggregate_schema_check = true;
@@ -494,17 +506,17 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .with_runtime_env(runtime)
         .with_default_features()
         .with_physical_optimizer_rules(exchange.rules(rules.collect()));
-    // Table functions make rows out of nothing (generate_series, range); ours has a bound.
-    *state.table_functions() = Some([hours::function()].into());
+    // Table functions make rows out of nothing without a bound; see `sql::table_functions` for ours.
+    *state.table_functions() = None;
     state.window_functions().get_or_insert_default().push(nowcast::function());
-    let mut functions = by_distinct(text_sizes::bounded(state.scalar_functions().take().unwrap_or_default()));
+    let mut functions = text_sizes::bounded(state.scalar_functions().take().unwrap_or_default());
     // The first planner that knows what to do does it.
-    let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(IntervalProducts), Arc::new(FineTimes)];
-    planners.extend(ExtractByDistinct::of(&functions).map(|extract| Arc::new(extract) as _));
+    let planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(IntervalProducts), Arc::new(TimePlanner)];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
     functions.extend(allow_list::own_scalars());
     let aggregates = with_exact_percentile(state.aggregate_functions().take().unwrap_or_default());
     state
+        .with_type_planner(Arc::new(TimePlanner))
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)
         .with_analyzer_rules(analysis::rules())

@@ -12,8 +12,9 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::api::request::{CATALOG, SCHEMA};
 use crate::engine::functions::nowcast;
+use crate::engine::planning::allow_list;
 use crate::engine::planning::information_schema::DESCRIPTIONS;
-use crate::engine::planning::{allow_list, hours};
+use crate::engine::planning::sql::table_functions;
 use crate::suggestion::{closest, suggestion};
 
 /// As much of a line is shown; a statement may be one line of many pages.
@@ -50,7 +51,10 @@ impl StatementFault {
             return fault(said.to_owned(), between(text, "Function '", "'").unwrap_or_default());
         }
         if let Some(name) = between(text, "table function '", "' not found") {
-            return fault(format!("no function {name} that gives a table; {}", suggestion(name, &[hours::NAME])), name);
+            return fault(
+                format!("no function {name} that gives a table; {}", suggestion(name, &table_functions::NAMES)),
+                name,
+            );
         }
         if let Some(name) = between(text, &format!("table '{CATALOG}."), "' not found") {
             let schemas = [SCHEMA, DESCRIPTIONS].into_iter();
@@ -60,9 +64,6 @@ impl StatementFault {
             return fault(no_table(name, &known), name);
         }
         if let Some(name) = between(text, "Invalid function '", "'") {
-            if name == hours::NAME {
-                return fault(format!("{name} is a table: write FROM {name}(…)"), name);
-            }
             let of_windows = all_default_window_functions();
             if name == nowcast::NAME || of_windows.iter().any(|function| function.name() == name) {
                 return fault(format!("{name} is over a window: write {name}(…) OVER (…)"), name);

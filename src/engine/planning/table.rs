@@ -19,6 +19,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::estimate::{LeafRequest, rows_expected};
 use super::leaf::OverlayScanExec;
 use super::listed_texts::as_list;
+use super::time_ranges::as_ranges;
 use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
 use crate::engine::message::{ScanPath, ZoneScan};
 use crate::engine::range_predicate::RangePredicate;
@@ -87,8 +88,12 @@ impl OverlayTable {
 
     fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
         // The optimizer asks with names such as `observations.utc`; the table's own schema knows `utc`.
-        let filter = &unnormalize_col(filter.clone());
+        let filter = &self.with_time_ranges(unnormalize_col(filter.clone()))?;
         create_physical_expr(filter, &self.df_schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())
+    }
+
+    fn with_time_ranges(&self, filter: Expr) -> Result<Expr> {
+        if self.context.scan_path == ScanPath::Reference { Ok(filter) } else { as_ranges(filter, &self.df_schema) }
     }
 
     fn survives_the_wire(&self, filter: &Expr) -> bool {
@@ -167,7 +172,7 @@ impl TableProvider for OverlayTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let filters = filters
             .iter()
-            .map(|filter| state.create_physical_expr(filter.clone(), &self.df_schema))
+            .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
             .collect::<Result<Vec<_>>>()?;
         let predicate = conjunction_opt(filters.iter().map(|filter| {
             let list = as_list(filter, &self.pinned.partitions, &self.schema);

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, plan_datafusion_err};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -17,10 +17,12 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
 use super::{
-    constants, copies, in_lists, in_subqueries, integers, intervals, joined_using, limits, moving_windows, nowcasts,
-    outer_types, rounded_casts, running, texts, times, totals, truths, windows, zeros,
+    common_types, constants, copies, in_lists, in_subqueries, integers, intervals, joined_using, limits,
+    moving_windows, nowcasts, outer_types, range_frames, rounded_casts, running, session_time, texts, times, totals,
+    truths, windows, zeros,
 };
 use crate::engine::functions::text_sizes;
+use crate::time_zone::TimeZone;
 
 /// The rule of DataFusion's that gives operands their types.
 const TYPES: &str = "type_coercion";
@@ -34,12 +36,20 @@ type RewriteNode = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 /// Before operands have one type.
 const BEFORE_TYPES: RewritePass = RewritePass {
     name: "meant_before_types",
-    nodes_first: &[joined_using::forget, copies::rewrite, totals::rewrite, limits::rewrite, in_subqueries::rewrite],
+    nodes_first: &[
+        joined_using::forget,
+        common_types::rewrite_node,
+        copies::rewrite,
+        totals::rewrite,
+        limits::rewrite,
+        in_subqueries::rewrite,
+    ],
     outer_first: &[in_lists::rewrite, truths::rewrite],
-    inner_first: &[times::rewrite, intervals::rewrite_windows],
+    inner_first: &[common_types::rewrite, range_frames::check_units, intervals::rewrite_windows],
     // It puts other nodes in the place of one, whose expressions must have been looked at before.
     nodes_last: &[running::rewrite],
     changes_types: false,
+    applies_time_zone: false,
 };
 /// What depends on the types of operands, and may give them others.
 const BY_TYPES: RewritePass = RewritePass {
@@ -56,6 +66,7 @@ const BY_TYPES: RewritePass = RewritePass {
     ],
     nodes_last: &[],
     changes_types: true,
+    applies_time_zone: false,
 };
 /// What depends on how values are compared.
 const AFTER_TYPES: RewritePass = RewritePass {
@@ -68,11 +79,11 @@ const AFTER_TYPES: RewritePass = RewritePass {
         constants::to_the_right,
         constants::rewrite,
         times::hide_days,
-        times::keep_parts_of_seconds,
         in_subqueries::name_value,
     ],
     nodes_last: &[intervals::rewrite_keys, windows::regroup],
     changes_types: false,
+    applies_time_zone: true,
 };
 
 /// All rules of the analyzer, DataFusion's and these.
@@ -93,11 +104,16 @@ pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
 }
 
 /// An expression over one table, rewritten by all rules in their order; `coerce` gives operands their types.
-pub fn rewrite_expression(expr: Expr, schema: &DFSchema, coerce: impl Fn(Expr) -> Result<Expr>) -> Result<Expr> {
-    let typed = coerce(BEFORE_TYPES.rewrite(expr, schema)?.data)?;
-    let by_types = BY_TYPES.rewrite(typed, schema)?;
+pub fn rewrite_expression(
+    expr: Expr,
+    schema: &DFSchema,
+    zone: TimeZone,
+    coerce: impl Fn(Expr) -> Result<Expr>,
+) -> Result<Expr> {
+    let typed = coerce(BEFORE_TYPES.rewrite(expr, schema, zone)?.data)?;
+    let by_types = BY_TYPES.rewrite(typed, schema, zone)?;
     let typed = if by_types.transformed { coerce(by_types.data)? } else { by_types.data };
-    Ok(AFTER_TYPES.rewrite(typed, schema)?.data)
+    Ok(AFTER_TYPES.rewrite(typed, schema, zone)?.data)
 }
 
 /// What is done in one walk over a plan, because planning is most of what a small query takes.
@@ -111,33 +127,48 @@ struct RewritePass {
     nodes_last: &'static [RewriteNode],
     /// Whether what stands around a rewritten expression has to be typed once more.
     changes_types: bool,
+    /// Whether [`session_time`] runs, ahead of `inner_first`.
+    applies_time_zone: bool,
 }
 
 impl RewritePass {
-    fn rewrite(&self, expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    fn rewrite(&self, expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transformed<Expr>> {
         if matches!(expr, Expr::Column(_)) {
             return Ok(Transformed::no(expr));
         }
         expr.transform_down_up(
             |expr| one_after_the_other(expr, self.outer_first, |rewrite, expr| rewrite(expr, columns)),
-            |expr| one_after_the_other(expr, self.inner_first, |rewrite, expr| rewrite(expr, columns)),
+            |expr| {
+                let zoned = match self.applies_time_zone {
+                    true => session_time::rewrite(expr, columns, zone)?,
+                    false => Transformed::no(expr),
+                };
+                zoned.transform_data(|expr| {
+                    one_after_the_other(expr, self.inner_first, |rewrite, expr| rewrite(expr, columns))
+                })
+            },
         )
     }
 
     /// The expressions of one node; names of output columns stay.
-    fn rewrite_expressions(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    fn rewrite_expressions(&self, plan: LogicalPlan, zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
         let columns = columns_of(&plan)?;
         let names = NamePreserver::new(&plan);
-        plan.map_expressions(|expr| {
+        let mut rewrite = |expr: Expr| {
             if matches!(expr, Expr::Column(_)) {
                 return Ok(Transformed::no(expr));
             }
             let name = names.save(&expr);
-            let rewritten = self.rewrite(expr, &columns)?;
+            let rewritten = self.rewrite(expr, &columns, zone)?;
             Ok(match rewritten.transformed {
                 true => rewritten.update_data(|expr| name.restore(expr)),
                 false => rewritten,
             })
+        };
+        plan.map_expressions(|expr| match expr {
+            // Each key of a grouping set is a column with a name of its own.
+            Expr::GroupingSet(_) => expr.map_children(&mut rewrite),
+            _ => rewrite(expr),
         })
     }
 }
@@ -150,11 +181,13 @@ impl fmt::Debug for RewritePass {
 
 impl AnalyzerRule for RewritePass {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let zone = options.execution.time_zone.as_deref().map_or(Ok(TimeZone::UTC), str::parse);
+        let zone = zone.map_err(|error| plan_datafusion_err!("{error}"))?;
         let mut is_changed = false;
         let rewritten = plan.transform_up_with_subqueries(|plan| {
             let by = |rewrite: &RewriteNode, plan| rewrite(plan);
             let first = one_after_the_other(plan, self.nodes_first, by)?;
-            let inner = self.rewrite_expressions(first.data)?;
+            let inner = self.rewrite_expressions(first.data, zone)?;
             let last = one_after_the_other(inner.data, self.nodes_last, by)?;
             // What gave a column another type may as well be DataFusion's own rule.
             let columns = columns_of(&last.data)?;

@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::ast::{
     Statement, TableAlias, TableFactor, Visit, Visitor,
 };
 
+use crate::engine::functions::datetime;
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
 /// Refuses a statement that has such a clause anywhere.
@@ -29,7 +30,8 @@ struct Unread;
 /// Whether a function computes one value from others, and collects none.
 fn is_of_values(name: &ObjectName) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
-        let functions = SessionStateDefaults::default_scalar_functions();
+        let mut functions = SessionStateDefaults::default_scalar_functions();
+        functions.extend(datetime::functions());
         let named = functions
             .iter()
             .flat_map(|function| std::iter::once(function.name().to_owned()).chain(function.aliases().iter().cloned()));

@@ -1,13 +1,13 @@
 //! `CAST(x AS T) = constant`, without the conclusion that `x` is constant.
 //!
 //! DataFusion 55 draws it, and then leaves out a sort by `x` (datafusion#25523): `WHERE utc::date = '2020-09-01' ORDER
-//! BY utc` comes in any order. A day of a time is written as the range of times that it is, which bounds can decide as
-//! well; any other cast that makes different values equal is hidden. Where it keeps them apart the conclusion holds.
+//! BY utc` comes in any order. A cast that makes different values equal is hidden from the optimizer. Where it keeps them
+//! apart the conclusion holds.
 
-use arrow::datatypes::{DataType, IntervalMonthDayNano};
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, TryCast, cast, lit};
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, TryCast};
 
 use crate::engine::functions::opaque::opaque;
 
@@ -40,15 +40,6 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     if keeps_apart(&value, columns)? {
         return Ok(Transformed::no(Expr::BinaryExpr(BinaryExpr::new(Box::new(value), op, Box::new(constant)))));
     }
-    // What a subquery gives is not asked for twice.
-    let is_simple = op == Operator::Eq && !constant.exists(|part| Ok(matches!(part, Expr::ScalarSubquery(_))))?;
-    if let Some(time) = time_of_day(&value, columns)?.filter(|_| is_simple) {
-        let time_type = time.get_type(columns)?;
-        let day = lit(ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(0, 1, 0))));
-        let start = cast(constant, time_type);
-        let end = start.clone() + day;
-        return Ok(Transformed::yes(time.clone().gt_eq(start).and(time.lt(end))));
-    }
     let hidden = BinaryExpr::new(Box::new(opaque(value, [])), op, Box::new(constant));
     Ok(Transformed::yes(Expr::BinaryExpr(hidden)))
 }
@@ -70,14 +61,4 @@ fn keeps_apart(expr: &Expr, columns: &DFSchema) -> Result<bool> {
         (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) => from <= to,
         _ => false,
     })
-}
-
-/// The time whose UTC day this is.
-fn time_of_day(expr: &Expr, columns: &DFSchema) -> Result<Option<Expr>> {
-    let Expr::Cast(day) = expr else { return Ok(None) };
-    let is_utc = match day.expr.get_type(columns)? {
-        DataType::Timestamp(_, zone) => zone.is_none_or(|zone| matches!(&*zone, "UTC" | "+00:00")),
-        _ => false,
-    };
-    Ok((is_utc && *day.field.data_type() == DataType::Date32).then(|| day.expr.as_ref().clone()))
 }

@@ -10,18 +10,20 @@
 //! - [`decimal_literals`] adds numbers of the statement, [`row_values`] compares rows of values;
 //! - [`named_windows`] are written out where they are used;
 //! - [`similar_to`], [`like_escape`] and [`joined_using`], which asks [`names`], write out what they mean;
+//! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
 //! - [`labels`] tells casts apart.
 //!
 //! On the plan:
 //! - [`integers`] computes exactly, with [`exact`] and [`exact_sum`];
-//! - [`times`] reads texts as times and adds hours to dates, [`interval_times`] multiplies intervals;
+//! - [`times`] and [`common_types`] choose PostgreSQL's types, [`session_time`] applies the session time zone,
+//!   [`range_frames`] checks distances between times, and [`interval_times`] multiplies intervals;
 //! - [`texts`] spells out what must not be a dictionary;
 //! - [`in_lists`], [`zeros`] and [`intervals`] make equal what is equal, with [`canonical`];
 //! - [`in_subqueries`] and [`truths`] see to NULL, [`totals`] to subqueries that always have a row;
 //! - [`constants`], [`limits`] and [`running`] keep conclusions back that do not hold, with [`opaque`];
 //! - [`outer_types`] tells subqueries of types that changed;
 //! - [`windows`] puts together those that are sorted alike;
-//! - [`nowcasts`] tells a window function what its window names, and [`table_functions`] have names like tables;
+//! - [`nowcasts`] tells a window function what its window names;
 //! - [`copies`] counts rows in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates with all digits, [`moving_windows`] add without a rest, [`rounded_casts`] round.
 //!
@@ -34,6 +36,7 @@
 pub mod analysis;
 pub mod bounded_rules;
 pub mod clauses;
+pub mod common_types;
 pub mod constants;
 pub mod copies;
 pub mod decimal_literals;
@@ -55,14 +58,17 @@ pub mod nowcasts;
 pub mod outer_types;
 pub mod percentile;
 pub mod precedence;
+pub mod range_frames;
 pub mod rounded_casts;
 pub mod row_values;
 pub mod running;
 pub mod semi_joins;
+pub mod session_time;
 pub mod similar_to;
 pub mod statement;
 pub mod table_functions;
 pub mod texts;
+pub mod time_syntax;
 pub mod times;
 pub mod totals;
 pub mod truths;
@@ -73,11 +79,12 @@ use std::sync::Arc;
 
 use datafusion::logical_expr::ScalarUDF;
 
-use crate::engine::functions::{canonical, exact, interval_times, opaque, text_sizes};
+use crate::engine::functions::{canonical, datetime, exact, interval_times, opaque, text_sizes};
 
 /// Functions that plans name, here and at the nodes that hold the rows.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    exact::functions().chain(canonical::functions()).chain([
+    let times = datetime::functions().filter(|function| datetime::INTERNAL.contains(&function.name()));
+    exact::functions().chain(canonical::functions()).chain(times).chain([
         labels::function(),
         text_sizes::function(),
         opaque::function(),

@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
+    Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 
 use super::names::NamedQueries;
 use super::{
     clauses, decimal_literals, joined_using, like_escape, named_windows, precedence, row_values, similar_to,
-    table_functions,
+    table_functions, time_syntax,
 };
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
@@ -59,9 +59,13 @@ impl VisitorMut for Rewriting<'_> {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
-        table_functions::rewrite(table);
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
+        table_functions::name_columns(select);
         ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
+        going_on(table_functions::rewrite(table))
     }
 
     fn pre_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<SqlRefusal> {
@@ -79,7 +83,8 @@ impl VisitorMut for Rewriting<'_> {
     /// From the inside out: what stands within parentheses is a number by then.
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRefusal> {
         decimal_literals::rewrite(expr);
-        ControlFlow::Continue(())
+        time_syntax::rewrite(expr);
+        going_on(table_functions::rewrite_call(expr))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {

@@ -1,14 +1,67 @@
-//! Functions that give a table are named like everything else: in whatever case, and as what their columns are of.
-//! DataFusion 55 looks them up to the letter, and their columns belong to nothing.
+//! `generate_series` and `hours`, which return rows.
+//!
+//! DataFusion's table functions take constants only and are evaluated before the session time zone is applied. Ours are
+//! scalar functions that return a bounded list, and a call becomes `unnest` of that list.
 
-use datafusion::sql::sqlparser::ast::{ObjectNamePart, TableAlias, TableFactor};
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Select, SelectItem, SetExpr, TableAlias, TableFactor,
+};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::Parser;
 
-/// Writes the name in lower case unless it is in quotes, and gives the table that name unless it has another.
-pub fn rewrite(table: &mut TableFactor) {
-    let TableFactor::Table { name, alias, args: Some(_), .. } = table else { return };
-    let [ObjectNamePart::Identifier(name)] = name.0.as_mut_slice() else { return };
-    if name.quote_style.is_none() {
-        name.value.make_ascii_lowercase();
+use super::function_call::call;
+use crate::engine::planning::sql_refusal::SqlRefusal;
+
+const SERIES: &str = "generate_series";
+const HOURS: &str = "hours";
+/// The functions that may stand in `FROM`.
+pub const NAMES: [&str; 2] = [SERIES, HOURS];
+
+/// Replaces a call in `FROM` by a subquery. Its arguments must have been rewritten.
+pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRefusal> {
+    let TableFactor::Table { name, alias, args: Some(args), .. } = table else { return Ok(()) };
+    let Some(name) = NAMES.into_iter().find(|known| is_called(name, known)) else { return Ok(()) };
+    let values = args.args.drain(..).map(|arg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
+        _ => Err(SqlRefusal::Syntax(format!("{name} takes no named arguments; pass them by position"))),
+    });
+    let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
+    let alias =
+        alias.take().unwrap_or(TableAlias { explicit: true, name: Ident::new(name), columns: Vec::new(), at: None });
+    // As in PostgreSQL, the column of a series has the name of its table.
+    let column = if name == HOURS { Ident::new("utc") } else { alias.name.clone() };
+    let template = Parser::new(&GenericDialect {}).try_with_sql("SELECT 1").and_then(|mut parser| parser.parse_query());
+    let mut subquery = template.map_err(|error| SqlRefusal::Syntax(error.to_string()))?;
+    if let SetExpr::Select(select) = subquery.body.as_mut() {
+        select.projection = vec![SelectItem::ExprWithAlias { expr, alias: column }];
     }
-    alias.get_or_insert_with(|| TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None });
+    *table = TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None };
+    Ok(())
+}
+
+/// Names the columns that are a series.
+pub fn name_columns(select: &mut Select) {
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr @ Expr::Function(function)) = &*item
+            && is_called(&function.name, SERIES)
+        {
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::new(SERIES) };
+        }
+    }
+}
+
+/// Rewrites a call in an expression.
+pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRefusal> {
+    match expr {
+        Expr::Function(function) if is_called(&function.name, SERIES) => *expr = call("unnest", vec![expr.clone()]),
+        Expr::Function(function) if is_called(&function.name, HOURS) => {
+            return Err(SqlRefusal::Syntax(format!("{HOURS} is a table: write FROM {HOURS}(…)")));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn is_called(name: &ObjectName, expected: &str) -> bool {
+    name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value.eq_ignore_ascii_case(expected))
 }

@@ -12,9 +12,20 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, lit};
 use super::labels;
 use crate::engine::functions::canonical::Canonical;
 
-/// Functions that give one of their arguments, or a value of a column, and compute none.
-const PASSING_ON: [&str; 10] =
-    ["coalesce", "nullif", "nvl", "nvl2", "greatest", "least", "abs", "opaque", "positive_zero", labels::NAME];
+/// Functions that return no negative zero unless they are given one.
+const PASSING_ON: [&str; 11] = [
+    "coalesce",
+    "date_part",
+    "nullif",
+    "nvl",
+    "nvl2",
+    "greatest",
+    "least",
+    "abs",
+    "opaque",
+    "positive_zero",
+    labels::NAME,
+];
 /// Aggregates to whose result the sign of a zero makes no difference.
 const SUMMING: [&str; 3] = ["sum", "avg", "count"];
 

@@ -1,0 +1,230 @@
+//! Calendar arithmetic with PostgreSQL's definitions (manual, section 9.9).
+//!
+//! All times are microseconds since 1970-01-01 00:00. A wall-clock time is handled as an instant in [`ZoneRules::UTC`].
+
+use std::str::FromStr;
+
+use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime};
+use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err, plan_err};
+
+use super::zone_rules::ZoneRules;
+
+pub const SECOND: i64 = 1_000_000;
+pub const MINUTE: i64 = 60 * SECOND;
+pub const HOUR: i64 = 60 * MINUTE;
+pub const DAY: i64 = 24 * HOUR;
+/// About 100,000 years from 1970. Adding two times in this range cannot overflow.
+const TIME_MAX: i64 = 36_500_000 * DAY;
+const JULIAN_DAY_OF_1970: f64 = 2_440_588.0;
+
+/// An interval. The length of a month or of a day depends on the time to which it is added.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CalendarInterval {
+    pub months: i32,
+    pub days: i32,
+    pub micros: i64,
+}
+
+/// What `extract` returns or `date_trunc` truncates to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeField {
+    /// A unit of this many microseconds, at most an hour.
+    Clock(i64),
+    Day,
+    Week,
+    Month,
+    Quarter,
+    Year,
+    Decade,
+    Century,
+    Millennium,
+    DayOfWeek,
+    IsoDayOfWeek,
+    DayOfYear,
+    IsoYear,
+    Epoch,
+    Julian,
+    Offset,
+    OffsetHour,
+    OffsetMinute,
+}
+
+impl FromStr for TimeField {
+    type Err = DataFusionError;
+
+    fn from_str(name: &str) -> Result<TimeField> {
+        Ok(match name.trim_matches(['\'', '"']).to_ascii_lowercase().as_str() {
+            "microsecond" | "microseconds" | "us" => TimeField::Clock(1),
+            "millisecond" | "milliseconds" | "ms" => TimeField::Clock(1000),
+            "second" | "seconds" | "sec" | "s" => TimeField::Clock(SECOND),
+            "minute" | "minutes" | "min" | "m" => TimeField::Clock(MINUTE),
+            "hour" | "hours" | "h" => TimeField::Clock(HOUR),
+            "day" | "days" | "d" | "dayofmonth" => TimeField::Day,
+            "week" | "weeks" | "w" | "weekofyear" => TimeField::Week,
+            "month" | "months" | "mon" => TimeField::Month,
+            "quarter" | "qtr" => TimeField::Quarter,
+            "year" | "years" | "y" => TimeField::Year,
+            "decade" | "decades" => TimeField::Decade,
+            "century" | "centuries" => TimeField::Century,
+            "millennium" | "millennia" => TimeField::Millennium,
+            "dow" | "dayofweek" | "weekday" => TimeField::DayOfWeek,
+            "isodow" => TimeField::IsoDayOfWeek,
+            "doy" | "dayofyear" => TimeField::DayOfYear,
+            "isoyear" => TimeField::IsoYear,
+            "epoch" => TimeField::Epoch,
+            "julian" => TimeField::Julian,
+            "timezone" => TimeField::Offset,
+            "timezone_hour" => TimeField::OffsetHour,
+            "timezone_minute" => TimeField::OffsetMinute,
+            _ => return plan_err!("unknown date field {name:?}; use hour, day, week, month, year, dow, doy or epoch"),
+        })
+    }
+}
+
+impl TimeField {
+    /// Returns whether the field never has a fraction.
+    pub fn is_integral(self) -> bool {
+        !matches!(self, TimeField::Clock(1000 | SECOND) | TimeField::Epoch | TimeField::Julian)
+    }
+
+    /// Returns whether the field depends on the UTC offset, and not only on the wall-clock time.
+    pub fn needs_offset(self) -> bool {
+        matches!(self, TimeField::Epoch | TimeField::Offset | TimeField::OffsetHour | TimeField::OffsetMinute)
+    }
+
+    /// Returns the field of an instant in a zone.
+    pub fn of_time(self, instant: i64, zone: ZoneRules) -> Result<f64> {
+        let offset = zone.offset_at(instant);
+        let local = instant + offset;
+        let date = civil(local)?.date();
+        let number: i64 = match self {
+            TimeField::Clock(unit) => return Ok(clock_field(local.rem_euclid(DAY), unit)),
+            TimeField::Epoch => return Ok(instant as f64 / SECOND as f64),
+            TimeField::Julian => return Ok(JULIAN_DAY_OF_1970 + local as f64 / DAY as f64),
+            TimeField::Day => date.day().into(),
+            TimeField::Week => date.iso_week().week().into(),
+            TimeField::Month => date.month().into(),
+            TimeField::Quarter => (date.month0() / 3 + 1).into(),
+            TimeField::Year => date.year().into(),
+            TimeField::Decade => date.year().div_euclid(10).into(),
+            TimeField::Century => (date.year() + 99).div_euclid(100).into(),
+            TimeField::Millennium => (date.year() + 999).div_euclid(1000).into(),
+            TimeField::DayOfWeek => date.weekday().num_days_from_sunday().into(),
+            TimeField::IsoDayOfWeek => date.weekday().number_from_monday().into(),
+            TimeField::DayOfYear => date.ordinal().into(),
+            TimeField::IsoYear => date.iso_week().year().into(),
+            TimeField::Offset => offset / SECOND,
+            TimeField::OffsetHour => offset / HOUR,
+            TimeField::OffsetMinute => offset % HOUR / MINUTE,
+        };
+        Ok(number as f64)
+    }
+
+    /// Returns the field of an interval. For `epoch`, a year has 365.25 days and a month 30.
+    pub fn of_interval(self, CalendarInterval { months, days, micros }: CalendarInterval) -> Result<f64> {
+        let (years, months) = (months / 12, months % 12);
+        Ok(match self {
+            TimeField::Clock(unit) => clock_field(micros, unit),
+            TimeField::Day => days.into(),
+            TimeField::Month => months.into(),
+            TimeField::Quarter => (months / 3 + 1).into(),
+            TimeField::Year => years.into(),
+            TimeField::Decade => (years / 10).into(),
+            TimeField::Century => (years / 100).into(),
+            TimeField::Millennium => (years / 1000).into(),
+            TimeField::Epoch => {
+                let days = f64::from(years) * 365.25 + f64::from(months) * 30.0 + f64::from(days);
+                days * 86_400.0 + micros as f64 / SECOND as f64
+            }
+            _ => return exec_err!("an interval has no such field; use day, hour, minute, second or epoch"),
+        })
+    }
+
+    /// Truncates an instant in a zone. Units below a day keep its offset, so a repeated hour remains two hours.
+    pub fn truncate(self, instant: i64, zone: ZoneRules) -> Result<i64> {
+        let local = zone.to_local(instant);
+        let date = civil(local)?.date();
+        let first_of = |year, month| NaiveDate::from_ymd_opt(year, month, 1);
+        let start = match self {
+            TimeField::Clock(unit) => return Ok(instant - local.rem_euclid(unit)),
+            TimeField::Day => Some(date),
+            TimeField::Week => date.week(chrono::Weekday::Mon).checked_first_day(),
+            TimeField::Month => first_of(date.year(), date.month()),
+            TimeField::Quarter => first_of(date.year(), date.month0() / 3 * 3 + 1),
+            TimeField::Year => first_of(date.year(), 1),
+            TimeField::Decade => first_of(date.year().div_euclid(10) * 10, 1),
+            TimeField::Century => first_of((date.year() - 1).div_euclid(100) * 100 + 1, 1),
+            TimeField::Millennium => first_of((date.year() - 1).div_euclid(1000) * 1000 + 1, 1),
+            _ => return exec_err!("date_trunc takes a unit such as hour, day, week, month or year"),
+        };
+        Ok(zone.to_instant(midnight(start.ok_or_else(out_of_range)?)))
+    }
+}
+
+/// Returns the hours, the minutes, or the seconds with their fraction in `unit`.
+fn clock_field(micros: i64, unit: i64) -> f64 {
+    match unit {
+        HOUR => (micros / HOUR) as f64,
+        MINUTE => (micros % HOUR / MINUTE) as f64,
+        _ => (micros % MINUTE) as f64 / unit as f64,
+    }
+}
+
+impl CalendarInterval {
+    /// Splits a difference of two times into days and the rest, as PostgreSQL's subtraction does.
+    pub fn of_difference(micros: i64) -> CalendarInterval {
+        // 64 bits of microseconds are fewer than 2^27 days.
+        CalendarInterval { months: 0, days: (micros / DAY) as i32, micros: micros % DAY }
+    }
+
+    /// Adds months and then days to the wall clock of `zone`, and the rest to the instant.
+    pub fn add_to(self, mut instant: i64, zone: ZoneRules) -> Result<i64> {
+        if self.months != 0 {
+            let (local, months) = (civil(zone.to_local(instant))?, Months::new(self.months.unsigned_abs()));
+            let moved =
+                if self.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) };
+            instant = zone.to_instant(in_range(moved.map(|moved| moved.and_utc().timestamp_micros()))?);
+        }
+        if self.days != 0 {
+            let days = in_range(i64::from(self.days).checked_mul(DAY))?;
+            instant = zone.to_instant(in_range(Some(zone.to_local(instant) + days))?);
+        }
+        in_range(instant.checked_add(self.micros))
+    }
+
+    /// Returns the start of the bucket of this width that contains `time`. One bucket starts at `origin`, or with a
+    /// width in months at the first of its month.
+    pub fn bucket(self, time: i64, origin: i64) -> Result<i64> {
+        let width = in_range(i64::from(self.days).checked_mul(DAY))? + in_range(Some(self.micros))?;
+        match (self.months, width) {
+            (0, 1..) => in_range(time.checked_sub((time - origin).rem_euclid(width))),
+            (1.., 0) => {
+                let month_of = |time| civil(time).map(|time| time.year() * 12 + time.month0() as i32);
+                let (month, first) = (month_of(time)?, month_of(origin)?);
+                let start = month.saturating_sub((month - first).rem_euclid(self.months));
+                let date = NaiveDate::from_ymd_opt(start.div_euclid(12), start.rem_euclid(12) as u32 + 1, 1);
+                in_range(date.map(midnight))
+            }
+            _ => exec_err!("the width of a bucket must be positive, and must not mix months with shorter units"),
+        }
+    }
+}
+
+/// Converts a time to calendar fields.
+pub fn civil(time: i64) -> Result<NaiveDateTime> {
+    DateTime::from_timestamp_micros(time).map(|time| time.naive_utc()).ok_or_else(out_of_range)
+}
+
+/// Returns the time at which a date begins.
+pub fn midnight(date: NaiveDate) -> i64 {
+    NaiveDateTime::from(date).and_utc().timestamp_micros()
+}
+
+/// Checks the result of a calculation; `None` stands for an overflow.
+pub fn in_range(time: Option<i64>) -> Result<i64> {
+    time.filter(|time| (-TIME_MAX..TIME_MAX).contains(time)).ok_or_else(out_of_range)
+}
+
+fn out_of_range() -> DataFusionError {
+    exec_datafusion_err!("timestamp out of range")
+}

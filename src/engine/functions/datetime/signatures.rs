@@ -1,0 +1,225 @@
+//! Argument and result types of the date and time functions.
+//!
+//! Each function here takes the types that a call has, and returns the types to which the arguments are cast and the type
+//! of the result; `None` if the call is invalid.
+
+use arrow::datatypes::DataType::{self, Boolean, Date32, Duration, Float64, Int64, Interval, Null, Timestamp, Utf8};
+use arrow::datatypes::{IntervalUnit, TimeUnit};
+
+/// PostgreSQL's `timestamp`: a wall-clock time.
+pub const TIMESTAMP: DataType = Timestamp(TimeUnit::Microsecond, None);
+pub const INTERVAL: DataType = Interval(IntervalUnit::MonthDayNano);
+
+/// The types of the arguments, and of the result.
+pub type CallTypes = Option<(Vec<DataType>, DataType)>;
+
+/// Returns PostgreSQL's `timestamptz`: an instant. Within a plan every instant is labelled UTC.
+pub fn timestamptz() -> DataType {
+    Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+}
+
+/// Returns whether the type is a `timestamptz` of any unit.
+pub fn is_instant(data_type: &DataType) -> bool {
+    matches!(data_type, Timestamp(_, Some(_)))
+}
+
+/// Returns whether the type is a string, plain or in a dictionary.
+pub fn is_string(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::Dictionary(_, values) => values.is_string(),
+        plain => plain.is_string(),
+    }
+}
+
+/// Returns the type that holds the same kind of values in microseconds.
+pub fn in_micros(data_type: &DataType) -> DataType {
+    match data_type {
+        Timestamp(_, label) => Timestamp(TimeUnit::Microsecond, label.clone()),
+        Date32 => TIMESTAMP,
+        DataType::Time32(_) | DataType::Time64(_) => DataType::Time64(TimeUnit::Microsecond),
+        Duration(_) => Duration(TimeUnit::Microsecond),
+        other => other.clone(),
+    }
+}
+
+/// Returns the type in which PostgreSQL compares dates and timestamps: an instant if there is one, else a timestamp if
+/// there is one, else a date. `None` if there is none of the three.
+pub fn common_type<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Option<DataType> {
+    let times = types.into_iter().filter(|data_type| matches!(data_type, Timestamp(..) | Date32 | DataType::Date64));
+    times.cloned().reduce(|left, right| match (left, right) {
+        (left, right) if left == right => left,
+        (left, right) if is_instant(&left) || is_instant(&right) => timestamptz(),
+        _ => TIMESTAMP,
+    })
+}
+
+/// A timestamp keeps its type. PostgreSQL prefers `timestamptz` for dates and strings.
+fn time(data_type: &DataType) -> Option<DataType> {
+    match data_type {
+        Timestamp(..) => Some(data_type.clone()),
+        Date32 | DataType::Date64 | Null => Some(timestamptz()),
+        other => is_string(other).then(timestamptz),
+    }
+}
+
+fn instant(data_type: &DataType) -> Option<DataType> {
+    time(data_type).map(|time| if is_instant(&time) { time } else { timestamptz() })
+}
+
+/// Like [`time`], for functions that read the calendar fields of a date as they are.
+fn calendar_time(data_type: &DataType) -> Option<DataType> {
+    if matches!(data_type, Date32 | DataType::Date64) { Some(TIMESTAMP) } else { time(data_type) }
+}
+
+/// Returns the common type of two times, in microseconds.
+fn both(left: &DataType, right: &DataType) -> Option<DataType> {
+    time(left).and(time(right))?;
+    Some(if matches!(common_type([left, right]), Some(Timestamp(_, None))) { TIMESTAMP } else { timestamptz() })
+}
+
+fn string(data_type: &DataType) -> Option<DataType> {
+    (is_string(data_type) || *data_type == Null).then_some(Utf8)
+}
+
+fn interval(data_type: &DataType) -> Option<DataType> {
+    match data_type {
+        Duration(_) => Some(data_type.clone()),
+        Interval(_) => Some(INTERVAL),
+        other => string(other).map(|_| INTERVAL),
+    }
+}
+
+fn field_source(data_type: &DataType) -> Option<DataType> {
+    let is_length = matches!(data_type, Interval(_) | Duration(_) | DataType::Time32(_) | DataType::Time64(_));
+    if is_length { Some(data_type.clone()) } else { calendar_time(data_type) }
+}
+
+pub fn timezone(types: &[DataType]) -> CallTypes {
+    let [zone, value] = types else { return None };
+    let value @ Timestamp(unit, _) = time(value)? else { return None };
+    let result = Timestamp(unit, (!is_instant(&value)).then(|| "UTC".into()));
+    Some((vec![string(zone).or_else(|| interval(zone))?, value], result))
+}
+
+pub fn date_part(types: &[DataType]) -> CallTypes {
+    match types {
+        [field, value] => Some((vec![string(field)?, field_source(value)?], Float64)),
+        [field, value, zone] => Some((vec![string(field)?, instant(value)?, string(zone)?], Float64)),
+        _ => None,
+    }
+}
+
+/// `hour(value)` and its like.
+pub fn named_field(types: &[DataType]) -> CallTypes {
+    let [value] = types else { return None };
+    Some((vec![field_source(value)?], Float64))
+}
+
+pub fn date_trunc(types: &[DataType]) -> CallTypes {
+    match types {
+        [unit, value] => Some((vec![string(unit)?, time(value)?], time(value)?)),
+        [unit, value, zone] => Some((vec![string(unit)?, instant(value)?, string(zone)?], instant(value)?)),
+        _ => None,
+    }
+}
+
+pub fn date_bin(types: &[DataType]) -> CallTypes {
+    let ([width, value] | [width, value, _]) = types else { return None };
+    let result = both(value, types.last()?)?;
+    // Timestamps in seconds are computed once per distinct value.
+    let is_kept = matches!(value, Timestamp(..)) && is_instant(value) == is_instant(&result);
+    let args = [interval(width)?, if is_kept { value.clone() } else { result.clone() }, result.clone()];
+    Some((args[..types.len()].to_vec(), result))
+}
+
+pub fn time_bucket(types: &[DataType]) -> CallTypes {
+    match types {
+        [width, value, zone] if is_string(zone) => Some((vec![interval(width)?, instant(value)?, Utf8], timestamptz())),
+        [width, Date32] | [width, Date32, Date32] => {
+            Some(([interval(width)?, Date32, Date32][..types.len()].to_vec(), Date32))
+        }
+        [_, _, Interval(_) | Duration(_)] => {
+            time_bucket(&types[..2]).map(|(args, result)| ([args, vec![INTERVAL]].concat(), result))
+        }
+        _ => date_bin(types),
+    }
+}
+
+pub fn add_interval(types: &[DataType]) -> CallTypes {
+    let [value, added, _, _] = types else { return None };
+    Some((vec![instant(value)?, interval(added)?, Boolean, Utf8], instant(value)?))
+}
+
+pub fn to_timestamp(types: &[DataType]) -> CallTypes {
+    let args = match types {
+        [seconds] if seconds.is_numeric() || *seconds == Null => vec![Float64],
+        [value] => vec![time(value).map(|_| timestamptz())?],
+        [_, ..] => types.iter().map(string).collect::<Option<_>>()?,
+        [] => return None,
+    };
+    Some((args, timestamptz()))
+}
+
+pub fn in_microseconds(types: &[DataType]) -> CallTypes {
+    let [time @ Timestamp(..)] = types else { return None };
+    Some((types.to_vec(), in_micros(time)))
+}
+
+pub fn from_text(types: &[DataType]) -> CallTypes {
+    match types {
+        [_, _] => Some((vec![Utf8, Boolean], TIMESTAMP)),
+        [_, _, _] => Some((vec![Utf8, Boolean, Utf8], timestamptz())),
+        _ => None,
+    }
+}
+
+pub fn to_text(types: &[DataType]) -> CallTypes {
+    match types {
+        [Float64] => Some((vec![Float64], Utf8)),
+        [value] => Some((vec![field_source(value)?], Utf8)),
+        [value, _] => Some((vec![instant(value)?, Utf8], Utf8)),
+        _ => None,
+    }
+}
+
+/// `dayname(time)` and `monthname(time)`.
+pub fn name_of(types: &[DataType]) -> CallTypes {
+    let [value] = types else { return None };
+    Some((vec![calendar_time(value)?], Utf8))
+}
+
+/// DuckDB takes the time and the format in either order.
+pub fn strftime(types: &[DataType]) -> CallTypes {
+    match types {
+        [value, format] if is_string(format) => Some((vec![calendar_time(value)?, Utf8], Utf8)),
+        [format, value] => Some((vec![string(format)?, calendar_time(value)?], Utf8)),
+        _ => None,
+    }
+}
+
+/// `date(value)`: the cast.
+pub fn date(types: &[DataType]) -> CallTypes {
+    let [value] = types else { return None };
+    time(value).map(|_| (vec![Date32], Date32))
+}
+
+pub fn generate_series(types: &[DataType]) -> CallTypes {
+    let is_integer = |data_type: &DataType| data_type.is_integer() || *data_type == Null;
+    match types {
+        [_, _] | [_, _, _] if types.iter().all(is_integer) => Some((vec![Int64; types.len()], list_of(Int64))),
+        [first, last, step] | [first, last, step, Utf8] => {
+            let time = both(first, last)?;
+            Some(([time.clone(), time.clone(), interval(step)?, Utf8][..types.len()].to_vec(), list_of(time)))
+        }
+        _ => None,
+    }
+}
+
+pub fn hours(types: &[DataType]) -> CallTypes {
+    let [from, to] = types else { return None };
+    Some((vec![instant(from)?, instant(to)?], list_of(Timestamp(TimeUnit::Second, Some("UTC".into())))))
+}
+
+fn list_of(item: DataType) -> DataType {
+    DataType::new_list(item, true)
+}

@@ -1,0 +1,92 @@
+//! PostgreSQL's input and output formats for timestamps and floats.
+
+use chrono::NaiveDate;
+use datafusion::common::{Result, plan_datafusion_err};
+
+use super::calendar::{DAY, HOUR, MINUTE, SECOND, civil, midnight};
+use super::zone_rules::{ZoneRules, parse_offset};
+
+/// Parses `2020-09-10[ 01:00[:00[.5]][ zone]]`; the date may be `20200910`, and `T` may precede the time.
+///
+/// With `session` the result is an instant, and a string without a zone is in that one. Without, the result is the
+/// wall-clock time as written, and a zone in the string is ignored, as PostgreSQL does.
+pub fn parse_timestamp(text: &str, session: Option<ZoneRules>) -> Result<i64> {
+    let (local, zone) = split_timestamp(text.trim()).ok_or_else(|| {
+        let shown: String = text.chars().take(64).collect();
+        plan_datafusion_err!(
+            "invalid date or time {shown:?}; write 2020-09-10, 2020-09-10T01:00, 2020-09-10 01:00:00 or 2020-09-10T01:00:00Z"
+        )
+    })?;
+    Ok(session.map_or(local, |session| zone.unwrap_or(session).to_instant(local)))
+}
+
+fn split_timestamp(text: &str) -> Option<(i64, Option<ZoneRules>)> {
+    let (date, rest) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
+    let rest = rest.trim_start();
+    let (time, zone) = rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len()));
+    let local = midnight(parse_date(date)?) + if time.is_empty() { 0 } else { parse_time(time)? };
+    let zone = match zone.trim_start() {
+        "" => None,
+        // Unlike in a zone name, the sign is that of ISO 8601.
+        offset if offset.starts_with(['+', '-']) => {
+            let compact = || parse_offset(&format!("{}:{}", offset.get(..3)?, offset.get(3..)?));
+            Some(ZoneRules::Fixed(parse_offset(offset).or_else(compact)?))
+        }
+        name => Some(name.parse().ok()?),
+    };
+    Some((local, zone))
+}
+
+fn parse_date(text: &str) -> Option<NaiveDate> {
+    let parts: Vec<&str> = match text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        true => vec![&text[..4], &text[4..6], &text[6..]],
+        false => text.splitn(4, ['-', '/']).collect(),
+    };
+    let [year, month, day] = parts[..] else { return None };
+    let year = year.parse().ok().filter(|number| year.len() == 4 && *number > 0)?;
+    NaiveDate::from_ymd_opt(year, month.parse().ok()?, day.parse().ok()?)
+}
+
+/// Parses `HH:MM[:SS[.f]]`, up to 24:00, into microseconds.
+fn parse_time(text: &str) -> Option<i64> {
+    let mut parts = text.splitn(3, ':');
+    let (hour, minute): (u8, u8) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let second: f64 = parts.next().map_or(Some(0.0), |second| second.parse().ok())?;
+    let fraction = (second.min(61.0) * SECOND as f64).round_ties_even() as i64;
+    let time = i64::from(hour) * HOUR + i64::from(minute) * MINUTE + fraction;
+    (minute < 60 && second <= 60.0 && time <= DAY).then_some(time)
+}
+
+/// Formats a wall-clock time, or with `zone` an instant: `2020-09-10 01:00:00.5-07`.
+pub fn timestamp_text(time: i64, zone: Option<ZoneRules>) -> Result<String> {
+    let offset = zone.map(|zone| zone.offset_at(time));
+    let local = time + offset.unwrap_or(0);
+    let mut text = format!("{} {}", civil(local)?.date(), time_text(local.rem_euclid(DAY)));
+    if let Some(offset) = offset {
+        let digits = time_text(offset.abs());
+        let short = digits.strip_suffix(":00:00").or_else(|| digits.strip_suffix(":00")).unwrap_or(&digits);
+        text.extend([if offset < 0 { "-" } else { "+" }, short]);
+    }
+    Ok(text)
+}
+
+/// Formats microseconds since midnight: `01:00:00.5`.
+pub fn time_text(micros: i64) -> String {
+    let text = format!("{:02}:{:02}:{:02}", micros / HOUR, micros % HOUR / MINUTE, micros % MINUTE / SECOND);
+    match micros % SECOND {
+        0 => text,
+        fraction => format!("{text}.{fraction:06}").trim_end_matches('0').to_owned(),
+    }
+}
+
+/// Formats a float with the fewest digits that identify it: `2020`, `0.5`, `1e+20`.
+pub fn float_text(value: f64) -> String {
+    if value.is_infinite() {
+        return if value < 0.0 { "-Infinity" } else { "Infinity" }.to_owned();
+    }
+    let scientific = format!("{value:e}");
+    match scientific.split_once('e').and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?))) {
+        Some((digits, exponent)) if !(-4..15).contains(&exponent) => format!("{digits}e{exponent:+03}"),
+        _ => value.to_string(),
+    }
+}
