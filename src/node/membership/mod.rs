@@ -49,7 +49,7 @@ use exchange::Neighbor;
 pub use inventories::had_data;
 pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
-use placing::{CatalogCache, PlacementKey};
+use placing::{Availability, CatalogCache, PlacementKey};
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
@@ -95,7 +95,7 @@ struct MembershipState {
     manifest_journal: Journal,
     /// The last catalog that somebody asked for.
     made: Option<CatalogCache>,
-    placed_from: Option<PlacementKey>,
+    placed_from: Option<(PlacementKey, Availability)>,
     node_state: NodeState,
     known: Arc<Vec<KnownPartition>>,
     known_digest: u64,

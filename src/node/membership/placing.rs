@@ -15,6 +15,7 @@ use crate::leader::manifest::ExpectedData;
 use crate::moment::Moment;
 use crate::node::journal::Journal;
 use crate::node::state_dir::{StateDir, StateError};
+use crate::routing::announcements::Announcements;
 use crate::routing::known::KnownPartition;
 use crate::routing::placement::{Placement, PlacementInput, ToPlace, place};
 use crate::routing::{NodeId, Topology};
@@ -36,10 +37,6 @@ pub(super) fn open_placement(state_dir: &StateDir) -> Result<(Journal, Option<Ar
     Ok((journal, latest))
 }
 
-fn ids(known: &[KnownPartition]) -> impl Iterator<Item = PartitionId> {
-    known.iter().map(|known| known.id)
-}
-
 /// A catalog, and what it was made of: who should speak, who lives and said which list, and what is stored of the
 /// others.
 pub(super) struct CatalogCache {
@@ -56,8 +53,6 @@ pub(super) struct PlacementKey {
     /// Stands for the topology, the joined nodes and the partition lists too; see [`CatalogCache`].
     catalog: Arc<Catalog>,
     preparing: Option<Arc<DatasetCatalog>>,
-    /// The `holds` and `copies` of each live member.
-    files: Vec<[Arc<Vec<PartitionId>>; 2]>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     incarnation: u64,
@@ -70,7 +65,6 @@ impl PlacementKey {
         PlacementKey {
             catalog: Arc::clone(catalog),
             preparing: state.preparing.clone(),
-            files: state.announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect(),
             gone: state.gone.clone(),
             absent,
             incarnation: state.incarnation,
@@ -81,12 +75,43 @@ impl PlacementKey {
     fn matches(&self, other: &PlacementKey) -> bool {
         Arc::ptr_eq(&self.catalog, &other.catalog)
             && self.preparing.as_ref().map(Arc::as_ptr) == other.preparing.as_ref().map(Arc::as_ptr)
-            && self.files == other.files
             && self.gone == other.gone
             && self.absent == other.absent
             && self.incarnation == other.incarnation
             && self.previous == other.previous
     }
+}
+
+/// Which of the placed partitions some live member has. That is all a placement takes from the members' files, which
+/// change every second while partitions are uploaded or copied.
+pub(super) struct Availability {
+    /// The `holds` and `copies` of each live member.
+    files: Vec<[Arc<Vec<PartitionId>>; 2]>,
+    partitions: Vec<(PartitionId, bool)>,
+}
+
+impl Availability {
+    /// Returns whether the same partitions are available now.
+    fn is_unchanged(&mut self, announcements: &Announcements) -> bool {
+        let files = files_of(announcements);
+        let is_unchanged = self.files == files
+            || self.partitions.iter().all(|(id, was_available)| is_available(announcements, id) == *was_available);
+        self.files = files;
+        is_unchanged
+    }
+}
+
+fn files_of(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
+    announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect()
+}
+
+fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
+    announcements.iter().any(|said| {
+        let is_listed = |known: &Arc<Vec<KnownPartition>>| known.binary_search_by_key(id, |known| known.id).is_ok();
+        said.holds.binary_search(id).is_ok()
+            || said.copies.binary_search(id).is_ok()
+            || said.known.iter().any(is_listed)
+    })
 }
 
 impl Membership {
@@ -97,18 +122,14 @@ impl Membership {
         let absent: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
         let key = PlacementKey::new(state, &catalog, absent.clone());
-        if state.placed_from.as_ref().is_some_and(|before| before.matches(&key)) {
+        if let Some((before, availability)) = &mut state.placed_from
+            && before.matches(&key)
+            && availability.is_unchanged(&state.announcements)
+        {
             return;
         }
-        state.placed_from = Some(key);
         let mut gone = state.gone.clone();
         gone.extend(leaving(&state.joined).cloned());
-        let within_reach: BTreeSet<PartitionId> = (state.announcements.iter())
-            .flat_map(|said| {
-                let files = said.holds.iter().chain(said.copies.iter()).copied();
-                files.chain(said.known.iter().flat_map(|known| ids(known)))
-            })
-            .collect();
         let preparing = state.preparing.clone().map(|next| self.build_catalog(state, &topology, &next));
         let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.known.id);
         let pending = prepared.filter(|id| catalog.entry(id).is_none()).collect();
@@ -120,9 +141,12 @@ impl Membership {
             csv_bytes: entry.known.csv_bytes,
             team: entry.team.clone(),
             knowers: entry.knowers.clone(),
-            is_within_reach: within_reach.contains(&entry.known.id),
+            is_within_reach: is_available(&state.announcements, &entry.known.id),
             is_added: entry.known.dataset.of(&self.config.datasets).is_none(),
         });
+        let partitions: Vec<ToPlace> = partitions.collect();
+        let available = partitions.iter().map(|partition| (partition.id, partition.is_within_reach)).collect();
+        state.placed_from = Some((key, Availability { files: files_of(&state.announcements), partitions: available }));
         let placement = place(&PlacementInput {
             leader: self.me.clone(),
             incarnation: state.incarnation,
@@ -134,7 +158,7 @@ impl Membership {
                 let joined = state.joined.members().map(|(id, node)| (id, &node.host));
                 configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
             },
-            partitions: partitions.collect(),
+            partitions,
             graph: topology.links.clone(),
             replicas: self.config.replicas_with(&state.joined),
             previous: state.placement.clone(),
