@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, IntervalMonthDayNanoArray, Scalar};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, IntervalMonthDayNanoArray, Scalar, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::numeric::add;
 use arrow::datatypes::{
@@ -38,11 +38,14 @@ pub enum Canonical {
     Nanos,
     /// Floats: the nearest whole number, of two that are equally near the even one.
     Whole,
+    /// Floats: a string with the first 15 significant digits, from which PostgreSQL makes a decimal.
+    Digits,
 }
 
-const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Length, Canonical::Days, Canonical::Nanos, Canonical::Whole];
+const ALL: [Canonical; 6] =
+    [Canonical::Zero, Canonical::Length, Canonical::Days, Canonical::Nanos, Canonical::Whole, Canonical::Digits];
 
-static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
+static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
     ALL.map(|form| {
         let signature = Signature::any(1, Volatility::Immutable);
         Arc::new(ScalarUDF::new_from_impl(CanonicalFunction { form, signature }))
@@ -93,8 +96,23 @@ impl Canonical {
                 let floats = floats.as_primitive::<Float64Type>();
                 Arc::new(floats.unary::<_, Float64Type>(f64::round_ties_even))
             }
+            Canonical::Digits => {
+                let digits = if values.data_type() == &DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
+                let floats = cast(values, &DataType::Float64)?;
+                let floats = floats.as_primitive::<Float64Type>().iter();
+                Arc::new(floats.map(|value| value.map(|value| significant(value, digits))).collect::<StringArray>())
+            }
         })
     }
+}
+
+/// Formats the first `digits` significant digits without an exponent, which Arrow's cast to a decimal requires.
+fn significant(value: f64, digits: u32) -> String {
+    // That cast also fails on more than 76 fractional digits.
+    if value.abs() < 1e-60 {
+        return "0".to_owned();
+    }
+    format!("{value:.*e}", digits as usize - 1).parse().unwrap_or(value).to_string()
 }
 
 fn intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray> {
@@ -131,6 +149,7 @@ impl ScalarUDFImpl for CanonicalFunction {
             Canonical::Days => "interval_days",
             Canonical::Nanos => "interval_nanos",
             Canonical::Whole => "nearest_whole",
+            Canonical::Digits => "significant_digits",
         }
     }
 
@@ -150,6 +169,7 @@ impl ScalarUDFImpl for CanonicalFunction {
             (Canonical::Length | Canonical::Days, _) => Ok(DataType::Interval(IntervalUnit::MonthDayNano)),
             (Canonical::Nanos, _) => Ok(DataType::Int64),
             (Canonical::Whole, _) => Ok(DataType::Float64),
+            (Canonical::Digits, _) => Ok(DataType::Utf8),
             (Canonical::Zero, [data_type]) => Ok(data_type.clone()),
             _ => internal_err!("{} has one argument, not {}", self.name(), arg_types.len()),
         }

@@ -4,6 +4,7 @@
 //! - [`distance`] is between two places;
 //! - [`air_quality`] and [`nowcast`] say what concentrations mean;
 //! - [`moving`] adds up over windows that move;
+//! - [`moments`] computes variances, correlations and regressions;
 //! - [`canonical`] gives what is equal one form, [`interval_times`] multiplies intervals;
 //! - [`text_sizes`] works out how much a function makes before it does, with [`wrapped_function`], and
 //!   [`reserved_texts`] counts it as memory of the query;
@@ -15,6 +16,7 @@ pub mod distance;
 pub mod exact;
 pub mod exact_sum;
 pub mod interval_times;
+pub mod moments;
 pub mod moving;
 pub mod nowcast;
 pub mod opaque;

@@ -1,4 +1,4 @@
-//! Sliding-window aggregation: sums, means and deviations of floats over a window that moves.
+//! Sliding-window aggregation: sums and means of floats, and any other [`WindowSummary`], over a window that moves.
 //!
 //! DataFusion 55 takes away what leaves the window from what it has added up, and keeps what was rounded: the sum of
 //! zeros is a little more than 0, and the deviation of equal values is no number. Here nothing is taken away. The
@@ -6,9 +6,10 @@
 //! other, on which each value lies with what it and those behind it come to. So a step costs the same, however long the
 //! window is.
 
+use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::AccumulatorArgs;
@@ -19,16 +20,11 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Reve
 pub enum Moving {
     Sum,
     Average,
-    Variance,
-    VarianceOfAll,
-    Deviation,
-    DeviationOfAll,
 }
 
-const ALL: [Moving; 6] =
-    [Moving::Sum, Moving::Average, Moving::Variance, Moving::VarianceOfAll, Moving::Deviation, Moving::DeviationOfAll];
+const ALL: [Moving; 2] = [Moving::Sum, Moving::Average];
 
-static FUNCTIONS: LazyLock<[Arc<AggregateUDF>; 6]> = LazyLock::new(|| {
+static FUNCTIONS: LazyLock<[Arc<AggregateUDF>; 2]> = LazyLock::new(|| {
     ALL.map(|moving| {
         let signature = Signature::exact(vec![DataType::Float64], Volatility::Immutable);
         Arc::new(AggregateUDF::from(MovingFunction { moving, signature }))
@@ -41,10 +37,6 @@ impl Moving {
         Some(match name {
             "sum" => Moving::Sum,
             "avg" => Moving::Average,
-            "var" => Moving::Variance,
-            "var_pop" => Moving::VarianceOfAll,
-            "stddev" => Moving::Deviation,
-            "stddev_pop" => Moving::DeviationOfAll,
             _ => return None,
         })
     }
@@ -55,17 +47,8 @@ impl Moving {
     }
 
     /// None where there are too few values.
-    fn result(self, moments: Moments) -> Option<f64> {
-        let count = moments.count as f64;
-        let variance = |least: f64| (count > least).then(|| moments.squares / (count - least));
-        match self {
-            Moving::Sum => (count > 0.0).then_some(moments.sum),
-            Moving::Average => (count > 0.0).then(|| moments.sum / count),
-            Moving::Variance => variance(1.0),
-            Moving::VarianceOfAll => variance(0.0),
-            Moving::Deviation => variance(1.0).map(f64::sqrt),
-            Moving::DeviationOfAll => variance(0.0).map(f64::sqrt),
-        }
+    fn result(self, total: RunningSum) -> Option<f64> {
+        (total.count > 0).then(|| if self == Moving::Sum { total.sum } else { total.sum / total.count as f64 })
     }
 }
 
@@ -80,10 +63,6 @@ impl AggregateUDFImpl for MovingFunction {
         match self.moving {
             Moving::Sum => "moving_sum",
             Moving::Average => "moving_avg",
-            Moving::Variance => "moving_var",
-            Moving::VarianceOfAll => "moving_var_pop",
-            Moving::Deviation => "moving_stddev",
-            Moving::DeviationOfAll => "moving_stddev_pop",
         }
     }
 
@@ -96,12 +75,8 @@ impl AggregateUDFImpl for MovingFunction {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(MovingValues {
-            moving: self.moving,
-            came: Vec::new(),
-            all_that_came: Moments::default(),
-            leaving: Vec::new(),
-        }))
+        let moving = self.moving;
+        Ok(Box::new(MovingValues::new(move |total| ScalarValue::Float64(moving.result(total)))))
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
@@ -109,73 +84,77 @@ impl AggregateUDFImpl for MovingFunction {
     }
 }
 
-/// What some values come to: put together as Chan, Golub and LeVeque do (1983).
-#[derive(Debug, Clone, Copy, Default)]
-struct Moments {
-    count: u64,
-    sum: f64,
-    mean: f64,
-    /// Of the differences from the mean.
-    squares: f64,
+/// A partial aggregate of consecutive rows. The default is that of no rows.
+pub trait WindowSummary: Copy + Default + fmt::Debug + Send + Sync + 'static {
+    /// Returns the summary of each row that counts, given the arguments of the aggregate.
+    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = Self>;
+
+    /// Returns the summary of the rows of both.
+    fn joined(self, other: Self) -> Self;
 }
 
-impl Moments {
-    fn of(value: f64) -> Moments {
-        Moments { count: 1, sum: value, mean: value, squares: 0.0 }
+#[derive(Debug, Clone, Copy, Default)]
+struct RunningSum {
+    count: u64,
+    sum: f64,
+}
+
+impl WindowSummary for RunningSum {
+    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = RunningSum> {
+        values[0].as_primitive::<Float64Type>().iter().flatten().map(|sum| RunningSum { count: 1, sum })
     }
 
-    fn joined(self, other: Moments) -> Moments {
-        if self.count == 0 || other.count == 0 {
-            return if self.count == 0 { other } else { self };
-        }
-        let (own, others) = (self.count as f64, other.count as f64);
-        let (apart, all) = (other.mean - self.mean, own + others);
-        Moments {
-            count: self.count + other.count,
-            sum: self.sum + other.sum,
-            mean: self.mean + apart * others / all,
-            squares: self.squares + other.squares + apart * apart * own * others / all,
-        }
+    fn joined(self, other: RunningSum) -> RunningSum {
+        RunningSum { count: self.count + other.count, sum: self.sum + other.sum }
     }
 }
 
 /// The values of a window, from the oldest to the newest.
-#[derive(Debug)]
-struct MovingValues {
-    moving: Moving,
+pub struct MovingValues<S> {
+    result: Box<dyn Fn(S) -> ScalarValue + Send + Sync>,
     /// The newest last.
-    came: Vec<f64>,
-    all_that_came: Moments,
+    came: Vec<S>,
+    all_that_came: S,
     /// The oldest last: each value together with all that are newer and lie below it.
-    leaving: Vec<Moments>,
+    leaving: Vec<S>,
 }
 
-impl MovingValues {
+impl<S: WindowSummary> MovingValues<S> {
+    /// Creates an empty window whose value is `result` of its summary.
+    pub fn new(result: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> MovingValues<S> {
+        MovingValues { result: Box::new(result), came: Vec::new(), all_that_came: S::default(), leaving: Vec::new() }
+    }
+
     fn remove_oldest(&mut self) {
         if self.leaving.is_empty() {
-            let mut together = Moments::default();
-            for value in self.came.drain(..).rev() {
-                together = Moments::of(value).joined(together);
+            let mut together = S::default();
+            for row in self.came.drain(..).rev() {
+                together = row.joined(together);
                 self.leaving.push(together);
             }
-            self.all_that_came = Moments::default();
+            self.all_that_came = S::default();
         }
         self.leaving.pop();
     }
 }
 
-impl Accumulator for MovingValues {
+impl<S> fmt::Debug for MovingValues<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MovingValues").finish_non_exhaustive()
+    }
+}
+
+impl<S: WindowSummary> Accumulator for MovingValues<S> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for value in values[0].as_primitive::<Float64Type>().iter().flatten() {
-            self.came.push(value);
-            self.all_that_came = self.all_that_came.joined(Moments::of(value));
+        for row in S::of_rows(values) {
+            self.came.push(row);
+            self.all_that_came = self.all_that_came.joined(row);
         }
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let leaving = values[0].len() - values[0].null_count();
-        (0..leaving).for_each(|_| self.remove_oldest());
+        S::of_rows(values).for_each(|_| self.remove_oldest());
         Ok(())
     }
 
@@ -185,11 +164,11 @@ impl Accumulator for MovingValues {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let oldest = self.leaving.last().copied().unwrap_or_default();
-        Ok(ScalarValue::Float64(self.moving.result(oldest.joined(self.all_that_came))))
+        Ok((self.result)(oldest.joined(self.all_that_came)))
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.came.capacity() * size_of::<f64>() + self.leaving.capacity() * size_of::<Moments>()
+        size_of_val(self) + (self.came.capacity() + self.leaving.capacity()) * size_of::<S>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -214,8 +193,7 @@ mod tests {
             let values: Vec<Option<f64>> =
                 (0..60).map(|_| (random.u8(..5) > 0).then(|| f64::from(random.i32(-99..99)) / 10.0)).collect();
             for moving in ALL {
-                let mut window =
-                    MovingValues { moving, came: Vec::new(), all_that_came: Moments::default(), leaving: Vec::new() };
+                let mut window = MovingValues::new(move |total| ScalarValue::Float64(moving.result(total)));
                 let (mut from, mut to) = (0, 0);
                 while to < values.len() {
                     let (next_from, next_to) = (random.usize(from..=to), random.usize(to + 1..=values.len()));
@@ -226,16 +204,10 @@ mod tests {
                     let present: Vec<f64> = values[from..to].iter().flatten().copied().collect();
                     let count = present.len() as f64;
                     let mean = present.iter().sum::<f64>() / count;
-                    let squares: f64 = present.iter().map(|value| (value - mean).powi(2)).sum();
                     let expected = match moving {
                         _ if present.is_empty() => None,
                         Moving::Sum => Some(mean * count),
                         Moving::Average => Some(mean),
-                        Moving::VarianceOfAll => Some(squares / count),
-                        Moving::DeviationOfAll => Some((squares / count).sqrt()),
-                        _ if present.len() < 2 => None,
-                        Moving::Variance => Some(squares / (count - 1.0)),
-                        Moving::Deviation => Some((squares / (count - 1.0)).sqrt()),
                     };
                     let ScalarValue::Float64(found) = window.evaluate().unwrap() else { panic!("a float") };
                     let is_same = match (found, expected) {

@@ -12,7 +12,7 @@ pub type End = Arc<dyn Fn(&mut dyn Accumulator) -> Result<ScalarValue> + Send + 
 /// Gives the results of these groups, and forgets them.
 pub type GroupsEnd = Arc<dyn Fn(&mut dyn GroupsAccumulator, EmitTo) -> Result<ArrayRef> + Send + Sync>;
 
-/// For one group.
+/// For one group. Collects the first argument; further ones are constants for the end.
 pub struct OwnEnd {
     pub collected: Box<dyn Accumulator>,
     pub end: End,
@@ -32,7 +32,7 @@ impl fmt::Debug for OwnEnd {
 
 impl Accumulator for OwnEnd {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.collected.update_batch(values)
+        self.collected.update_batch(&values[..1])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -52,7 +52,7 @@ impl Accumulator for OwnEnd {
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.collected.retract_batch(values)
+        self.collected.retract_batch(&values[..1])
     }
 
     fn supports_retract_batch(&self) -> bool {

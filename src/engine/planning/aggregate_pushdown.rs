@@ -276,5 +276,20 @@ fn counted(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc
 /// The value where the condition holds, else none; without a value a number.
 fn only_where(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
     let value = value.unwrap_or_else(|| Arc::new(Literal::new(ScalarValue::Int64(Some(1)))));
+    if is_guarded(&value, &condition) {
+        return Ok(value);
+    }
     Ok(Arc::new(CaseExpr::try_new(None, vec![(condition, value)], None)?))
+}
+
+/// Whether the value is already NULL unless the condition holds, as [`super::sql::aggregate_filters`] makes it.
+fn is_guarded(value: &Arc<dyn PhysicalExpr>, condition: &Arc<dyn PhysicalExpr>) -> bool {
+    if let Some(cast) = value.downcast_ref::<CastExpr>() {
+        return is_guarded(cast.expr(), condition);
+    }
+    value.downcast_ref::<CaseExpr>().is_some_and(|case| {
+        case.expr().is_none()
+            && case.else_expr().is_none()
+            && matches!(case.when_then_expr(), [(when, _)] if when == condition)
+    })
 }

@@ -26,7 +26,8 @@ const SCALARS: &str = "abs acos acosh arrow_cast arrow_field arrow_metadata arro
 const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percentile_cont \
     approx_percentile_cont_with_weight array_agg avg bit_and bit_or bit_xor bool_and bool_or corr count covar_pop \
     covar_samp first_value grouping last_value max median min nth_value percentile_cont regr_avgx regr_avgy regr_count \
-    regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy stddev stddev_pop string_agg sum var var_pop";
+    regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy stddev stddev_pop string_agg sum var var_pop \
+    arg_max arg_min count_if mode percentile_disc";
 
 const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row_number";
 

@@ -53,11 +53,12 @@ use crate::engine::functions::reserved_texts::FunctionMemory;
 use crate::engine::functions::{nowcast, text_sizes};
 use crate::engine::message::ScanPath;
 use crate::engine::planning::sql::bounded_rules::{bounded_rules, while_wanted};
+use crate::engine::planning::sql::decimals::DecimalOperators;
 use crate::engine::planning::sql::fewer_claims::FewerClaims;
-use crate::engine::planning::sql::percentile::with_exact_percentile;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
+use crate::engine::planning::sql::signed_results::SignedResults;
 use crate::engine::planning::sql::times::FineTimes;
-use crate::engine::planning::sql::{analysis, labels};
+use crate::engine::planning::sql::{aggregates, analysis, labels};
 use crate::engine::storage::cache_figures::CacheFigures;
 use crate::routing::DatasetId;
 use crate::scheduling::metered_memory::metered;
@@ -501,9 +502,10 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     // The first planner that knows what to do does it.
     let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(IntervalProducts), Arc::new(FineTimes)];
     planners.extend(ExtractByDistinct::of(&functions).map(|extract| Arc::new(extract) as _));
+    planners.extend([Arc::new(SignedResults) as _, Arc::new(DecimalOperators) as _]);
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
     functions.extend(allow_list::own_scalars());
-    let aggregates = with_exact_percentile(state.aggregate_functions().take().unwrap_or_default());
+    let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)

@@ -18,6 +18,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
+use crate::engine::planning::sql::aggregate_order::COLLECTING;
 use crate::engine::planning::sql::{extent, statement};
 use crate::engine::planning::sql_error::{placed, syntax_fault};
 use crate::engine::planning::sql_refusal::{
@@ -79,9 +80,6 @@ const PLAIN_KEYWORDS: [Keyword; 44] = [
     Keyword::PARAMETER,
     Keyword::CATEGORY,
 ];
-
-/// Aggregates whose result grows with the rows that they are given.
-const COLLECTING: [&str; 2] = ["string_agg", "array_agg"];
 
 /// The one query in the text, parsed, and written out where the parser or the planner would read it otherwise.
 ///

@@ -41,6 +41,13 @@ pub enum SqlRefusal {
          sides, or GROUP BY"
     )]
     CollectingWindow(String),
+    #[error(
+        "the WITH query {0:?} calls random() or uuid() and is referenced more than once, which is not supported; \
+         reference it once, for example with FILTER or a window function"
+    )]
+    VolatileWith(String),
+    #[error("HAVING and QUALIFY cannot refer to {0:?}, which calls random() or uuid(); filter in an outer query")]
+    VolatileAlias(String),
     #[error("recursive queries are not available here")]
     Recursive,
     #[error("{0} is not known here; the answer would be that of the statement without it")]

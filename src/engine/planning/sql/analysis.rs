@@ -16,6 +16,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
+use super::volatile_calls::VolatileCalls;
+use super::{aggregate_filters, aggregate_macros, aggregate_order, decimals};
 use super::{
     constants, copies, in_lists, in_subqueries, integers, intervals, joined_using, limits, moving_windows, nowcasts,
     outer_types, rounded_casts, running, texts, times, totals, truths, windows, zeros,
@@ -36,7 +38,14 @@ const BEFORE_TYPES: RewritePass = RewritePass {
     name: "meant_before_types",
     nodes_first: &[joined_using::forget, copies::rewrite, totals::rewrite, limits::rewrite, in_subqueries::rewrite],
     outer_first: &[in_lists::rewrite, truths::rewrite],
-    inner_first: &[times::rewrite, intervals::rewrite_windows],
+    inner_first: &[
+        times::rewrite,
+        intervals::rewrite_windows,
+        aggregate_filters::rewrite,
+        aggregate_macros::rewrite,
+        aggregate_order::rewrite,
+        decimals::rewrite,
+    ],
     // It puts other nodes in the place of one, whose expressions must have been looked at before.
     nodes_last: &[running::rewrite],
     changes_types: false,
@@ -48,6 +57,7 @@ const BY_TYPES: RewritePass = RewritePass {
     outer_first: &[],
     inner_first: &[
         integers::rewrite,
+        decimals::rewrite,
         rounded_casts::rewrite,
         moving_windows::rewrite,
         nowcasts::rewrite,
@@ -70,6 +80,7 @@ const AFTER_TYPES: RewritePass = RewritePass {
         times::hide_days,
         times::keep_parts_of_seconds,
         in_subqueries::name_value,
+        aggregate_order::match_distinct_key,
     ],
     nodes_last: &[intervals::rewrite_keys, windows::regroup],
     changes_types: false,
@@ -77,7 +88,7 @@ const AFTER_TYPES: RewritePass = RewritePass {
 
 /// All rules of the analyzer, DataFusion's and these.
 pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
-    let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = Vec::new();
+    let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = vec![Arc::new(VolatileCalls)];
     for rule in Analyzer::new().rules {
         let gives_types = rule.name() == TYPES;
         if gives_types {

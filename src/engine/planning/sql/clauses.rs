@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::sqlparser::ast::{
-    Cte, Expr, Function, FunctionArgumentList, FunctionArguments, GroupByExpr, ObjectName, Query, Select, SelectFlavor,
-    Statement, TableAlias, TableFactor, Visit, Visitor,
+    Cte, Expr, Function, FunctionArgumentClause, FunctionArgumentList, FunctionArguments, GroupByExpr, ObjectName,
+    Query, Select, SelectFlavor, Statement, TableAlias, TableFactor, Visit, Visitor,
 };
 
 use crate::engine::planning::sql_refusal::SqlRefusal;
@@ -27,7 +27,7 @@ pub fn check(statement: &Statement) -> Result<(), SqlRefusal> {
 struct Unread;
 
 /// Whether a function computes one value from others, and collects none.
-fn is_of_values(name: &ObjectName) -> bool {
+pub fn is_of_values(name: &ObjectName) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let functions = SessionStateDefaults::default_scalar_functions();
         let named = functions
@@ -36,6 +36,18 @@ fn is_of_values(name: &ObjectName) -> bool {
         named.collect()
     });
     NAMES.contains(&name.to_string().to_lowercase())
+}
+
+/// Whether a call such as `quantile_cont(x, 0.5 ORDER BY y)` sorts by another value than it aggregates. The planner
+/// would aggregate `y`.
+fn replaces_value(name: &ObjectName, list: &FunctionArgumentList) -> bool {
+    let name = name.to_string().to_lowercase();
+    let [value, _, ..] = list.args.as_slice() else { return false };
+    let is_other = |clause: &FunctionArgumentClause| match clause {
+        FunctionArgumentClause::OrderBy(keys) => keys.iter().any(|key| key.expr.to_string() != value.to_string()),
+        _ => false,
+    };
+    (name.contains("percentile_") || name.contains("quantile_")) && list.clauses.iter().any(is_other)
 }
 
 /// The first clause of the list that is there.
@@ -157,6 +169,8 @@ impl Visitor for Unread {
         let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } =
             function;
         first(&[(*parameters != FunctionArguments::None, "a second list of arguments")])?;
+        let is_replaced = matches!(args, FunctionArguments::List(list) if replaces_value(name, list));
+        first(&[(is_replaced, "ORDER BY another value in the arguments of a percentile")])?;
         let is_collecting = match args {
             FunctionArguments::List(FunctionArgumentList { duplicate_treatment, args: _, clauses }) => {
                 duplicate_treatment.is_some() || !clauses.is_empty()

@@ -4,10 +4,13 @@
 //! DataFusion 55 reads each as a float first, and their sum is a little more than the 0.3 that was measured. `2.5::INT`
 //! is 3: half of a decimal is rounded up, of a float to the even neighbour.
 
-use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, UnaryOperator, Value};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, ExactNumberInfo, Expr, UnaryOperator, Value};
 
 /// Digits behind the point of what is computed here. More are left to DataFusion.
 const SCALE_MAX: u32 = 12;
+
+/// `numeric` without a precision. It holds every `bigint`, and all 15 digits of a float from 0.01 upwards.
+const UNCONSTRAINED: ExactNumberInfo = ExactNumberInfo::PrecisionAndScale(38, 16);
 
 /// A whole number of units of 10^-scale.
 #[derive(Clone, Copy)]
@@ -21,6 +24,12 @@ pub fn rewrite(expr: &mut Expr) {
     if let Expr::Cast { expr: value, data_type, .. } = expr {
         if let Some(decimal) = Decimal::of(value).filter(|decimal| decimal.scale > 0 && is_whole(data_type)) {
             **value = decimal.rounded().literal();
+        }
+        if let DataType::Numeric(digits) | DataType::Decimal(digits) = data_type {
+            if *digits == ExactNumberInfo::None {
+                *digits = UNCONSTRAINED;
+            }
+            keep_digits(value);
         }
         return;
     }
@@ -41,6 +50,17 @@ pub fn rewrite(expr: &mut Expr) {
     };
     if let Some(computed) = computed.filter(|computed| computed.scale <= SCALE_MAX) {
         *expr = computed.literal();
+    }
+}
+
+/// Turns a number that has more digits than a float into a string, which is cast to a decimal exactly.
+fn keep_digits(expr: &mut Expr) {
+    if let Expr::Value(literal) = expr
+        && let Value::Number(text, _) = &literal.value
+        && text.len() > f64::DIGITS as usize + 1
+        && !text.contains(['e', 'E'])
+    {
+        literal.value = Value::SingleQuotedString(text.clone());
     }
 }
 

@@ -123,6 +123,9 @@ fn times_written(expr: &Expr) -> u64 {
         Expr::Between { .. } => 2,
         Expr::Function(function) => match function.name.to_string().to_lowercase().as_str() {
             "coalesce" | "ifnull" | "nvl" | "nvl2" => 2,
+            // See `aggregate_filters` and `aggregate_macros`.
+            _ if function.filter.is_some() => 4,
+            "arg_max" | "arg_min" | "max_by" | "min_by" => 2,
             _ => 1,
         },
         // See `in_subqueries`.

@@ -22,6 +22,9 @@ use crate::engine::functions::exact_sum::{SUMMED_TYPE, exact_sum};
 /// Values up to this can be summed in 64 bits over as many rows as there can be, 2^32.
 const SUMMED_MAX: u128 = 1 << 31;
 
+/// Decimals of up to this many digits can be summed in 128 bits over as many rows.
+const SUMMED_DIGITS_MAX: u8 = 28;
+
 /// Puts exact arithmetic in the place of an operator, a negation, or a sum over integers.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     match expr {
@@ -82,14 +85,19 @@ fn compute(exact: Exact, left: Expr, right: Expr, columns: &DFSchema) -> Result<
     })
 }
 
-/// Gives a sum over integers that may be large an exact one; says whether it did.
+/// Gives a sum over integers or decimals that may be large an exact one; says whether it did.
 fn aggregate(function: &mut Arc<AggregateUDF>, args: &mut [Expr], columns: &DFSchema) -> Result<bool> {
     let [value] = args else { return Ok(false) };
-    if function.name() != "sum" || !is_integer(value, columns) || greatest(value, columns)? <= SUMMED_MAX {
+    if function.name() != "sum" {
         return Ok(false);
     }
+    let summed = match value.get_type(columns)? {
+        DataType::Decimal128(digits, scale) if digits > SUMMED_DIGITS_MAX => DataType::Decimal256(digits, scale),
+        integer if integer.is_integer() && greatest(value, columns)? > SUMMED_MAX => SUMMED_TYPE,
+        _ => return Ok(false),
+    };
     *function = exact_sum();
-    *value = cast(std::mem::replace(value, lit(0_i64)), SUMMED_TYPE);
+    *value = cast(std::mem::replace(value, lit(0_i64)), summed);
     Ok(true)
 }
 

@@ -19,7 +19,7 @@ use crate::engine::functions::canonical::Canonical;
 /// Functions that compare their arguments.
 const COMPARING: [&str; 3] = ["nullif", "greatest", "least"];
 /// Aggregates that do.
-const COMPARING_AGGREGATES: [&str; 2] = ["min", "max"];
+const COMPARING_AGGREGATES: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
 /// Puts lengths in the place of intervals that this expression compares.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {

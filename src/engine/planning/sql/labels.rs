@@ -3,8 +3,8 @@
 //! DataFusion 55 leaves CAST out of a column's name, so that `count(DISTINCT utc)` and `count(DISTINCT utc::date)` have
 //! one name and cannot stand beside each other (datafusion#18975). Where that may be the matter, each cast is put into
 //! a function that does nothing but give it the name that the statement has for it; the optimizer takes it out again.
-//! For the same reason a column that is selected twice gets a number the second time. And `-x`, which it refuses for
-//! ranks and lengths, becomes `-1 * x`. What is computed of the keys of groups gets a name if `ORDER BY` has its place,
+//! For the same reason a column that is selected twice gets a number the second time.
+//! What is computed of the keys of groups gets a name if `ORDER BY` has its place,
 //! which it refuses otherwise.
 
 use std::ops::ControlFlow;
@@ -111,14 +111,7 @@ impl VisitorMut for Labelling {
     }
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if let ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr: value } = expr
-            && !matches!(**value, ast::Expr::Value(_))
-        {
-            let value = std::mem::replace(value, Box::new(ast::Expr::value(ast::Value::Number("1".to_owned(), false))));
-            let minus_one = Box::new(std::mem::replace(expr, ast::Expr::value(ast::Value::Null)));
-            let product = ast::Expr::BinaryOp { left: minus_one, op: ast::BinaryOperator::Multiply, right: value };
-            *expr = ast::Expr::Nested(Box::new(product));
-        } else if matches!(expr, ast::Expr::Cast { .. }) {
+        if matches!(expr, ast::Expr::Cast { .. }) {
             let label = ast::Value::SingleQuotedString(expr.to_string());
             let cast = std::mem::replace(expr, ast::Expr::value(ast::Value::Null));
             *expr = super::function_call::call(NAME, vec![cast, ast::Expr::value(label)]);

@@ -25,18 +25,29 @@
 //! - [`copies`] counts rows in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates with all digits, [`moving_windows`] add without a rest, [`rounded_casts`] round.
 //!
+//! Aggregates, decimals and volatile functions:
+//! - [`aggregates`] lists the aggregate functions, with those of [`aggregate_macros`] and [`ordered_sets`];
+//! - [`aggregate_order`] honours `ORDER BY` in a call, [`aggregate_filters`] makes `FILTER` guard the arguments;
+//! - [`signed_results`] makes ranks signed, [`decimals`] keeps the digits of quotients and averages;
+//! - [`volatile_calls`] and [`volatile_copies`] evaluate `random()` once per row.
+//!
 //! What would take a machine for itself is refused, or given up: [`extent`] counts what a statement is when written out,
 //! [`bounded_rules`] what planning makes of it, [`text_sizes`] what functions make of texts.
 //!
 //! On how the plan is carried out: [`fewer_claims`] holds joins and totals to what their rows have,
 //! [`semi_joins`] compares less.
 
+pub mod aggregate_filters;
+pub mod aggregate_macros;
+pub mod aggregate_order;
+pub mod aggregates;
 pub mod analysis;
 pub mod bounded_rules;
 pub mod clauses;
 pub mod constants;
 pub mod copies;
 pub mod decimal_literals;
+pub mod decimals;
 pub mod extent;
 pub mod fewer_claims;
 pub mod function_call;
@@ -52,6 +63,7 @@ pub mod moving_windows;
 pub mod named_windows;
 pub mod names;
 pub mod nowcasts;
+pub mod ordered_sets;
 pub mod outer_types;
 pub mod percentile;
 pub mod precedence;
@@ -59,6 +71,7 @@ pub mod rounded_casts;
 pub mod row_values;
 pub mod running;
 pub mod semi_joins;
+pub mod signed_results;
 pub mod similar_to;
 pub mod statement;
 pub mod table_functions;
@@ -66,6 +79,8 @@ pub mod texts;
 pub mod times;
 pub mod totals;
 pub mod truths;
+pub mod volatile_calls;
+pub mod volatile_copies;
 pub mod windows;
 pub mod zeros;
 

@@ -1,4 +1,4 @@
-//! Sums, means and deviations of floats over windows that lose rows: computed by
+//! Sums and means of floats over windows that lose rows: computed by
 //! [`moving`](crate::engine::functions::moving), where nothing that has left is felt any more.
 
 use arrow::datatypes::DataType;

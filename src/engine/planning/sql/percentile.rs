@@ -11,19 +11,16 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Float64Type, Schema};
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, AggregateFunctionSimplification, StateFieldsArgs};
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, GroupsAccumulator, Signature,
 };
 
 use crate::engine::functions::own_end::{OwnEnd, OwnGroupsEnd};
 
-/// The functions, with this one in the place of DataFusion's.
-pub fn with_exact_percentile(functions: Vec<Arc<AggregateUDF>>) -> Vec<Arc<AggregateUDF>> {
-    let replace = |function: Arc<AggregateUDF>| match function.name() {
-        "percentile_cont" => Arc::new(AggregateUDF::from(ExactPercentile(function))),
-        _ => function,
-    };
-    functions.into_iter().map(replace).collect()
+/// Returns the replacement for DataFusion's function.
+pub fn exact(function: Arc<AggregateUDF>) -> AggregateUDF {
+    AggregateUDF::from(ExactPercentile(function))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -48,13 +45,20 @@ fn of_values(values: &dyn Array, part: f64) -> Result<Option<f64>> {
     Ok(interpolate(&mut values, part))
 }
 
+/// Returns the second argument of the percentile function `name`.
+pub fn fraction(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
+    let nothing = RecordBatch::new_empty(Arc::new(Schema::empty()));
+    match args.exprs.get(1).map(|fraction| fraction.evaluate(&nothing)) {
+        Some(Ok(ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction))))) if (0.0..=1.0).contains(&fraction) => {
+            Ok(fraction)
+        }
+        _ => exec_err!("the fraction of {name} must be a constant from 0 to 1"),
+    }
+}
+
 /// The part that is asked for, from the lower end.
 fn part_asked(args: &AccumulatorArgs<'_>) -> Result<f64> {
-    let nothing = RecordBatch::new_empty(Arc::new(Schema::empty()));
-    let part = match args.exprs.get(1).map(|part| part.evaluate(&nothing)).transpose()? {
-        Some(ColumnarValue::Scalar(ScalarValue::Float64(Some(part)))) if (0.0..=1.0).contains(&part) => part,
-        _ => return exec_err!("the part of percentile_cont must be a number from 0 to 1"),
-    };
+    let part = fraction("percentile_cont", args)?;
     let is_descending = args.order_bys.first().is_some_and(|order| order.options.descending);
     Ok(if is_descending { 1.0 - part } else { part })
 }
@@ -113,6 +117,11 @@ impl AggregateUDFImpl for ExactPercentile {
             Ok(cast(&values.collect::<Result<Float64Array>>()?, &data_type)?)
         };
         Ok(Box::new(OwnGroupsEnd { collected: self.0.create_groups_accumulator(args)?, end: Arc::new(end) }))
+    }
+
+    /// Requires no sorted input, so that one query can have percentiles of several columns.
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        AggregateOrderSensitivity::Insensitive
     }
 
     fn simplify(&self) -> Option<AggregateFunctionSimplification> {

@@ -1,25 +1,44 @@
-//! A float becomes the nearest whole number, halves the even one, as in PostgreSQL and DuckDB. DataFusion 55 cuts off
-//! what stands behind the point.
+//! Casts between numeric types round as in PostgreSQL.
+//!
+//! | From | To | PostgreSQL | DataFusion 55 |
+//! |---|---|---|---|
+//! | float | integer | nearest, ties to even | truncates |
+//! | decimal | integer | nearest, ties away from zero | truncates |
+//! | float | decimal | rounds the first 15 significant digits | multiplies in binary: 1.005 becomes 1.00 |
+//! | decimal | float | nearest | divides in binary, which rounds twice |
 
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast};
+use datafusion::functions::math::expr_fn::round;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast, cast};
 
 use crate::engine::functions::canonical::Canonical;
 
-/// Rounds what is cast.
-pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let is_cut = |value: &Expr| {
-        value.get_type(columns).is_ok_and(|data_type| data_type.is_floating()) && !Canonical::Whole.is_form_of(value)
+/// Up to this scale, decimals below 9e9 are exact in a float before the division, so it rounds once.
+const DIVIDED_SCALE_MAX: i8 = 6;
+
+/// Rounds the operand of such a cast.
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut expr else {
+        return Ok(Transformed::no(expr));
     };
-    let rounded = |value: Box<Expr>| Box::new(Canonical::Whole.of(*value));
-    Ok(match expr {
-        Expr::Cast(Cast { expr, field }) if field.data_type().is_integer() && is_cut(&expr) => {
-            Transformed::yes(Expr::Cast(Cast { expr: rounded(expr), field }))
+    let to = field.data_type();
+    let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
+        Ok(from) if from.is_floating() && to.is_integer() && !Canonical::Whole.is_form_of(value) => {
+            |value| Canonical::Whole.of(value)
         }
-        Expr::TryCast(TryCast { expr, field }) if field.data_type().is_integer() && is_cut(&expr) => {
-            Transformed::yes(Expr::TryCast(TryCast { expr: rounded(expr), field }))
+        Ok(from) if from.is_floating() && to.is_decimal() => |value| Canonical::Digits.of(value),
+        Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) if scale > 0 && to.is_integer() => {
+            |value| round(vec![value])
         }
-        other => Transformed::no(other),
-    })
+        Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))
+            if scale > DIVIDED_SCALE_MAX && to.is_floating() =>
+        {
+            |value| cast(value, DataType::Utf8)
+        }
+        _ => return Ok(Transformed::no(expr)),
+    };
+    **value = prepare(std::mem::take(value));
+    Ok(Transformed::yes(expr))
 }

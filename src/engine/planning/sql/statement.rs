@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::names::NamedQueries;
 use super::{
     clauses, decimal_literals, joined_using, like_escape, named_windows, precedence, row_values, similar_to,
-    table_functions,
+    table_functions, volatile_copies,
 };
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
@@ -18,7 +18,7 @@ use crate::engine::planning::sql_refusal::SqlRefusal;
 pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRefusal> {
     clauses::check(statement)?;
     match statement.visit(&mut Rewriting { named: NamedQueries::new(table), names_windows: false }) {
-        ControlFlow::Continue(()) => Ok(()),
+        ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
         ControlFlow::Break(refused) => Err(refused),
     }
 }

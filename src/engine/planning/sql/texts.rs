@@ -27,7 +27,6 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let expr = match expr {
         Expr::AggregateFunction(mut call) if !KNOWING.contains(&call.func.name()) => {
             call.params.args = call.params.args.into_iter().map(&mut plain).collect();
-            // With DISTINCT they must be the same.
             for key in &mut call.params.order_by {
                 key.expr = plain(key.expr.clone());
             }

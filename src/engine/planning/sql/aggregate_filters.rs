@@ -1,0 +1,36 @@
+//! `FILTER (WHERE …)` guards the arguments of its aggregate.
+//!
+//! DataFusion 55 evaluates the arguments of grouped and window aggregates for all rows and applies the filter
+//! afterwards, so `avg(sqrt(x)) FILTER (WHERE x >= 0)` fails on a negative `x`. Each computed argument becomes
+//! `CASE WHEN filter THEN argument END`, which also keeps common-subexpression elimination from evaluating it early.
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{Case, Expr, ExprSchemable, lit};
+
+/// Guards the arguments and sort keys of an aggregate that has a filter.
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let (filter, args, keys) = match &mut expr {
+        Expr::AggregateFunction(call) => (&call.params.filter, &mut call.params.args, &mut call.params.order_by[..]),
+        Expr::WindowFunction(call) => (&call.params.filter, &mut call.params.args, &mut [][..]),
+        _ => return Ok(Transformed::no(expr)),
+    };
+    let Some(filter) = filter else { return Ok(Transformed::no(expr)) };
+    let mut is_changed = false;
+    for value in args.iter_mut().chain(keys.iter_mut().map(|key| &mut key.expr)) {
+        // A column cannot fail, and delimiters and fractions must stay constants.
+        if matches!(value, Expr::Column(_)) || !value.any_column_refs() {
+            continue;
+        }
+        let is_boolean = value.get_type(columns).is_ok_and(|data_type| data_type == DataType::Boolean);
+        let then = Box::new(std::mem::take(value));
+        *value = Expr::Case(match is_boolean {
+            // The optimizer turns the other form into AND and OR, which guard nothing.
+            true => Case::new(Some(filter.clone()), vec![(Box::new(lit(true)), then)], None),
+            false => Case::new(None, vec![(filter.clone(), then)], None),
+        });
+        is_changed = true;
+    }
+    Ok(Transformed::new_transformed(expr, is_changed))
+}
