@@ -16,10 +16,11 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
+use super::volatile_calls::VolatileCalls;
 use super::{
-    common_types, constants, copies, in_lists, in_subqueries, integers, intervals, joined_using, limits,
-    moving_windows, nowcasts, outer_types, range_frames, rounded_casts, running, session_time, texts, times, totals,
-    truths, windows, zeros,
+    aggregate_filters, aggregate_macros, aggregate_order, common_types, constants, copies, decimals, in_lists,
+    in_subqueries, integers, intervals, joined_using, limits, moving_windows, nowcasts, outer_types, range_frames,
+    rounded_casts, running, session_time, texts, times, totals, truths, windows, zeros,
 };
 use crate::engine::functions::text_sizes;
 use crate::time_zone::TimeZone;
@@ -45,7 +46,15 @@ const BEFORE_TYPES: RewritePass = RewritePass {
         in_subqueries::rewrite,
     ],
     outer_first: &[in_lists::rewrite, truths::rewrite],
-    inner_first: &[common_types::rewrite, range_frames::check_units, intervals::rewrite_windows],
+    inner_first: &[
+        common_types::rewrite,
+        range_frames::check_units,
+        intervals::rewrite_windows,
+        aggregate_filters::rewrite,
+        aggregate_macros::rewrite,
+        aggregate_order::rewrite,
+        decimals::rewrite,
+    ],
     // It puts other nodes in the place of one, whose expressions must have been looked at before.
     nodes_last: &[running::rewrite],
     changes_types: false,
@@ -58,6 +67,7 @@ const BY_TYPES: RewritePass = RewritePass {
     outer_first: &[],
     inner_first: &[
         integers::rewrite,
+        decimals::rewrite,
         rounded_casts::rewrite,
         moving_windows::rewrite,
         nowcasts::rewrite,
@@ -80,6 +90,7 @@ const AFTER_TYPES: RewritePass = RewritePass {
         constants::rewrite,
         times::hide_days,
         in_subqueries::name_value,
+        aggregate_order::match_distinct_key,
     ],
     nodes_last: &[intervals::rewrite_keys, windows::regroup],
     changes_types: false,
@@ -88,7 +99,7 @@ const AFTER_TYPES: RewritePass = RewritePass {
 
 /// All rules of the analyzer, DataFusion's and these.
 pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
-    let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = Vec::new();
+    let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = vec![Arc::new(VolatileCalls)];
     for rule in Analyzer::new().rules {
         let gives_types = rule.name() == TYPES;
         if gives_types {
