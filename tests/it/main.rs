@@ -56,7 +56,6 @@ mod simulation;
 mod spool;
 mod sql;
 mod sql_logic;
-mod sql_meaning;
 mod sql_refused;
 mod stages;
 mod succession;

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::asking::{read, sql};
 use crate::csv_text;
 use crate::program::{MemoryGroup, Place, Process, eventually, memory};
-use crate::sql_refused::REFUSED;
+use crate::sql_refused::rejected_statements;
 
 /// Speaks HTTP/2 as far as a connection's first words.
 fn idle(address: &str) -> TcpStream {
@@ -105,14 +105,14 @@ async fn what_is_refused_is_told_why_and_leaves_nothing_in_memory() {
         // Whichever of its operators it is would spill, and by itself says only that it cannot.
         (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {pairs})"), ""),
     ];
-    let mut resident = Vec::new();
+    let (rejected, mut resident) = (rejected_statements(), Vec::new());
     for _ in 0..6 {
         for (text, operator) in &too_large {
             let failure = refusal(text).await;
             let is_named = failure.message.starts_with(operator) && failure.message.contains("of 16.0 MB (limits.");
             assert!(failure.reason == Some(Reason::Memory) && is_named, "{text}: {failure}");
         }
-        for text in REFUSED.iter().flat_map(|(_, statements)| *statements) {
+        for text in &rejected {
             refusal(text).await;
         }
         resident.push(memory(pid, "RssAnon") >> 20);
