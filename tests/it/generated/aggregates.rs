@@ -28,7 +28,7 @@ pub fn aggregate(choices: &mut Choices, scope: &[Column], kind: Kind) -> Column 
                 0 => format!("avg({})", of(choices, Kind::Whole)),
                 1 => format!("avg({})", of(choices, Kind::Exact)),
                 2 => format!("var_pop({})", of(choices, Kind::Whole)),
-                3 => format!("median({})", of(choices, Kind::Exact)),
+                3 if !choices.is_postgresql => format!("median({})", of(choices, Kind::Exact)),
                 _ => {
                     let share = choices.of(&["0.5", "0.98", "0.333"]);
                     format!("percentile_cont({share}) WITHIN GROUP (ORDER BY {})", of(choices, Kind::Exact))

@@ -12,6 +12,8 @@ pub struct Choices {
     made: Vec<u32>,
     parts: Vec<(usize, usize)>,
     names: usize,
+    /// Whether the grammar is PostgreSQL's, with time zones, instead of the part that DuckDB shares with us.
+    pub is_postgresql: bool,
 }
 
 impl Choices {
@@ -20,7 +22,7 @@ impl Choices {
     }
 
     pub fn replayed(list: Vec<u32>) -> Choices {
-        Choices { replayed: list, random: None, made: Vec::new(), parts: Vec::new(), names: 0 }
+        Choices { replayed: list, random: None, made: Vec::new(), parts: Vec::new(), names: 0, is_postgresql: false }
     }
 
     /// A number below `count`, which is not 0.

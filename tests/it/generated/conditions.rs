@@ -2,8 +2,8 @@
 
 use super::choices::Choices;
 use super::kinds::{Column, KEYS, Kind, any_kind, key_kind};
-use super::subqueries;
-use super::values::{compared, simple, value};
+use super::values::{compared, literal, simple, value};
+use super::{subqueries, times};
 
 /// Conditions joined by AND or, so that something is left, more often by OR.
 pub fn condition(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
@@ -44,6 +44,9 @@ fn test(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         _ => Kind::Span,
     };
     let not = |choices: &mut Choices| choices.of(&["", "NOT "]);
+    if choices.is_postgresql && choices.once_in(8) {
+        return if choices.once_in(2) { times::comparison(choices, scope, depth) } else { quantified(choices, scope) };
+    }
     match choices.below(10) {
         0..4 => {
             let operator = choices.of(&["=", "<", ">", "<=", ">=", "<>", "<>"]);
@@ -76,6 +79,18 @@ fn test(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
             format!("{first} {}{operator} {pattern}", not(choices))
         }
     }
+}
+
+/// Compares a value with the elements of an array.
+fn quantified(choices: &mut Choices, scope: &[Column]) -> String {
+    let kind = key_kind(choices);
+    let (first, operator) =
+        (simple(choices, scope, kind), choices.of(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
+    let mut list = choices.list(1, 4, |choices| literal(choices, kind));
+    if choices.once_in(5) {
+        list.push("NULL".to_owned());
+    }
+    format!("{first} {operator} (ARRAY[{}])", list.join(", "))
 }
 
 fn pattern(choices: &mut Choices) -> (&'static str, &'static str) {

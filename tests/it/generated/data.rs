@@ -21,6 +21,10 @@ const PARAMETERS: [&str; 5] = ["CO", "NO2", "OZONE", "PM10", "PM2.5"];
 const SITES: [(&str, &str); 6] =
     [("Reno ", "NDEP"), ("S_1", "NDEP"), ("", "CARB"), ("O'Neil", "CARB"), ("Zürich 7", "50%"), ("reno", "CARB")];
 const HOURS: [i64; 5] = [0, 1, 9, 17, 23];
+/// Hours with a row at half past: the repeated hour in Los Angeles, and midnight on Lord Howe Island and in Kolkata.
+const HALF_HOURS: [i64; 4] = [8, 9, 13, 18];
+
+type RowFilter = fn(&mut Rng, &Row) -> bool;
 
 struct Row {
     parameter: &'static str,
@@ -34,29 +38,41 @@ struct Row {
 
 /// Four days about the end of a month, some 100 rows each, in the order of ingest.
 pub fn days() -> Vec<Partition> {
-    let mut random = Rng::with_seed(SEED);
-    let mut date = Date::new(2020, 8, 30).expect("a date");
-    let mut days = Vec::new();
-    for number in 0..4 {
-        let rows = rows(&mut random, date);
-        let batch = batch(&rows);
-        let id = PartitionId { date, digest: number };
-        days.push(Partition { id, zone_rows: ZONE_ROWS, csv_bytes: 0, stats: PartitionStats::of(&batch), batch });
-        date = date.next();
-    }
-    days
+    let dates = [(8, 30), (8, 31), (9, 1), (9, 2)];
+    partitions(&dates, &HOURS.map(|hour| hour * 60), ZONE_ROWS, |random, _| random.u8(..3) > 0)
 }
 
-fn rows(random: &mut Rng, date: Date) -> Vec<Row> {
+/// Returns eight days of about 50 rows around the daylight-saving transitions of 2020: both in the United States, one
+/// on Lord Howe Island and one in Europe. One series has a row at every hour and at some local midnights in between.
+pub fn transition_days() -> Vec<Partition> {
+    let dates = [(3, 7), (3, 8), (3, 9), (10, 3), (10, 25), (10, 31), (11, 1), (11, 2)];
+    let minutes: Vec<i64> =
+        (0..24 * 60).step_by(30).filter(|at| at % 60 == 0 || HALF_HOURS.contains(&(at / 60))).collect();
+    let is_kept = |random: &mut Rng, row: &Row| (row.parameter, row.site) == ("PM2.5", 0) || random.u8(..32) == 0;
+    partitions(&dates, &minutes, ZONE_ROWS / 2, is_kept)
+}
+
+/// Generates a partition for each month and day of 2020, with rows at these minutes of the day.
+fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> Vec<Partition> {
+    let mut random = Rng::with_seed(SEED);
+    let partition = |(&(month, day), digest)| {
+        let id = PartitionId { date: Date::new(2020, month, day).expect("a date"), digest };
+        let batch = batch(&rows(&mut random, id.date, minutes, is_kept));
+        Partition { id, zone_rows, csv_bytes: 0, stats: PartitionStats::of(&batch), batch }
+    };
+    dates.iter().zip(0..).map(partition).collect()
+}
+
+fn rows(random: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<Row> {
     let mut rows = Vec::new();
     for parameter in PARAMETERS {
         for site in 0..SITES.len() {
-            for hour in HOURS {
+            for minute in minutes {
                 let measured = concentration(random);
                 let row = Row {
                     parameter,
                     site,
-                    utc: date.unix_seconds() + hour * 3600,
+                    utc: date.unix_seconds() + minute * 60,
                     concentration: measured,
                     raw_concentration: if random.u8(..4) == 0 { measured } else { concentration(random) },
                     aqi: [None, Some(0), Some(-1), Some(50), Some(100), Some(300), Some(i16::MAX)]
@@ -66,7 +82,7 @@ fn rows(random: &mut Rng, date: Date) -> Vec<Row> {
                     category: [None, Some(0), Some(1), Some(2), Some(3), Some(i8::MAX), Some(i8::MIN)]
                         [random.usize(..7)],
                 };
-                if random.u8(..3) > 0 {
+                if is_kept(random, &row) {
                     rows.push(row);
                 }
             }

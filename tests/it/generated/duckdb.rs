@@ -1,59 +1,150 @@
-//! DuckDB over the same rows, in a process of its own: `tests/ask_duckdb.py`.
+//! Statements with DuckDB's own functions and syntax, which DuckDB judges.
+//!
+//! Their arguments stay simple: DuckDB's casts and arithmetic on instants are not always PostgreSQL's.
 
-use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use super::choices::Choices;
+use super::queries::Statement;
+use super::times::zone_name;
 
-use overlay_ingest::Partition;
-use serde_json::Value;
-use tempfile::TempDir;
-
-use super::answers::Answer;
-use super::data::to_csv;
-
-pub struct DuckDb {
-    process: Child,
-    statements: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    _rows: TempDir,
+pub fn statement(choices: &mut Choices) -> Statement {
+    let zone = zone_name(choices);
+    let (topic, sql) = match choices.below(10) {
+        0..4 => ("time function", time_function(choices)),
+        4 | 5 => ("aggregate", aggregate(choices)),
+        6..9 => ("ASOF JOIN", asof_join(choices)),
+        _ => ("PIVOT", pivot(choices)),
+    };
+    Statement { sql, in_order: false, zone, topic }
 }
 
-impl DuckDb {
-    /// Starts it with the Python of `OVERLAY_PYTHON`, else `python3`, which needs the package `duckdb`.
-    pub fn start(days: &[Partition]) -> DuckDb {
-        let folder = tempfile::tempdir().expect("a folder");
-        let rows = folder.path().join("observations.csv");
-        std::fs::write(&rows, to_csv(days)).expect("written");
-        let python = std::env::var_os("OVERLAY_PYTHON").unwrap_or_else(|| "python3".into());
-        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ask_duckdb.py");
-        let mut process = Command::new(&python)
-            .args([&program, &rows])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {python:?}: {error}; set OVERLAY_PYTHON"));
-        let statements = process.stdin.take().expect("piped");
-        let answers = BufReader::new(process.stdout.take().expect("piped"));
-        DuckDb { process, statements, answers, _rows: folder }
-    }
-
-    /// Or why there is no answer.
-    pub fn answer(&mut self, sql: &str) -> Result<Answer, String> {
-        let mut line = String::new();
-        let asked = writeln!(self.statements, "{sql}").and_then(|()| self.statements.flush());
-        let read = asked.and_then(|()| self.answers.read_line(&mut line));
-        assert!(read.is_ok_and(|bytes| bytes > 0), "DuckDB's process ended: is the Python package duckdb there?");
-        match serde_json::from_str(&line).expect("an answer is one line of JSON") {
-            Value::Array(rows) => Ok(Answer::of_json(&rows)),
-            Value::String(error) => Err(error),
-            other => panic!("neither rows nor an error: {other}"),
+fn time_function(choices: &mut Choices) -> String {
+    let call = match choices.below(8) {
+        0 | 1 => format!("{}({})", choices.of(&["hour", "day", "month", "year", "dayname"]), time_or_date(choices)),
+        2 | 3 => {
+            let format = choices.of(&["%Y-%m-%d", "%H:%M", "%Y-%m-%d %H:%M:%S", "%a %d %b %y", "%A %B %j", "%I %p"]);
+            format!("strftime({}, '{format}')", time_or_date(choices))
+        }
+        4..7 => bucket(choices),
+        _ => time(choices),
+    };
+    match choices.below(5) {
+        0 | 1 => format!("SELECT t.utc, {call} AS x1 FROM observations AS t"),
+        2 | 3 => format!("SELECT {call} AS x1, count(*), sum(t.concentration) FROM observations AS t GROUP BY 1"),
+        _ => {
+            let (field, operator) = (choices.of(&["hour", "day", "month"]), choices.of(&["=", "<", ">="]));
+            let filter = format!("{field}({}) {operator} {}", time(choices), choices.of(&["1", "2", "3", "8", "11"]));
+            format!("SELECT t.utc, {call} AS x1 FROM observations AS t WHERE {filter}")
         }
     }
 }
 
-impl Drop for DuckDb {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+fn bucket(choices: &mut Choices) -> String {
+    let width = choices.of(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
+    let arguments = match choices.below(8) {
+        0..5 => time(choices),
+        5 => format!("t.utc, '{}'", zone_name(choices)),
+        6 => format!("{}, TIMESTAMP '2020-01-01 02:00:00'", wall_clock(choices)),
+        _ => "CAST(t.utc AS DATE)".to_owned(),
+    };
+    format!("time_bucket(INTERVAL {width}, {arguments})")
+}
+
+fn time(choices: &mut Choices) -> String {
+    match choices.below(6) {
+        0 | 1 => "t.utc".to_owned(),
+        2 | 3 => wall_clock(choices),
+        4 => {
+            format!("(t.utc {} INTERVAL {})", choices.of(&["+", "-"]), choices.of(&["3 HOUR", "90 MINUTE", "2 HOURS"]))
+        }
+        _ => format!("({} + INTERVAL {})", wall_clock(choices), choices.of(&["3 HOUR", "1 DAY", "1 MONTH"])),
     }
+}
+
+fn wall_clock(choices: &mut Choices) -> String {
+    match choices.once_in(3) {
+        true => "CAST(t.utc AS TIMESTAMP)".to_owned(),
+        false => format!("(t.utc AT TIME ZONE '{}')", zone_name(choices)),
+    }
+}
+
+fn time_or_date(choices: &mut Choices) -> String {
+    let time = time(choices);
+    if choices.once_in(5) { format!("CAST({time} AS DATE)") } else { time }
+}
+
+fn aggregate(choices: &mut Choices) -> String {
+    let call = |choices: &mut Choices| {
+        let extreme = choices.of(&["arg_max", "arg_min"]);
+        let number = choices.of(&["t.concentration", "t.aqi", "t.raw_concentration"]);
+        let call = match choices.below(4) {
+            // Within a series `utc` is unique, so there are no ties.
+            0 | 1 => format!("{extreme}({}, t.utc)", choices.of(&[number, "t.site_name", "t.utc", "t.category"])),
+            // Tied rows have the same result.
+            2 => format!("{extreme}({number} * 2, {number})"),
+            _ => format!("quantile_cont({number}, {})", choices.of(&["0.5", "0.98", "0.25", "0", "1"])),
+        };
+        call + choices.of(&["", "", "", " FILTER (WHERE t.category > 0)"])
+    };
+    let calls = choices.list(1, 2, call).join(", ");
+    let series = "t.full_aqs_id, t.parameter";
+    match choices.below(3) {
+        0 => format!("SELECT {series}, {calls} FROM observations AS t GROUP BY 1, 2"),
+        1 => format!("SELECT {series}, t.utc::date, {calls} FROM observations AS t GROUP BY 1, 2, 3"),
+        _ => format!("SELECT {calls} FROM observations AS t WHERE {}", one_series(choices)),
+    }
+}
+
+/// The right side has at most one row for each key and time, so there are no ties.
+fn asof_join(choices: &mut Choices) -> String {
+    let series = one_series(choices);
+    let (right, keys): (String, &[&str]) = match choices.below(4) {
+        0 => ("observations".to_owned(), &["full_aqs_id", "parameter"]),
+        1 => (subset(choices.of(&["t.aqi > 50", "t.concentration IS NOT NULL"])), &["full_aqs_id", "parameter"]),
+        2 => (subset(choices.of(&["t.parameter = 'CO'", "t.parameter = 'PM2.5'"])), &["full_aqs_id"]),
+        _ => (subset(&series), [&[][..], &["category"]][choices.below(2)]),
+    };
+    let constraint = if choices.once_in(5) {
+        format!("USING ({})", [keys, &["utc"]].concat().join(", "))
+    } else {
+        let time = choices.of(&["a.utc", "a.utc", "a.utc - INTERVAL 3 HOUR", "CASE WHEN a.aqi > 0 THEN a.utc END"]);
+        let (first, second) = if choices.once_in(3) { ("b.utc", time) } else { (time, "b.utc") };
+        let mut terms: Vec<String> = keys.iter().map(|key| format!("a.{key} = b.{key}")).collect();
+        terms
+            .insert(choices.below(keys.len() + 1), format!("{first} {} {second}", choices.of(&[">=", ">", "<=", "<"])));
+        format!("ON {}", terms.join(" AND "))
+    };
+    let items = choices.of(&[
+        "a.utc AS x1, b.utc AS x2",
+        "a.utc, a.parameter, a.concentration - b.concentration AS x1, b.site_name",
+        "count(*), count(b.aqi), sum(b.concentration)",
+    ]);
+    let join = choices.of(&["ASOF JOIN", "ASOF LEFT JOIN"]);
+    // A condition on the right side must not change which row is the nearest.
+    let filter = choices.of(&["", "", " WHERE b.aqi > 50", " WHERE a.parameter = 'CO'", " WHERE b.aqi IS NULL"]);
+    format!("SELECT {items} FROM observations AS a {join} {right} AS b {constraint}{filter}")
+}
+
+fn subset(condition: &str) -> String {
+    format!("(SELECT * FROM observations AS t WHERE {condition})")
+}
+
+fn one_series(choices: &mut Choices) -> String {
+    let (parameter, site) = (choices.of(&["PM2.5", "CO", "RADON"]), choices.below(3));
+    format!("t.parameter = '{parameter}' AND t.aqs_id = '06000000{site}'")
+}
+
+fn pivot(choices: &mut Choices) -> String {
+    let keys = choices.of(&["t.site_name, ", "", "t.utc::date AS x1, ", "t.agency, hour(t.utc) AS x1, ", "t.aqi, "]);
+    let (column, values) = match choices.once_in(3) {
+        true => ("category", choices.of(&["1", "0, 1, 2", "3 AS high, 99 AS absent"])),
+        false => ("parameter", choices.of(&["'CO'", "'PM2.5', 'OZONE'", "'PM2.5' AS fine, 'RADON', 'CO'"])),
+    };
+    let aggregates = choices.of(&[
+        "sum(concentration)",
+        "avg(concentration)",
+        "count(concentration)",
+        "max(concentration) AS highest, count(*) AS n",
+    ]);
+    let source = format!("(SELECT {keys}t.{column}, t.concentration FROM observations AS t)");
+    format!("SELECT * FROM {source} PIVOT ({aggregates} FOR {column} IN ({values}))")
 }

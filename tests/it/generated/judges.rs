@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::choices::Choices;
-use super::duckdb::DuckDb;
+use super::oracles::SqlOracle;
 use super::ours::{Local, Ours};
 use super::queries::{Statement, statement};
 use super::shrink::Failure;
@@ -34,13 +34,15 @@ const NEEDED_RULES: [&str; 12] = [
 ];
 
 /// What the planner says that it cannot do, or that has no room here; there is no answer then, and so no wrong one.
-const CANNOT: [&str; 3] =
-    ["not implemented", "Physical plan does not support logical expression", "Resources exhausted"];
+const CANNOT: [&str; 4] =
+    ["not implemented", "not supported", "Physical plan does not support logical expression", "Resources exhausted"];
 
 pub enum Verdict {
     Right,
     /// Nothing can be said of it.
     Open(String),
+    /// The statement is valid, and we reject it as unsupported.
+    Unsupported(Failure),
     Wrong(Failure),
 }
 
@@ -50,20 +52,40 @@ fn wrong(statement: &str, kind: &str, detail: String) -> Verdict {
 
 /// A statement that should have been answered and was not.
 fn refused(statement: &str, error: String) -> Verdict {
-    if CANNOT.iter().any(|cannot| error.contains(cannot)) {
-        return Verdict::Open(error);
+    // Names, numbers and the quoted statement are left out, so that errors of one kind are equal.
+    let unquoted: String = error.lines().next().unwrap_or_default().split(['"', '\'', '`']).step_by(2).collect();
+    let words =
+        unquoted.split([' ', ':', '(']).filter(|word| !word.is_empty() && word.chars().all(char::is_alphabetic));
+    let kind = format!("error: {}", words.take(10).collect::<Vec<_>>().join(" "));
+    let is_unsupported = CANNOT.iter().any(|cannot| error.contains(cannot));
+    let failure = Failure { statement: statement.to_owned(), kind, detail: error };
+    if is_unsupported { Verdict::Unsupported(failure) } else { Verdict::Wrong(failure) }
+}
+
+/// Compares values, and the types of dates and times, with those of an oracle in the statement's time zone.
+pub fn by_oracle(statement: &Statement, ours: &mut Ours, oracle: &mut SqlOracle) -> Verdict {
+    let (Statement { sql, in_order, zone, topic }, name) = (statement, oracle.name);
+    let right = match oracle.answer(zone, sql) {
+        Ok(right) => right,
+        Err(error) => return Verdict::Open(format!("{name}: {}", error.split('"').next().unwrap_or_default())),
+    };
+    let shown = if *zone == "UTC" { sql.clone() } else { format!("SET TIME ZONE '{zone}'; {sql}") };
+    let given = match ours.answer_in(zone, sql) {
+        Ok(given) => given,
+        Err(error) => return refused(&shown, error),
+    };
+    match (right.type_difference(&given), right.difference(&given, *in_order)) {
+        (Some(difference), _) => wrong(&shown, &format!("{topic}: other types than {name}"), difference),
+        (_, Some(difference)) => wrong(&shown, &format!("{topic}: other rows than {name}"), difference),
+        _ => Verdict::Right,
     }
-    // The names and numbers of this one left out.
-    let kind: String =
-        error.split(['"', '\'', '`']).step_by(2).flat_map(str::chars).filter(|c| c.is_alphabetic()).take(60).collect();
-    wrong(statement, &kind, error)
 }
 
 /// DuckDB alone sees what is wrong whatever the planner does.
-pub fn by_duckdb(choices: &mut Choices, ours: &Ours, duckdb: &mut DuckDb) -> Verdict {
-    let Statement { sql, in_order } = statement(choices);
-    let right = match duckdb.answer(&sql) {
-        Ok(right) => right,
+pub fn by_duckdb(choices: &mut Choices, ours: &Ours, duckdb: &mut SqlOracle) -> Verdict {
+    let Statement { sql, in_order, .. } = statement(choices);
+    let right = match duckdb.answer("UTC", &sql) {
+        Ok(right) => right.without_time_types(),
         Err(error) => return Verdict::Open(format!("DuckDB: {error}")),
     };
     match ours.answer(&sql) {
@@ -97,7 +119,7 @@ impl Rules {
     }
 
     pub fn judge(&self, choices: &mut Choices, left_out: usize) -> Verdict {
-        let Statement { sql, in_order } = statement(choices);
+        let Statement { sql, in_order, .. } = statement(choices);
         let (rule, planner) = &self.fewer[left_out];
         match (self.all.answer(&sql), planner.answer(&sql)) {
             (Ok(given), Ok(without)) => match without.difference(&given, in_order) {
@@ -113,7 +135,7 @@ impl Rules {
 
 /// Holders give what `--local` gives; unless some day `is_whole` no more, and that is said.
 pub fn by_holders(choices: &mut Choices, local: &Local, spread: &Ours, is_whole: bool) -> Verdict {
-    let Statement { sql, in_order } = statement(choices);
+    let Statement { sql, in_order, .. } = statement(choices);
     match (local.answer(&sql), spread.answer(&sql)) {
         (Ok(right), Ok(given)) => match right.difference(&given, in_order) {
             Some(difference) => wrong(&sql, "other rows than --local", difference),

@@ -15,7 +15,7 @@ use overlay_ingest::Partition;
 use tokio::runtime::Runtime;
 
 use super::answers::Answer;
-use super::spread::spread;
+use super::spread::{spread, spread_over_six};
 use crate::scan_paths::{Alone, engine, pinned};
 
 /// An answer takes milliseconds; what takes so long does not end.
@@ -34,6 +34,13 @@ pub type Answered = Result<Rc<Answer>, String>;
 impl Ours {
     pub fn new(days: &[Partition]) -> Ours {
         Ours::over(Alone::over(stored(days), days.iter().map(pinned).collect()))
+    }
+
+    /// Returns a reader whose rows are held by six other nodes.
+    pub fn on_six_nodes(days: &[Partition]) -> Ours {
+        let mut ours = Ours::new(days);
+        spread_over_six(&mut ours.alone, days);
+        ours
     }
 
     fn over(alone: Alone) -> Ours {
@@ -55,9 +62,16 @@ impl Ours {
         if let Some((_, answered)) = self.last.borrow().as_ref().filter(|(asked, _)| asked == sql) {
             return answered.clone();
         }
-        let answered = self.ask(sql).map(Rc::new);
+        let answered = self.ask(sql).map(|answer| Rc::new(answer.without_time_types()));
         self.last.replace(Some((sql.to_owned(), answered.clone())));
         answered
+    }
+
+    /// Runs a statement in a session time zone. The result keeps the types of its dates and times.
+    pub fn answer_in(&mut self, zone: &str, sql: &str) -> Result<Answer, String> {
+        self.last.take();
+        self.alone.time_zone = zone.parse().expect("a time zone");
+        self.ask(sql)
     }
 
     fn ask(&self, sql: &str) -> Result<Answer, String> {
@@ -91,7 +105,7 @@ impl Local {
         });
         let footer = self.runtime.block_on(answered).map_err(|failure| failure.to_string())?;
         assert!(footer.coverage.is_complete(), "{sql}: {:?}", footer.coverage);
-        Ok(Rc::new(Answer::of(&batches)))
+        Ok(Rc::new(Answer::of(&batches).without_time_types()))
     }
 }
 

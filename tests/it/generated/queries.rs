@@ -9,13 +9,17 @@ use super::sources::common_twice;
 pub struct Statement {
     pub sql: String,
     pub in_order: bool,
+    /// The session time zone.
+    pub zone: &'static str,
+    /// What it tests. Failures are grouped by this.
+    pub topic: &'static str,
 }
 
 pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
     let body = if choices.once_in(10) { over_common(choices, &kinds) } else { body(choices, &kinds, 2) };
     let tail = tail(choices, &kinds);
-    Statement { in_order: !tail.is_empty(), sql: body + &tail }
+    Statement { in_order: !tail.is_empty(), sql: body + &tail, zone: "UTC", topic: "query" }
 }
 
 /// A select from a query that is named first, and named twice.
@@ -68,6 +72,11 @@ fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
         .collect();
     let limit = match choices.below(8) {
         0..3 => String::new(),
+        3 if choices.is_postgresql => {
+            let (offset, count) =
+                (choices.of(&["", " OFFSET 1 ROW"]), choices.of(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]));
+            format!("{offset} FETCH {count} ONLY")
+        }
         3..6 => format!(" LIMIT {}", choices.of(&["1", "3", "10", "30", "100"])),
         6 => format!(" LIMIT {} OFFSET 1", choices.of(&["1", "5", "40"])),
         _ => " OFFSET 2".to_owned(),

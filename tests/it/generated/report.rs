@@ -1,51 +1,74 @@
-//! What came of many statements: how many answers are right, and the wrong ones made small.
+//! Counts the verdicts of a run and lists its failures by kind, shortest statement first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use super::STATEMENTS_MAX;
 use super::choices::Choices;
 use super::judges::Verdict;
+use super::kinds::OBSERVATIONS;
 use super::shrink::{Failure, shrink};
 
-/// Failures of a kind that are made small; the others are counted.
-const MADE_SMALL_MAX: usize = 5;
+/// Statements that are shown, and shrunk, for each kind of failure. The others are counted.
+const SHOWN_MAX: usize = 6;
+/// Characters of a statement or of an error that are shown.
+const WIDTH_MAX: usize = 600;
 
-/// What came of many statements.
+/// Judges the statement that the choices generate. Its other arguments are the seed and the number of the check.
+pub type Judge<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
+
 #[derive(Default)]
 pub struct Report {
     pub right: usize,
-    /// Why nothing could be said, how often, and where first.
-    open: BTreeMap<String, (usize, String)>,
-    /// By kind, how many there are, and the first of them made small with the seed that makes it again.
-    wrong: BTreeMap<String, (usize, Vec<String>)>,
+    /// Why there was no reference result, how often, and for which seed first.
+    open: BTreeMap<String, (usize, u64)>,
+    pub unsupported: Vec<Finding>,
+    wrong: Vec<Finding>,
+}
+
+pub struct Finding {
+    seed: u64,
+    check: usize,
+    failure: Failure,
 }
 
 impl Report {
-    /// Judges the statement of a seed; one that fails is made small.
-    pub fn take(&mut self, seed: u64, judge: &mut dyn FnMut(&mut Choices) -> Verdict) {
-        let mut choices = Choices::seeded(seed);
-        match judge(&mut choices) {
-            Verdict::Right => self.right += 1,
-            Verdict::Open(why) => {
-                let first = || (0, place(seed));
-                self.open.entry(why.chars().take(80).collect()).or_insert_with(first).0 += 1;
+    /// Runs the checks `0..checks` for each seed, then shrinks failures for at most `shrink_time`.
+    pub fn of(seeds: impl Iterator<Item = u64>, checks: usize, shrink_time: Duration, judge: Judge) -> Report {
+        let mut report = Report::default();
+        for (seed, check) in seeds.flat_map(|seed| (0..checks).map(move |check| (seed, check))) {
+            match judge(seed, check, &mut Choices::seeded(seed)) {
+                Verdict::Right => report.right += 1,
+                Verdict::Open(why) => report.open.entry(why.chars().take(80).collect()).or_insert((0, seed)).0 += 1,
+                Verdict::Unsupported(failure) => report.unsupported.push(Finding { seed, check, failure }),
+                Verdict::Wrong(failure) => report.wrong.push(Finding { seed, check, failure }),
             }
-            Verdict::Wrong(failure) => self.keep(seed, choices, failure, judge),
         }
+        report.shrink(shrink_time, judge);
+        report
     }
 
-    fn keep(&mut self, seed: u64, choices: Choices, failure: Failure, judge: &mut dyn FnMut(&mut Choices) -> Verdict) {
-        let (count, shown) = self.wrong.entry(failure.kind.clone()).or_default();
-        *count += 1;
-        if shown.len() < MADE_SMALL_MAX {
-            println!("seed {seed}: {}; it is made small", failure.kind);
-            let small = shrink(choices, failure, &mut |choices| match judge(choices) {
+    /// Shrinks the shortest failures of each kind, except those that resemble one that was already shrunk.
+    fn shrink(&mut self, time: Duration, judge: Judge) {
+        let end = Instant::now() + time;
+        let kinds = self.wrong.iter().map(|finding| &finding.failure.kind).collect::<BTreeSet<_>>().len();
+        let time_each = time / (2 * kinds.max(3)) as u32;
+        self.wrong.sort_by_key(|finding| finding.failure.statement.len());
+        let mut shrunk = BTreeMap::<String, Vec<BTreeSet<String>>>::new();
+        for Finding { seed, check, failure } in &mut self.wrong {
+            let (known, own) = (shrunk.entry(failure.kind.clone()).or_default(), words(failure));
+            if Instant::now() >= end || known.len() == SHOWN_MAX || known.iter().any(|known| known.is_subset(&own)) {
+                continue;
+            }
+            let mut fails = |choices: &mut Choices| match judge(*seed, *check, choices) {
                 Verdict::Wrong(failure) => Some(failure),
                 _ => None,
-            });
-            let told = format!("{}: {}\n        {}", place(seed), small.detail, small.statement);
-            println!("{}: {told}", small.kind);
-            shown.push(told);
+            };
+            let mut choices = Choices::seeded(*seed);
+            if let Some(again) = fails(&mut choices) {
+                *failure = shrink(choices, again, time_each, &mut fails);
+            }
+            known.push(words(failure));
         }
     }
 
@@ -54,24 +77,56 @@ impl Report {
         for (why, (count, first)) in other.open {
             self.open.entry(why).or_insert((0, first)).0 += count;
         }
-        for (kind, (count, shown)) in other.wrong {
-            let all = self.wrong.entry(kind).or_default();
-            all.0 += count;
-            all.1.extend(shown);
-        }
+        self.unsupported.extend(other.unsupported);
+        self.wrong.extend(other.wrong);
     }
 
-    /// Fails if anything is wrong.
+    /// Prints the report, and panics if a result was wrong.
     pub fn check(&self) {
-        let wrong: usize = self.wrong.values().map(|(count, _)| count).sum();
-        println!("{} right, {wrong} wrong, nothing to say of {:#?}", self.right, self.open);
-        let kinds =
-            self.wrong.iter().map(|(kind, (count, shown))| format!("{count} {kind}\n    {}", shown.join("\n    ")));
-        assert!(self.wrong.is_empty(), "{wrong} are wrong\n{}", kinds.collect::<Vec<_>>().join("\n"));
+        println!("\nWITHOUT A REFERENCE RESULT");
+        for (why, (count, seed)) in &self.open {
+            println!("{count:5} {why} [{}]", place(*seed));
+        }
+        println!("\nREJECTED AS UNSUPPORTED");
+        print_by_kind(&self.unsupported, 1);
+        println!("\nWRONG");
+        print_by_kind(&self.wrong, SHOWN_MAX);
+        let open: usize = self.open.values().map(|(count, _)| count).sum();
+        let (right, wrong, unsupported) = (self.right, self.wrong.len(), self.unsupported.len());
+        println!("\n{right} right, {wrong} wrong, {unsupported} unsupported, {open} without a reference result");
+        assert!(wrong == 0, "{wrong} results are wrong");
     }
 }
 
-/// How the statement of a seed is asked again.
+/// Prints the most frequent kind first. A statement stands for the longer ones that contain all of its words.
+fn print_by_kind(findings: &[Finding], shown_max: usize) {
+    let mut kinds = BTreeMap::<&str, Vec<&Finding>>::new();
+    findings.iter().for_each(|finding| kinds.entry(&finding.failure.kind).or_default().push(finding));
+    let mut kinds: Vec<_> = kinds.into_iter().collect();
+    kinds.sort_by_key(|(_, findings)| std::cmp::Reverse(findings.len()));
+    let cut = |text: &str| text.lines().next().unwrap_or_default().chars().take(WIDTH_MAX).collect::<String>();
+    for (kind, mut findings) in kinds {
+        println!("{:5} {kind}", findings.len());
+        findings.sort_by_key(|finding| finding.failure.statement.len());
+        for _ in 0..shown_max {
+            let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
+            let (before, shown) = (findings.len(), words(failure));
+            findings.retain(|finding| !shown.is_subset(&words(&finding.failure)));
+            let (statement, detail, alike) = (cut(&failure.statement), cut(&failure.detail), before - findings.len());
+            println!("      {statement}\n          {detail} [{alike} alike; {}]", place(*seed));
+        }
+    }
+}
+
+/// Returns the keywords, functions and units of the statement, without columns, aliases, numbers and zones.
+fn words(failure: &Failure) -> BTreeSet<String> {
+    let is_word = |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+    let is_column = |word: &&str| OBSERVATIONS.iter().any(|(column, _)| column == word);
+    let words = failure.statement.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c));
+    words.filter(|word| is_word(word) && !is_column(word)).map(str::to_owned).collect()
+}
+
+/// Returns the environment that repeats the statement of a seed.
 fn place(seed: u64) -> String {
     format!("OVERLAY_SEED={} OVERLAY_STATEMENTS={}", seed / STATEMENTS_MAX, seed % STATEMENTS_MAX)
 }

@@ -25,7 +25,7 @@ pub fn select_from(choices: &mut Choices, from: &Source, kinds: &[Kind], depth: 
         if choices.below(5) < 3 {
             let distinct = if choices.once_in(4) { "DISTINCT " } else { "" };
             let items = items(choices, &from.columns, &from.identity, kinds);
-            let qualified = match choices.once_in(12) {
+            let qualified = match !choices.is_postgresql && choices.once_in(12) {
                 true => format!(" QUALIFY {} <= 3", window(choices, &from.columns, &from.identity, Kind::Whole)),
                 false => String::new(),
             };
@@ -69,7 +69,7 @@ fn grouped(choices: &mut Choices, from: &Source, filter: &str, kinds: &[Kind]) -
 }
 
 /// A column, or something made of one: a literal would name a column by its place.
-fn key(choices: &mut Choices, scope: &[Column]) -> Option<Column> {
+pub fn key(choices: &mut Choices, scope: &[Column]) -> Option<Column> {
     let kind = key_kind(choices);
     let fitting: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
     let column = fitting.get(choices.below(fitting.len().max(1)))?;
@@ -77,7 +77,7 @@ fn key(choices: &mut Choices, scope: &[Column]) -> Option<Column> {
     let (text, kind) = match (kind, choices.below(4)) {
         (Kind::Time, 0) => (format!("CAST({name} AS DATE)"), Kind::Date),
         (Kind::Time, 1) => (format!("date_trunc('day', {name})"), Kind::Time),
-        (Kind::Time, 2) => (format!("extract(hour FROM {name})"), Kind::Whole),
+        (Kind::Time, 2) => (format!("CAST(extract(hour FROM {name}) AS BIGINT)"), Kind::Whole),
         (Kind::Exact, 0) => (format!("ceil({name})"), kind),
         (Kind::Whole, 3) => (format!("({name} % 7)"), kind),
         (Kind::Text, 3) => (format!("upper({name})"), kind),

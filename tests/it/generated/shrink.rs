@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::choices::Choices;
 
-/// Statements tried for one failure, and for how long: some take seconds.
+/// Statements tried for one failure.
 const TRIES_MAX: usize = 1000;
-const TIME_MAX: Duration = Duration::from_secs(30);
 /// Parts that are put in the place of what they are a part of.
 const PARTS_TRIED: usize = 12;
 
@@ -26,12 +25,17 @@ struct Smallest {
 }
 
 /// The smallest statement that was found to fail as the one of `first` does.
-pub fn shrink(first: Choices, failure: Failure, fails: &mut dyn FnMut(&mut Choices) -> Option<Failure>) -> Failure {
+pub fn shrink(
+    first: Choices,
+    failure: Failure,
+    time_max: Duration,
+    fails: &mut dyn FnMut(&mut Choices) -> Option<Failure>,
+) -> Failure {
     let (made, parts) = first.into_made();
     let mut smallest = Smallest { failure, made, parts };
     let (mut tries, begun) = (0, Instant::now());
     let mut try_to = |list: Vec<u32>, smallest: &mut Smallest| {
-        if tries == TRIES_MAX || begun.elapsed() > TIME_MAX {
+        if tries == TRIES_MAX || begun.elapsed() > time_max {
             return false;
         }
         tries += 1;

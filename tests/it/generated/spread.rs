@@ -56,16 +56,32 @@ pub fn spread(reader: &mut Alone, days: &[Partition], seed: u64, loses_one: bool
         chosen.iter().for_each(|node| stores[*node].insert(HeldPartition::new(day)));
         is_whole &= chosen.iter().any(stays);
     }
+    let death = lost.map(|node| (node, random.isize(0..4)));
+    connect(reader, &stores, &above, death);
+    is_whole
+}
+
+/// Deals the days out to six holders without replicas. Four of them are reached through one or two relays.
+pub fn spread_over_six(reader: &mut Alone, days: &[Partition]) {
+    let above = [0, 0, 0, 1, 1, 2, 5];
+    let stores: Vec<Arc<Store>> = above.iter().map(|_| Arc::default()).collect();
+    assert!(days.len() >= 6, "every holder needs a day");
+    days.iter().zip(stores[1..].iter().cycle()).for_each(|(day, store)| store.insert(HeldPartition::new(day)));
+    connect(reader, &stores, &above, None);
+}
+
+/// Links each node to its parent in `above`; node 0 is the reader. `death` is a node and the messages it still sends.
+fn connect(reader: &mut Alone, stores: &[Arc<Store>], above: &[usize], death: Option<(usize, isize)>) {
+    let holders = stores.len() - 1;
     let id = |node: usize| NodeId::from(format!("n{node}").as_str());
     let (mut below, mut relays) = (BTreeMap::<usize, Below>::new(), Vec::new());
     for node in (0..=holders).rev() {
         let remote = Arc::new(below.remove(&node).unwrap_or_default());
         let made = relay(id(node), Arc::clone(&stores[node]), remote, &reader.engine);
-        let left = AtomicIsize::new(if lost == Some(node) { random.isize(0..4) } else { isize::MAX });
+        let left = AtomicIsize::new(death.filter(|(lost, _)| *lost == node).map_or(isize::MAX, |(_, left)| left));
         below.entry(above[node]).or_default().0.insert(id(node), (Arc::clone(&made), Arc::new(Cut { left })));
         relays.insert(0, made);
     }
     let graph: Graph = (1..=holders).map(|node| Link::between(&id(node), &id(above[node]))).collect();
     (reader.overview, reader.relay) = (overview(&relays, graph), Arc::clone(&relays[0]));
-    is_whole
 }

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::answers::Answer;
 use super::choices::Choices;
 use super::data::{days, to_csv};
-use super::duckdb::DuckDb;
+use super::oracles::SqlOracle;
 use super::ours::Ours;
 use super::queries::statement;
 
@@ -59,11 +59,11 @@ fn answers_are_those_that_duckdb_gave() {
 #[ignore = "writes DuckDB's answers into the source; needs a Python with duckdb"]
 fn make() {
     let days = days();
-    let mut duckdb = DuckDb::start(&days);
+    let mut duckdb = SqlOracle::duckdb_without_zones(&days);
     let mut text = digest_of_rows() + "\n";
     let answered = (0..).filter_map(|seed| {
         let made = statement(&mut Choices::seeded(seed));
-        let answer = duckdb.answer(&made.sql).ok()?;
+        let answer = duckdb.answer(made.zone, &made.sql).ok()?.without_time_types();
         Some(line(seed, &made.sql, &answer, made.in_order))
     });
     for line in answered.take(STATEMENTS) {

@@ -3,6 +3,7 @@
 use super::choices::Choices;
 use super::conditions::condition;
 use super::kinds::{Column, Kind};
+use super::times;
 
 /// An expression that can stand beside any operator: a name, a literal, a call, or in parentheses.
 pub fn value(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
@@ -38,6 +39,8 @@ pub fn simple(choices: &mut Choices, scope: &[Column], kind: Kind) -> String {
 
 pub fn literal(choices: &mut Choices, kind: Kind) -> String {
     let text = match kind {
+        Kind::Time if choices.is_postgresql => return times::timestamp_literal(choices),
+        Kind::Date if choices.is_postgresql => return times::date_literal(choices),
         Kind::Whole => choices.of(&["0", "1", "-1", "2", "50", "100", "127", "128", "300", "32767", "40000"]),
         Kind::Exact | Kind::Rounded => choices.of(&["0.0", "-0.0", "1.5", "-0.25", "35.5", "0", "2.0", "-7"]),
         Kind::Text => choices.of(&["'CO'", "'PM2.5'", "''", "'NO2'", "'reno'", "'O''Neil'", "'Reno '", "'x'", "'S_1'"]),
@@ -86,6 +89,12 @@ fn any(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Str
 
 /// What there is for this kind only.
 fn own(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
+    if choices.is_postgresql
+        && (matches!(kind, Kind::Time | Kind::Date) || choices.once_in(3))
+        && let Some(expression) = times::expression(choices, scope, kind, depth)
+    {
+        return expression;
+    }
     let mut part = |kind: Kind, choices: &mut Choices| value(choices, scope, kind, depth);
     match kind {
         Kind::Whole => whole(choices, &mut part),
@@ -94,8 +103,10 @@ fn own(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Str
             match choices.below(7) {
                 0..3 => format!("({first} {} {second})", choices.of(&["+", "-"])),
                 3 => format!("({first} * {})", literal(choices, Kind::Whole)),
-                4 => format!("CAST({} AS DOUBLE)", part(Kind::Whole, choices)),
+                4 => format!("CAST({} AS DOUBLE PRECISION)", part(Kind::Whole, choices)),
                 5 => format!("(- {first})"),
+                // PostgreSQL rounds a double half to even; DuckDB and Overlay round it away from zero.
+                _ if choices.is_postgresql => format!("{}({first})", choices.of(&["abs", "ceil", "floor"])),
                 _ => format!("{}({first})", choices.of(&["abs", "ceil", "floor", "round"])),
             }
         }
@@ -137,14 +148,18 @@ fn whole(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> Stri
         6 => format!("length({})", part(Kind::Text, choices)),
         7 => {
             format!(
-                "extract({} FROM {})",
+                "CAST(extract({} FROM {}) AS BIGINT)",
                 choices.of(&["hour", "day", "month", "dow", "doy"]),
                 part(Kind::Time, choices)
             )
         }
-        8 => format!("extract({} FROM {})", choices.of(&["day", "year", "week"]), part(Kind::Date, choices)),
+        8 => format!(
+            "CAST(extract({} FROM {}) AS BIGINT)",
+            choices.of(&["day", "year", "week"]),
+            part(Kind::Date, choices)
+        ),
         9 => format!("({} - {})", part(Kind::Date, choices), part(Kind::Date, choices)),
-        10 => format!("CAST({} AS BIGINT)", part(Kind::Truth, choices)),
+        10 => format!("CAST({} AS INTEGER)", part(Kind::Truth, choices)),
         11 => format!("({first} {})", choices.of(&["& 6", "| 8"])),
         12 => format!("strpos({}, {})", part(Kind::Text, choices), choices.of(&["'O'", "'e'", "''"])),
         _ => format!("CAST(floor({}) AS BIGINT)", part(Kind::Exact, choices)),
@@ -182,6 +197,7 @@ fn step(choices: &mut Choices) -> &'static str {
 /// What a value of this kind is compared with: times are often given as mere text.
 pub fn compared(choices: &mut Choices, kind: Kind) -> String {
     let texts: &[&str] = match kind {
+        Kind::Time | Kind::Date if choices.is_postgresql => return times::constant(choices),
         Kind::Time => &["'2020-08-31'", "'2020-08-31 09:00:00'", "'2020-09-01T23:00:00'"],
         Kind::Date => &["'2020-08-31'", "'2020-09-01'"],
         _ => return literal(choices, kind),
