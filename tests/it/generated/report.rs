@@ -10,7 +10,7 @@ use super::kinds::OBSERVATIONS;
 use super::shrink::{Failure, shrink};
 
 /// Statements that are shown, and shrunk, for each kind of failure. The others are counted.
-const SHOWN_MAX: usize = 6;
+const SHOWN_MAX: usize = 5;
 /// Characters of a statement or of an error that are shown.
 const WIDTH_MAX: usize = 600;
 
@@ -48,27 +48,29 @@ impl Report {
         report
     }
 
-    /// Shrinks the shortest failures of each kind, except those that resemble one that was already shrunk.
+    /// Shrinks the shortest failures of each kind in turn, except those that resemble one that was already shrunk.
     fn shrink(&mut self, time: Duration, judge: Judge) {
         let end = Instant::now() + time;
-        let kinds = self.wrong.iter().map(|finding| &finding.failure.kind).collect::<BTreeSet<_>>().len();
-        let time_each = time / (2 * kinds.max(3)) as u32;
         self.wrong.sort_by_key(|finding| finding.failure.statement.len());
-        let mut shrunk = BTreeMap::<String, Vec<BTreeSet<String>>>::new();
-        for Finding { seed, check, failure } in &mut self.wrong {
-            let (known, own) = (shrunk.entry(failure.kind.clone()).or_default(), words(failure));
-            if Instant::now() >= end || known.len() == SHOWN_MAX || known.iter().any(|known| known.is_subset(&own)) {
-                continue;
+        let mut kinds = BTreeMap::<String, Vec<&mut Finding>>::new();
+        for finding in &mut self.wrong {
+            kinds.entry(finding.failure.kind.clone()).or_default().push(finding);
+        }
+        let time_each = time / (2 * kinds.len().max(3)) as u32;
+        for _ in 0..SHOWN_MAX {
+            for findings in kinds.values_mut().filter(|findings| !findings.is_empty() && Instant::now() < end) {
+                let Finding { seed, check, failure } = findings.remove(0);
+                let mut fails = |choices: &mut Choices| match judge(*seed, *check, choices) {
+                    Verdict::Wrong(failure) => Some(failure),
+                    _ => None,
+                };
+                let mut choices = Choices::seeded(*seed);
+                if let Some(again) = fails(&mut choices) {
+                    *failure = shrink(choices, again, time_each, &mut fails);
+                }
+                let shrunk = words(failure);
+                findings.retain(|finding| !shrunk.is_subset(&words(&finding.failure)));
             }
-            let mut fails = |choices: &mut Choices| match judge(*seed, *check, choices) {
-                Verdict::Wrong(failure) => Some(failure),
-                _ => None,
-            };
-            let mut choices = Choices::seeded(*seed);
-            if let Some(again) = fails(&mut choices) {
-                *failure = shrink(choices, again, time_each, &mut fails);
-            }
-            known.push(words(failure));
         }
     }
 
@@ -107,6 +109,8 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
     let cut = |text: &str| text.lines().next().unwrap_or_default().chars().take(WIDTH_MAX).collect::<String>();
     for (kind, mut findings) in kinds {
         println!("{:5} {kind}", findings.len());
+        // An error names its cause, so further statements add little.
+        let shown_max = if kind.starts_with("error") { shown_max.min(2) } else { shown_max };
         findings.sort_by_key(|finding| finding.failure.statement.len());
         for _ in 0..shown_max {
             let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
@@ -122,7 +126,8 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
 fn words(failure: &Failure) -> BTreeSet<String> {
     let is_word = |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
     let is_column = |word: &&str| OBSERVATIONS.iter().any(|(column, _)| column == word);
-    let words = failure.statement.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c));
+    let statement = failure.statement.replacen("SET TIME ZONE", "SET", 1);
+    let words = statement.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c));
     words.filter(|word| is_word(word) && !is_column(word)).map(str::to_owned).collect()
 }
 
