@@ -8,7 +8,7 @@ use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How far two floats may be apart, relative to the greater one or to 1. Half a second in an epoch exceeds it.
-const TOLERANCE: f64 = 1e-10;
+pub const TOLERANCE: f64 = 1e-10;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cell {
@@ -102,6 +102,11 @@ impl Answer {
 
     /// Where `other` differs from this one, which is right; `None` if nowhere.
     pub fn difference(&self, other: &Answer, in_order: bool) -> Option<String> {
+        self.difference_beyond(TOLERANCE, other, in_order)
+    }
+
+    /// Does the same with another tolerance for floats.
+    pub fn difference_beyond(&self, tolerance: f64, other: &Answer, in_order: bool) -> Option<String> {
         let (right, given) = (self.texts(in_order), other.texts(in_order));
         if right.len() != given.len() {
             let rows = |at| [&given, &right].map(|rows| rows.get(at).map_or("none", |row: &(String, _)| &row.0));
@@ -112,7 +117,7 @@ impl Answer {
             return Some(format!("{} rows, not {}; first {found}, not {expected}", given.len(), right.len()));
         }
         let same = |right: &[Cell], given: &[Cell]| {
-            right.len() == given.len() && right.iter().zip(given).all(|(right, given)| right.is_same(given))
+            right.len() == given.len() && right.iter().zip(given).all(|(right, given)| right.is_same(given, tolerance))
         };
         let differs = right.iter().zip(&given).position(|(right, given)| !same(right.1, given.1))?;
         Some(format!("row {}: {}, not {}", differs + 1, given[differs].0, right[differs].0))
@@ -172,11 +177,11 @@ impl Cell {
         }
     }
 
-    fn is_same(&self, other: &Cell) -> bool {
+    fn is_same(&self, other: &Cell, tolerance: f64) -> bool {
         match (self, other) {
             (Cell::Whole(_), Cell::Whole(_)) => self == other,
             _ => match (self.number(), other.number()) {
-                (Some(one), Some(other)) => (one - other).abs() <= TOLERANCE * one.abs().max(other.abs()).max(1.0),
+                (Some(one), Some(other)) => (one - other).abs() <= tolerance * one.abs().max(other.abs()).max(1.0),
                 _ => self == other,
             },
         }

@@ -14,7 +14,7 @@ pub fn statement(choices: &mut Choices) -> Statement {
         6..9 => ("ASOF JOIN", asof_join(choices)),
         _ => ("PIVOT", pivot(choices)),
     };
-    Statement { sql, in_order: false, zone, topic }
+    Statement::new(topic, zone, sql)
 }
 
 fn time_function(choices: &mut Choices) -> String {

@@ -64,7 +64,7 @@ fn refused(statement: &str, error: String) -> Verdict {
 
 /// Compares values, and the types of dates and times, with those of an oracle in the statement's time zone.
 pub fn by_oracle(statement: &Statement, ours: &mut Ours, oracle: &mut SqlOracle) -> Verdict {
-    let (Statement { sql, in_order, zone, topic }, name) = (statement, oracle.name);
+    let (Statement { sql, in_order, zone, topic, tolerance }, name) = (statement, oracle.name);
     let right = match oracle.answer(zone, sql) {
         Ok(right) => right,
         Err(error) => return Verdict::Open(format!("{name}: {}", error.split('"').next().unwrap_or_default())),
@@ -74,7 +74,7 @@ pub fn by_oracle(statement: &Statement, ours: &mut Ours, oracle: &mut SqlOracle)
         Ok(given) => given,
         Err(error) => return refused(&shown, error),
     };
-    match (right.type_difference(&given), right.difference(&given, *in_order)) {
+    match (right.type_difference(&given), right.difference_beyond(*tolerance, &given, *in_order)) {
         (Some(difference), _) => wrong(&shown, &format!("{topic}: other types than {name}"), difference),
         (_, Some(difference)) => wrong(&shown, &format!("{topic}: other rows than {name}"), difference),
         _ => Verdict::Right,

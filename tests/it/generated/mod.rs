@@ -108,7 +108,7 @@ fn ten_thousand_statements() {
 fn results_match_postgresql_and_duckdb() {
     let (report, count) = run(compare_with_oracles);
     report.check();
-    // About 1% are subqueries that cannot be decorrelated. A feature that is missing altogether exceeds the limit.
+    // Some correlated subqueries and combinations of ordered aggregates are not supported.
     let unsupported = report.unsupported.len();
     assert!(unsupported <= 5 + count / 50, "{unsupported} of {count} statements are unsupported");
     assert!(report.right + 5 >= count * 9 / 10, "only {} of {count} statements were compared", report.right);

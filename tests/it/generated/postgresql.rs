@@ -23,12 +23,12 @@ pub fn statement(choices: &mut Choices) -> Statement {
         8 | 9 => ("local grouping", local_grouping(choices, &scope)),
         10 => ("aggregate", aggregate(choices, &scope)),
         11 if choices.once_in(2) => ("rank division", rank_division(choices, &scope)),
-        11 => ("statistics", statistics(choices, &scope)),
+        11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
         12 => ("generate_series", series(choices)),
         13 => return Statement { zone, ..distinct_on(choices, &scope) },
         _ => return Statement { zone, ..any_query(choices) },
     };
-    Statement { sql, in_order: false, zone, topic }
+    Statement::new(topic, zone, sql)
 }
 
 fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
@@ -84,7 +84,9 @@ fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
         }
         _ => format!("{}(ln(t.concentration)) FILTER (WHERE t.concentration > 0)", choices.of(&["max", "avg"])),
     };
-    let calls = choices.list(1, 2, call);
+    // Two different orders in one query may be rejected as unsupported, so they are rare.
+    let most = 1 + usize::from(choices.once_in(3));
+    let calls = choices.list(1, most, call);
     grouped(choices, scope, &calls.join(", "))
 }
 
@@ -105,8 +107,8 @@ fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
         "regr_syy",
     ]);
     let y = choices.of(&["t.concentration", "t.aqi", "t.latitude"]);
-    // The offset defeats formulas that subtract sums of squares.
-    let x = choices.of(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 100000"]);
+    // With this offset a stable formula is still within the tolerance, and one that subtracts sums of squares is not.
+    let x = choices.of(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
     let call = format!("{function}({y}, {x}){}", filter(choices, scope));
     grouped(choices, scope, &call)
 }
@@ -199,7 +201,7 @@ fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
         sql += choices.of(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
     }
     let sql = if is_nested { format!("SELECT q.x1, count(*) FROM ({sql}) AS q GROUP BY 1") } else { sql };
-    Statement { sql, in_order: in_order && !is_nested, zone: "UTC", topic: "DISTINCT ON" }
+    Statement { in_order: in_order && !is_nested, ..Statement::new("DISTINCT ON", "UTC", sql) }
 }
 
 fn column<'a>(choices: &mut Choices, scope: &'a [Column]) -> &'a str {

@@ -1,5 +1,6 @@
 //! Whole queries: a select or a set operation, in order, from a place on, up to a limit.
 
+use super::answers::TOLERANCE;
 use super::choices::Choices;
 use super::kinds::{Kind, any_kind, key_kind};
 use super::selects::{select, select_from};
@@ -13,13 +14,22 @@ pub struct Statement {
     pub zone: &'static str,
     /// What it tests. Failures are grouped by this.
     pub topic: &'static str,
+    /// The relative error that is allowed in floats.
+    pub tolerance: f64,
+}
+
+impl Statement {
+    /// Returns a statement whose rows come in any order.
+    pub fn new(topic: &'static str, zone: &'static str, sql: String) -> Statement {
+        Statement { sql, in_order: false, zone, topic, tolerance: TOLERANCE }
+    }
 }
 
 pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
     let body = if choices.once_in(10) { over_common(choices, &kinds) } else { body(choices, &kinds, 2) };
     let tail = tail(choices, &kinds);
-    Statement { in_order: !tail.is_empty(), sql: body + &tail, zone: "UTC", topic: "query" }
+    Statement { in_order: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
 }
 
 /// A select from a query that is named first, and named twice.
