@@ -1,5 +1,6 @@
 //! Whole queries: a select or a set operation, in order, from a place on, up to a limit.
 
+use super::answers::TOLERANCE;
 use super::choices::Choices;
 use super::kinds::{Kind, any_kind, key_kind};
 use super::selects::{select, select_from};
@@ -9,13 +10,26 @@ use super::sources::common_twice;
 pub struct Statement {
     pub sql: String,
     pub in_order: bool,
+    /// The session time zone.
+    pub zone: &'static str,
+    /// What it tests. Failures are grouped by this.
+    pub topic: &'static str,
+    /// The relative error that is allowed in floats.
+    pub tolerance: f64,
+}
+
+impl Statement {
+    /// Returns a statement whose rows come in any order.
+    pub fn new(topic: &'static str, zone: &'static str, sql: String) -> Statement {
+        Statement { sql, in_order: false, zone, topic, tolerance: TOLERANCE }
+    }
 }
 
 pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
     let body = if choices.once_in(10) { over_common(choices, &kinds) } else { body(choices, &kinds, 2) };
     let tail = tail(choices, &kinds);
-    Statement { in_order: !tail.is_empty(), sql: body + &tail }
+    Statement { in_order: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
 }
 
 /// A select from a query that is named first, and named twice.
@@ -68,6 +82,11 @@ fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
         .collect();
     let limit = match choices.below(8) {
         0..3 => String::new(),
+        3 if choices.is_postgresql => {
+            let (offset, count) =
+                (choices.of(&["", " OFFSET 1 ROW"]), choices.of(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]));
+            format!("{offset} FETCH {count} ONLY")
+        }
         3..6 => format!(" LIMIT {}", choices.of(&["1", "3", "10", "30", "100"])),
         6 => format!(" LIMIT {} OFFSET 1", choices.of(&["1", "5", "40"])),
         _ => " OFFSET 2".to_owned(),
