@@ -6,6 +6,7 @@ use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
 use crate::engine::exchange::leaf_reader::ReadError;
 use crate::engine::planning::session::PlanError;
+use crate::engine::planning::sql_error::{planner_message, without_internals};
 use crate::routing::NodeId;
 
 /// Why a query could not be planned, for its client.
@@ -47,7 +48,7 @@ pub(super) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
                     FailureKind::InvalidArgument => Reason::Execution,
                     _ => Reason::Engine,
                 };
-                Failure::new(reason, message.clone()).at(node).by(route)
+                Failure::new(reason, without_internals(message)).at(node).by(route)
             }
             ReadError::Violation(violation) => {
                 let node = violation.node().map_or_else(|| me.clone(), NodeId::from);
@@ -56,10 +57,11 @@ pub(super) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
             ReadError::Cancelled => fail(Reason::Cancelled, read.to_string()),
         };
     }
-    let text = error.strip_backtrace();
+    let text = without_internals(&error.strip_backtrace());
     match error.find_root() {
         DataFusionError::ResourcesExhausted(words) => fail(Reason::Memory, words.clone()),
-        DataFusionError::Internal(_) => fail(Reason::Engine, text),
+        root @ DataFusionError::Internal(_) => fail(Reason::Engine, planner_message(root)),
+        root @ DataFusionError::NotImplemented(_) => fail(Reason::Execution, planner_message(root)),
         // What is left are faults of the values that the query computes with: a cast, a division.
         _ => fail(Reason::Execution, text),
     }

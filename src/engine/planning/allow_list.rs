@@ -5,7 +5,8 @@
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
-use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
+use datafusion::execution::SessionStateDefaults as Defaults;
+use datafusion::logical_expr::{AggregateUDF, LogicalPlan, ScalarUDF};
 
 use super::sql;
 use crate::engine::functions::text_sizes::GROWING;
@@ -49,6 +50,26 @@ pub fn has_function(name: &str) -> bool {
     NAMES.contains(name)
 }
 
+/// Tests whether this is a name or an alias of a function of DataFusion's that is not allowed.
+pub fn is_denied(name: &str) -> bool {
+    static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
+        let (scalars, of_lambdas) = (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
+        let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
+        let all = scalars.chain(of_lambdas.iter().map(|function| (function.name(), function.aliases())));
+        // generate_series is left to the check of the plan, because a rewrite may replace it.
+        let denied = all.filter(|(name, _)| !has_function(name) && *name != "generate_series");
+        denied.flat_map(|(name, aliases)| aliases.iter().cloned().chain([name.to_owned()])).collect()
+    });
+    NAMES.contains(name)
+}
+
+/// Tests whether this is a name or an alias of an aggregate function.
+pub fn is_aggregate(name: &str) -> bool {
+    let is_alias = |function: &Arc<AggregateUDF>| function.aliases().iter().any(|alias| alias == name);
+    AGGREGATES.split_whitespace().any(|listed| listed == name)
+        || Defaults::default_aggregate_functions().iter().any(is_alias)
+}
+
 /// Whether it is a kind of node that only reads, and comes to an end.
 pub fn has_node(node: &LogicalPlan) -> bool {
     use LogicalPlan::{
@@ -65,8 +86,6 @@ pub fn has_node(node: &LogicalPlan) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use datafusion::execution::SessionStateDefaults as Defaults;
-
     use super::*;
 
     /// A new release of DataFusion may have others: whoever updates it decides about them.
@@ -76,6 +95,10 @@ mod tests {
         names.extend(Defaults::default_scalar_functions().iter().map(|function| function.name().to_owned()));
         names.extend(Defaults::default_aggregate_functions().iter().map(|function| function.name().to_owned()));
         names.extend(Defaults::default_window_functions().iter().map(|function| function.name().to_owned()));
+        // Array functions are left out as a group: several build large values from small arguments.
+        for function in datafusion::functions_nested::all_default_nested_functions() {
+            names.remove(function.name());
+        }
         let left_out: Vec<&String> = names.iter().filter(|name| !has_function(name)).collect();
         assert_eq!(left_out, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
     }

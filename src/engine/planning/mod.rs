@@ -12,7 +12,6 @@
 //! - [`text_views`] spells texts out for the Leader's own windows and groupings; [`hash_window`] computes some windows.
 //! - [`listed_texts`] finds the spellings of a text that is asked for in any letter case.
 //! - [`fixed_order`] gives answers that are read in parts one order.
-//! - [`column_names`] are for columns that nobody named.
 //! - [`compared_texts`] is for saying why an answer is empty.
 //! - [`information_schema`] describes the tables, and [`hours`] is a table of hours.
 //! - [`memoised_functions`] computes once for each value what it need not compute for each row.
@@ -20,7 +19,6 @@
 pub mod aggregate_merge;
 pub mod aggregate_pushdown;
 pub mod allow_list;
-pub mod column_names;
 pub mod compared_texts;
 pub mod estimate;
 pub mod exchange_strategy;

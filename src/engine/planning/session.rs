@@ -40,11 +40,11 @@ use super::memoised_functions::{ExtractByDistinct, by_distinct};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
-use super::sql_error::{StatementFault, no_table};
+use super::sql_error::{StatementFault, no_table, planner_message};
 use super::sql_policy;
 use super::sql_refusal::SqlRefusal;
 use super::text_views::{with_dictionaries, with_views};
-use super::{allow_list, column_names, hours, information_schema};
+use super::{allow_list, hours, information_schema};
 use crate::api::request::{Ask, CATALOG, RangeFilter, SCHEMA};
 use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{PinnedTable, QueryContext};
@@ -57,7 +57,7 @@ use crate::engine::planning::sql::fewer_claims::FewerClaims;
 use crate::engine::planning::sql::percentile::with_exact_percentile;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
 use crate::engine::planning::sql::times::FineTimes;
-use crate::engine::planning::sql::{analysis, labels};
+use crate::engine::planning::sql::{analysis, labels, lowering, output_names};
 use crate::engine::storage::cache_figures::CacheFigures;
 use crate::routing::DatasetId;
 use crate::scheduling::metered_memory::metered;
@@ -89,24 +89,10 @@ impl From<DataFusionError> for PlanError {
     fn from(error: DataFusionError) -> PlanError {
         // What stands around it names rules of the optimizer, not the statement.
         let root = error.find_root();
-        let text = root.strip_backtrace();
-        // Wrong arguments of a function come as an error of the planner's own insides, with the request to report it.
-        let text = text.rsplit_once("/datafusion/issues. ").map_or(text.clone(), |(_, said)| said.to_owned());
         match root {
-            // What it names is no word of SQL.
-            DataFusionError::NotImplemented(_)
-                if ["Subquery", "Exists", "OuterReferenceColumn"].iter().any(|name| text.contains(name)) =>
-            {
-                let words =
-                    "a subquery of this form is not available here; write it as a join, or as a condition of WHERE";
-                PlanError::Invalid(words.to_owned())
-            }
-            DataFusionError::NotImplemented(_) if text.contains("logical expression WindowFunction") => {
-                let words = "WHERE and GROUP BY take no function over a window; compute it in a subquery";
-                PlanError::Invalid(words.to_owned())
-            }
-            DataFusionError::Internal(_) | DataFusionError::ResourcesExhausted(_) => PlanError::Failed(text),
-            _ => PlanError::Invalid(text),
+            DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
+            DataFusionError::Internal(_) => PlanError::Failed(planner_message(root)),
+            _ => PlanError::Invalid(planner_message(root)),
         }
     }
 }
@@ -230,7 +216,7 @@ impl Engine {
         }
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
         let is_analysis = plan.is::<AnalyzeExec>();
-        let schema = column_names::readable(&plan.schema());
+        let schema = output_names::unique(&plan.schema());
         let meter = Arc::clone(&context.meter);
         Ok(QueryPlan { schema, plan, task, meter, is_short, is_analysis, is_repeatable, rows_estimate, partitions })
     }
@@ -406,6 +392,7 @@ async fn plan_sql(
         Some(fault) => PlanError::Invalid(fault.in_statement(sql)),
         None => error.into(),
     })?;
+    let logical = lowering::lower(logical)?;
     let only_reads = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     only_reads.verify_plan(&logical)?;
     sql_policy::check_plan(&logical)?;
@@ -493,6 +480,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
+        .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
         .with_physical_optimizer_rules(exchange.rules(rules.collect()));
     // Table functions make rows out of nothing (generate_series, range); ours has a bound.
     *state.table_functions() = Some([hours::function()].into());

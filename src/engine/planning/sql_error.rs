@@ -1,7 +1,8 @@
 //! What is wrong with a statement, in the words of who wrote it, with a mark below the place.
 //!
 //! DataFusion speaks of fields, schemas and its own catalog. Names that there are not, what is not grouped by, and what
-//! the parser did not expect are told here; everything else keeps its words.
+//! the parser did not expect are told here. Every other message passes through [`planner_message`], which keeps syntax
+//! trees, generated names and advice for DataFusion's developers from the user.
 
 use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
@@ -13,6 +14,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use crate::api::request::{CATALOG, SCHEMA};
 use crate::engine::functions::nowcast;
 use crate::engine::planning::information_schema::DESCRIPTIONS;
+use crate::engine::planning::sql::names::untagged;
 use crate::engine::planning::{allow_list, hours};
 use crate::suggestion::{closest, suggestion};
 
@@ -34,8 +36,22 @@ impl StatementFault {
         let fault = |words: String, word: &str| Some(StatementFault { words, word: word.to_owned() });
         let text = match error {
             DataFusionError::SchemaError(schema, _) => {
-                let SchemaError::FieldNotFound { field, valid_fields } = schema.as_ref() else { return None };
-                let mut known: Vec<&str> = valid_fields.iter().map(|column| column.name.as_str()).collect();
+                let (field, valid_fields) = match schema.as_ref() {
+                    SchemaError::FieldNotFound { field, valid_fields } if !shows_internals(&field.name) => {
+                        (field, valid_fields)
+                    }
+                    SchemaError::AmbiguousReference { field } if !shows_internals(&field.name) => {
+                        let name = &field.name;
+                        return fault(format!("column {name} is ambiguous; qualify it or give it another alias"), name);
+                    }
+                    SchemaError::DuplicateQualifiedField { qualifier, .. } => {
+                        let name = qualifier.table();
+                        return fault(format!("table {name} is named twice; give one an alias"), name);
+                    }
+                    _ => return fault(NAME_CONFLICT.to_owned(), ""),
+                };
+                let mut known: Vec<&str> = valid_fields.iter().map(|column| untagged(&column.name)).collect();
+                known.retain(|name| !shows_internals(name));
                 known.sort_unstable();
                 known.dedup();
                 let choice =
@@ -83,6 +99,7 @@ impl StatementFault {
             return self.words.clone();
         };
         let place = tokens.iter().find(|token| match &token.token {
+            _ if self.word.is_empty() => false,
             Token::Word(word) => word.value.eq_ignore_ascii_case(&self.word),
             Token::SingleQuotedString(text) => *text == self.word,
             _ => false,
@@ -95,6 +112,125 @@ impl StatementFault {
             None => self.words.clone(),
         }
     }
+}
+
+/// The message for a subquery that DataFusion cannot turn into a join.
+const SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or correlate it by \
+    equalities only and use it in WHERE";
+
+/// The message for a conflict between names that DataFusion has generated.
+const NAME_CONFLICT: &str = "columns of the same name conflict here; give tables and computed columns distinct aliases";
+
+/// Parts of DataFusion's messages, each with the message that replaces the whole. The first match counts.
+const REPLACEMENTS: [(&[&str], &str); 12] = [
+    (
+        &["logical expression WindowFunction"],
+        "a window function is not supported in WHERE, GROUP BY or another function; use QUALIFY or compute it in a subquery",
+    ),
+    (&["logical expression AggregateFunction"], "an aggregate is not supported here; compute it in a subquery"),
+    (
+        &["Subquery", "Exists", "SetComparison", "OuterRef", "outer_ref(", "outer reference", "__scalar_sq", "__corr"],
+        SUBQUERY,
+    ),
+    (&["Correlated scalar", "correlated subquery", "<subquery>"], SUBQUERY),
+    (&["require unique expression names"], "repeating a column with * is not supported; list the columns"),
+    (&["non-boolean predicate"], "a condition must be of type BOOLEAN; compare the value, as in x <> 0"),
+    (&["HAVING clause references"], "HAVING needs GROUP BY or an aggregate; use WHERE"),
+    (&["For SELECT DISTINCT, ORDER BY"], "for SELECT DISTINCT, ORDER BY expressions must appear in the select list"),
+    (&["Substring without"], "substring needs a start position, as in substring(x, 2)"),
+    (&["Unsupported Value"], "this kind of literal is not supported; write a number or a string in single quotes"),
+    (
+        &["Unsupported Interval Expression", "Unsupported interval"],
+        "this form of INTERVAL is not supported; write INTERVAL '1 year 2 months' or n * INTERVAL '1 hour'",
+    ),
+    (&["Unsupported binary operator"], "this operator is not supported; use the equivalent function"),
+];
+
+/// Returns the message of a DataFusion error as one line that shows no internals.
+pub fn planner_message(error: &DataFusionError) -> String {
+    // Errors in the names that the user wrote are a `StatementFault`. The others come from failed decorrelation.
+    if matches!(error, DataFusionError::SchemaError(..)) {
+        return SUBQUERY.to_owned();
+    }
+    let text = error.strip_backtrace();
+    if text.contains(INVALID_STRING) {
+        return text;
+    }
+    if let Some((_, message)) = REPLACEMENTS.iter().find(|(parts, _)| parts.iter().any(|part| text.contains(part))) {
+        return (*message).to_owned();
+    }
+    if let Some(call) = between(&text, "No function matches the given name and argument types '", "'") {
+        return format!("no function {call}; check the number of arguments or cast them");
+    }
+    if let Some(name) = text.split_once("Unsupported SQL type ").map(|(_, name)| name) {
+        return format!("the type {name} is not supported; use TEXT, BIGINT, DOUBLE PRECISION, DECIMAL or a time type");
+    }
+    let mut line = text.lines().next().unwrap_or_default();
+    for prefix in ["Error during planning: ", "This feature is not implemented: ", "Internal error: "] {
+        line = line.strip_prefix(prefix).unwrap_or(line);
+    }
+    if let Some(name) = between(line, "Function '", "' ").filter(|_| shows_internals(line)) {
+        return format!("the arguments of {name} are invalid; check their number or cast them");
+    }
+    match error {
+        DataFusionError::NotImplemented(_) if !shows_internals(line) => {
+            let feature = line.trim_end().trim_end_matches(" yet").trim_end_matches(" not implemented");
+            let verb = if feature.to_lowercase().contains("support") { "" } else { " is not supported" };
+            format!("{feature}{verb}; {REFERENCE}")
+        }
+        _ => without_internals(line),
+    }
+}
+
+/// Starts a message that quotes the user's data, which may look like anything.
+const INVALID_STRING: &str = "Cannot cast string '";
+
+/// The alternative for errors that have no better one.
+const REFERENCE: &str = "see docs/sql.md for the supported syntax";
+
+/// Returns a message unchanged, or else only those of its leading clauses that show no internals.
+pub fn without_internals(message: &str) -> String {
+    if message.contains(INVALID_STRING) || !shows_internals(message) {
+        return message.to_owned();
+    }
+    let ends = message
+        .match_indices([':', '.', ','])
+        .map(|(end, _)| end)
+        .filter(|end| message[end + 1..].starts_with([' ', '\n']));
+    match ends.map(|end| &message[..end]).take_while(|start| !shows_internals(start)).last() {
+        Some(start) => format!("{start}; {REFERENCE}"),
+        None => format!("an expression or clause of this statement is not supported; {REFERENCE}"),
+    }
+}
+
+/// Tests for Rust's debug format, generated names, Cargo features and requests for bug reports.
+fn shows_internals(text: &str) -> bool {
+    const SIGNS: [&str; 14] = [
+        " { ",
+        " BY [",
+        "[\"",
+        "(\"",
+        "Some(",
+        "__",
+        "\u{2063}",
+        "DataFusion",
+        "datafusion",
+        "feature flag",
+        "ExprPlanner",
+        "ast node",
+        "TypeSignature",
+        "Native(",
+    ];
+    // A typed constant such as `Int64(1)`, or one enum variant inside another.
+    let is_variant = |word: &str| word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
+    let is_type = |word: &str| {
+        ["Timestamp", "Time", "Duration", "Interval", "Decimal", "Dictionary", "List"]
+            .iter()
+            .any(|name| word.starts_with(name))
+    };
+    let mut called =
+        text.match_indices('(').filter_map(|(at, _)| text[..at].rsplit(|c: char| !c.is_alphanumeric()).next());
+    SIGNS.iter().any(|sign| text.contains(sign)) || called.any(|word| is_variant(word) && !is_type(word))
 }
 
 /// Of a table that is not among those. A data set that was changed on both sides of a split is there as `name@NODE`.
@@ -161,6 +297,21 @@ mod tests {
         let said = "Expected: end of statement, found: u at Line: 2, Column: 8";
         assert_eq!(placed(said, sql), "expected end of statement, found u\n  FORM t u\n         ^");
         assert_eq!(placed("Expected: ), found: EOF", sql), "expected ), found the end of the statement");
+    }
+
+    #[test]
+    fn unknown_messages_lose_their_internals() {
+        for text in [
+            "Unsupported node Foo { span: Span(Location(1,1)..Location(1,2)) }",
+            "Cannot plan it: Some(Identifier(x))",
+            "column '__common_expr_1' is missing.\nThis issue was likely caused by a bug in DataFusion's code",
+            "Expected Int64(1)",
+        ] {
+            let message = planner_message(&DataFusionError::Plan(text.to_owned()));
+            assert!(message.ends_with(REFERENCE) && !message.contains(['(', '{', '_', '\n']), "{message}");
+        }
+        let readable = "Cannot compare Timestamp(s, \"UTC\") with max(aqi)";
+        assert_eq!(without_internals(readable), readable);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
-use crate::engine::planning::sql::{extent, statement};
+use crate::engine::planning::sql::{asof_join, extent, pivot, pivot_tokens, statement, unsupported};
 use crate::engine::planning::sql_error::{placed, syntax_fault};
 use crate::engine::planning::sql_refusal::{
     COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRefusal,
@@ -98,7 +98,13 @@ pub fn parse(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
 fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
     let dialect = GenericDialect {};
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRefusal> {
-        DFParserBuilder::new(sql)
+        let mut tokens = Tokenizer::new(&dialect, sql)
+            .tokenize_with_location()
+            .map_err(|error| SqlRefusal::Syntax(placed(&error.to_string(), sql)))?;
+        unsupported::check_tokens(&tokens)?;
+        pivot_tokens::rewrite(&mut tokens)?;
+        asof_join::mark_tokens(&mut tokens);
+        DFParserBuilder::new(tokens)
             .with_dialect(&dialect)
             .with_recursion_limit(SQL_NESTING_MAX * 4)
             .build()
@@ -119,6 +125,7 @@ fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
     };
     check_statement(&statement)?;
     if let Some(query) = query_of(&mut statement) {
+        pivot::rewrite(query)?;
         extent::check(query)?;
         statement::rewrite(query, table)?;
     }
@@ -205,7 +212,14 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRefusal> {
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
                 if let Some(name) = function_name(expr).filter(|name| !allow_list::has_function(name)) {
-                    refused = Some(SqlRefusal::DeniedFunction(name.to_owned()));
+                    refused = Some(match name {
+                        // The planner calls these for syntax; calls by name were rejected in the parsed statement.
+                        "struct" | "named_struct" => {
+                            SqlRefusal::unsupported("a row value in this position", "use one column at a time")
+                        }
+                        _ if name.contains("array") => SqlRefusal::unsupported("an array operator", "use rows"),
+                        _ => SqlRefusal::DeniedFunction(name.to_owned()),
+                    });
                 }
                 if refused.is_none() {
                     refused = costly(expr);

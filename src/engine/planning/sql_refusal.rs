@@ -14,6 +14,8 @@ pub const GROUPINGS_MAX: u64 = 64;
 /// Rows before and behind its own that a row may collect. A text of a hundred names has some kilobytes, and every row
 /// has one.
 pub const COLLECTED_ROWS_MAX: u64 = 100;
+/// The most SQL that the PIVOT clauses of a statement may expand to: about a thousand columns.
+pub const PIVOT_BYTES_MAX: usize = SQL_BYTES_MAX;
 
 /// SQL that is not let in; the words say what to change.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +32,7 @@ pub enum SqlRefusal {
     SeveralStatements(usize),
     #[error("only queries are answered, not {0}: this table is read-only")]
     NotAQuery(String),
-    #[error("the function {0} is not available here")]
+    #[error("the function {0} is not available here; see docs/sql.md for the supported functions")]
     DeniedFunction(String),
     #[error("the statement reads {0} tables once each WITH is written out where it is named; at most {TABLES_MAX}")]
     TooManyTables(u64),
@@ -41,9 +43,15 @@ pub enum SqlRefusal {
          sides, or GROUP BY"
     )]
     CollectingWindow(String),
-    #[error("recursive queries are not available here")]
+    #[error("{feature} is not supported; {alternative}")]
+    Unsupported { feature: String, alternative: &'static str },
+    #[error("{0} is the name of several output columns; order by a position or give them different aliases")]
+    AmbiguousKey(String),
+    #[error("PIVOT expands to more than {PIVOT_BYTES_MAX} bytes of SQL; list fewer values or aggregates")]
+    PivotTooLarge,
+    #[error("recursive queries are not available here; use a window function or a fixed number of joins")]
     Recursive,
-    #[error("{0} is not known here; the answer would be that of the statement without it")]
+    #[error("{0} is not known here; {alternative}", alternative = alternative_to(.0))]
     UnreadClause(&'static str),
     #[error("the pattern of SIMILAR TO must be a constant text")]
     PatternNotConstant,
@@ -81,4 +89,20 @@ pub enum SqlRefusal {
     ParameterPlace(String),
     #[error("{0}")]
     Syntax(String),
+}
+
+fn alternative_to(clause: &str) -> &'static str {
+    match clause {
+        "TABLESAMPLE or SAMPLE" => "use WHERE random() < 0.1",
+        "WITH ORDINALITY" => "use row_number() OVER (ORDER BY ...)",
+        "FROM without a SELECT" => "write SELECT * FROM",
+        _ => "remove it",
+    }
+}
+
+impl SqlRefusal {
+    /// Rejects a feature by name and suggests what to write instead.
+    pub fn unsupported(feature: impl Into<String>, alternative: &'static str) -> SqlRefusal {
+        SqlRefusal::Unsupported { feature: feature.into(), alternative }
+    }
 }

@@ -55,7 +55,7 @@ impl Visitor for Unread {
     type Break = &'static str;
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<&'static str> {
-        // FETCH and pipe operators are the planner's to refuse or answer.
+        // FETCH is rewritten; pipe operators are the planner's to refuse or answer.
         let Query {
             with,
             body: _,

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Query, Select, Statement, Visit, Visitor};
 
+use super::quantified;
 use crate::engine::planning::sql_refusal::{GROUPINGS_MAX, SqlRefusal, TABLES_MAX};
 
 /// The most expressions that the planner writes out again. Each nesting of BETWEEN doubles what is in it.
@@ -127,7 +128,7 @@ fn times_written(expr: &Expr) -> u64 {
         },
         // See `in_subqueries`.
         Expr::InSubquery { .. } => 3,
-        _ => 1,
+        other => quantified::copies(other),
     }
 }
 

@@ -14,13 +14,13 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinConstraint as Planned, Result as PlanResult};
 use datafusion::logical_expr::{Join, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Ident, JoinConstraint, JoinOperator, OrderByKind, Query, ReplaceSelectElement,
-    ReplaceSelectItem, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, VisitMut, VisitorMut,
-    WildcardAdditionalOptions,
+    BinaryOperator, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator, ObjectName, OrderByKind, Query,
+    ReplaceSelectElement, ReplaceSelectItem, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableFactor,
+    TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::function_call::call;
-use super::names::NamedQueries;
+use super::names::{ASOF_MARKER, NamedQueries, normalized, table_name};
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
 /// What a column that several tables share stands for.
@@ -71,6 +71,9 @@ fn rewrite_selects(body: &mut SetExpr, named: &NamedQueries<'_>) -> Result<(), S
 
 /// Gives the columns that were written out.
 fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRefusal> {
+    if select.from.iter().any(prefers_right_side) {
+        expand_wildcard(select);
+    }
     let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
     let mut shared = Vec::new();
     for from in &mut select.from {
@@ -83,6 +86,58 @@ fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<U
         let _ = visit_clauses(select, &mut Replacing::new(&shared, named));
     }
     Ok(shared)
+}
+
+/// Tests whether `*` would show the right side's column of a LEFT JOIN with USING. Of two such columns, DataFusion keeps
+/// the one whose table comes first in the alphabet.
+fn prefers_right_side(from: &TableWithJoins) -> bool {
+    use JoinOperator::{Left, LeftOuter};
+    let tables = std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation));
+    let mut operators = from.joins.iter().map(|join| &join.join_operator);
+    operators.any(|join| matches!(join, Left(JoinConstraint::Using(_)) | LeftOuter(JoinConstraint::Using(_))))
+        && !tables.filter_map(table_name).map(|name| normalized(&name)).is_sorted()
+}
+
+/// Rewrites `*` to `a.*, b.* EXCLUDE (columns of USING)`, which has the left side's columns. Returns `None` and changes
+/// nothing if `*` has options or a join is not an inner, left or cross join of named tables.
+pub fn expand_wildcard(select: &mut Select) -> Option<()> {
+    use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
+    let Some(position) = select.projection.iter().position(|item| matches!(item, SelectItem::Wildcard(_))) else {
+        return Some(());
+    };
+    if select.projection[position] != SelectItem::Wildcard(WildcardAdditionalOptions::default()) {
+        return None;
+    }
+    let wildcard = |table: &TableFactor, shared: &[ObjectName]| {
+        let table = SelectItemQualifiedWildcardKind::ObjectName(table_name(table)?.into());
+        let shared = shared.iter().filter_map(|name| Some(Ident::new(normalized(name.0.last()?.as_ident()?)).into()));
+        let opt_exclude = Some(ExcludeSelectItem::Multiple(shared.collect()));
+        Some(SelectItem::QualifiedWildcard(table, WildcardAdditionalOptions { opt_exclude, ..Default::default() }))
+    };
+    let mut wildcards = Vec::new();
+    for from in &select.from {
+        wildcards.push(wildcard(&from.relation, &[])?);
+        // The table that marks an ASOF JOIN has no columns.
+        for join in
+            from.joins.iter().filter(|join| table_name(&join.relation).is_none_or(|name| name.value != ASOF_MARKER))
+        {
+            let (Join(constraint)
+            | Inner(constraint)
+            | Left(constraint)
+            | LeftOuter(constraint)
+            | CrossJoin(constraint)) = &join.join_operator
+            else {
+                return None;
+            };
+            wildcards.push(match constraint {
+                JoinConstraint::Using(shared) => wildcard(&join.relation, shared)?,
+                JoinConstraint::On(_) | JoinConstraint::None => wildcard(&join.relation, &[])?,
+                JoinConstraint::Natural => return None,
+            });
+        }
+    }
+    select.projection.splice(position..=position, wildcards);
+    Some(())
 }
 
 /// Everything of a SELECT that names columns of its FROM.
@@ -181,6 +236,10 @@ fn shared_columns(from: &mut TableWithJoins, has_all: bool) -> Result<Vec<UsingC
             };
             shared.push(UsingColumn { name, value, is_other: was_other || is_right || is_full });
         }
+        // The last column of an ASOF JOIN is its time.
+        if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
+            *op = BinaryOperator::GtEq;
+        }
         let both =
             |left, right| Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) };
         if let (Some(_), false, Some(condition)) = (again, stays, conditions.into_iter().reduce(both)) {
@@ -205,22 +264,12 @@ fn constraint(join: &mut JoinOperator) -> Option<&mut JoinConstraint> {
 
 /// The column with the name of its table; `None` if the table has none.
 fn column_of(table: &TableFactor, column: &Ident) -> Option<Expr> {
-    let (alias, name) = match table {
-        TableFactor::Table { alias, name, .. } => (alias, name.0.last().and_then(|part| part.as_ident())),
-        TableFactor::Derived { alias, .. } => (alias, None),
-        _ => return None,
-    };
-    let table = alias.as_ref().map(|alias| &alias.name).or(name)?;
-    Some(Expr::CompoundIdentifier(vec![table.clone(), column.clone()]))
+    Some(Expr::CompoundIdentifier(vec![table_name(table)?, column.clone()]))
 }
 
 /// As the planner compares names: those without quotes by their lower case.
 fn is_same(one: &Ident, other: &Ident) -> bool {
-    let read = |name: &Ident| match name.quote_style {
-        Some(_) => name.value.clone(),
-        None => name.value.to_ascii_lowercase(),
-    };
-    read(one) == read(other)
+    normalized(one) == normalized(other)
 }
 
 fn find<'a>(shared: &'a [UsingColumn], name: &Ident) -> Option<&'a UsingColumn> {

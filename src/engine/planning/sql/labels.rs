@@ -3,9 +3,7 @@
 //! DataFusion 55 leaves CAST out of a column's name, so that `count(DISTINCT utc)` and `count(DISTINCT utc::date)` have
 //! one name and cannot stand beside each other (datafusion#18975). Where that may be the matter, each cast is put into
 //! a function that does nothing but give it the name that the statement has for it; the optimizer takes it out again.
-//! For the same reason a column that is selected twice gets a number the second time. And `-x`, which it refuses for
-//! ranks and lengths, becomes `-1 * x`. What is computed of the keys of groups gets a name if `ORDER BY` has its place,
-//! which it refuses otherwise.
+//! And `-x`, which it refuses for ranks and lengths, becomes `-1 * x`.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
@@ -68,47 +66,10 @@ fn singles<'a>(key: &'a ast::Expr, found: &mut Vec<&'a ast::Expr>) {
     }
 }
 
-/// Calls the column at this place as it is written, if it is computed, and has neither a name nor a twin.
-fn name_computed(columns: &mut [ast::SelectItem], place: usize) {
-    let Some(column @ ast::SelectItem::UnnamedExpr(expr)) = columns.get(place) else { return };
-    let is_plain = matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_));
-    if !is_plain && columns.iter().filter(|other| *other == column).count() == 1 {
-        let alias = ast::Ident::with_quote('"', expr.to_string());
-        columns[place] = ast::SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-    }
-}
-
 struct Labelling;
 
 impl VisitorMut for Labelling {
     type Break = ();
-
-    fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<()> {
-        if let ast::SetExpr::Select(select) = query.body.as_mut()
-            && !matches!(&select.group_by, ast::GroupByExpr::Expressions(keys, _) if keys.is_empty())
-            && let Some(ast::OrderBy { kind: ast::OrderByKind::Expressions(order), .. }) = &query.order_by
-        {
-            let places = order.iter().filter_map(|by| by.expr.to_string().parse::<usize>().ok()?.checked_sub(1));
-            places.for_each(|place| name_computed(&mut select.projection, place));
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
-        let mut seen: Vec<String> = Vec::new();
-        for item in &mut select.projection {
-            let ast::SelectItem::UnnamedExpr(expr) = item else { continue };
-            let text = expr.to_string();
-            let before = seen.iter().filter(|other| **other == text).count();
-            if before > 0 {
-                let alias = ast::Ident::with_quote('"', format!("{text}_{}", before + 1));
-                let expr = std::mem::replace(expr, ast::Expr::value(ast::Value::Null));
-                *item = ast::SelectItem::ExprWithAlias { expr, alias };
-            }
-            seen.push(text);
-        }
-        ControlFlow::Continue(())
-    }
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         if let ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr: value } = expr

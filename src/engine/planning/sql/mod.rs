@@ -4,6 +4,11 @@
 //! plan is written out while it is typed ([`analysis`]). Every file here is about one fault, says which, and can go
 //! when it is mended: a test asks DataFusion alone and fails on that day.
 //!
+//! Syntax that DataFusion lacks or plans differently, in the parsed statement and then in the plan ([`lowering`]):
+//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
+//! - [`output_names`] names the output columns and makes the names unique;
+//! - [`unsupported`] rejects other syntax by name.
+//!
 //! On the parsed statement:
 //! - [`clauses`] refuses what would be passed over;
 //! - [`precedence`] binds operators anew;
@@ -32,12 +37,15 @@
 //! [`semi_joins`] compares less.
 
 pub mod analysis;
+pub mod asof_join;
 pub mod bounded_rules;
 pub mod clauses;
 pub mod constants;
 pub mod copies;
 pub mod decimal_literals;
+pub mod distinct_on;
 pub mod extent;
+pub mod fetch;
 pub mod fewer_claims;
 pub mod function_call;
 pub mod in_lists;
@@ -48,24 +56,31 @@ pub mod joined_using;
 pub mod labels;
 pub mod like_escape;
 pub mod limits;
+pub mod lowering;
 pub mod moving_windows;
 pub mod named_windows;
 pub mod names;
 pub mod nowcasts;
 pub mod outer_types;
+pub mod output_names;
 pub mod percentile;
+pub mod pivot;
+pub mod pivot_tokens;
 pub mod precedence;
+pub mod quantified;
 pub mod rounded_casts;
 pub mod row_values;
 pub mod running;
 pub mod semi_joins;
 pub mod similar_to;
 pub mod statement;
+pub mod subqueries;
 pub mod table_functions;
 pub mod texts;
 pub mod times;
 pub mod totals;
 pub mod truths;
+pub mod unsupported;
 pub mod windows;
 pub mod zeros;
 

@@ -7,6 +7,36 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, Se
 
 use crate::api::request::SCHEMA;
 
+/// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
+/// does not occur in aliases.
+pub const TAG: &str = "\u{2063}#";
+
+/// The alias of the table that marks an ASOF JOIN; see [`super::asof_join`]. It has one row and no columns.
+pub const ASOF_MARKER: &str = "\u{2063}asof";
+
+/// Returns the name without its tag.
+pub fn untagged(name: &str) -> &str {
+    name.split_once(TAG).map_or(name, |(name, _)| name)
+}
+
+/// Returns a name as the planner compares it: in lower case unless it is quoted.
+pub fn normalized(name: &Ident) -> String {
+    match name.quote_style {
+        Some(_) => name.value.clone(),
+        None => name.value.to_ascii_lowercase(),
+    }
+}
+
+/// Returns the name that qualifies the columns of a table, if it has one.
+pub fn table_name(table: &TableFactor) -> Option<Ident> {
+    let (alias, name) = match table {
+        TableFactor::Table { alias, name, .. } => (alias, name.0.last().and_then(|part| part.as_ident())),
+        TableFactor::Derived { alias, .. } => (alias, None),
+        _ => return None,
+    };
+    alias.as_ref().map(|alias| &alias.name).or(name).cloned()
+}
+
 /// The names that WITH gives to queries; every other table is the one that there is.
 pub struct NamedQueries<'a> {
     names: BTreeSet<String>,
@@ -69,7 +99,9 @@ impl<'a> NamedQueries<'a> {
             .projection
             .iter()
             .map(|item| match item {
-                SelectItem::ExprWithAlias { alias, .. } => Some(vec![alias.clone()]),
+                SelectItem::ExprWithAlias { alias, .. } => {
+                    Some(vec![Ident { value: untagged(&alias.value).to_owned(), ..alias.clone() }])
+                }
                 SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some(vec![name.clone()]),
                 SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => {
                     Some(names.last().cloned().into_iter().collect())

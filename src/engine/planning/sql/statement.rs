@@ -4,22 +4,51 @@ use std::ops::ControlFlow;
 
 use arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
+    Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 
 use super::names::NamedQueries;
 use super::{
-    clauses, decimal_literals, joined_using, like_escape, named_windows, precedence, row_values, similar_to,
-    table_functions,
+    asof_join, clauses, decimal_literals, distinct_on, fetch, joined_using, like_escape, named_windows, output_names,
+    precedence, quantified, row_values, similar_to, table_functions, unsupported,
 };
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
 /// Refuses clauses that would be passed over, and writes out what would be read otherwise.
 pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRefusal> {
     clauses::check(statement)?;
+    statement.visit(&mut Desugaring).break_value().map_or(Ok(()), Err)?;
     match statement.visit(&mut Rewriting { named: NamedQueries::new(table), names_windows: false }) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(refused) => Err(refused),
+    }
+}
+
+/// The first pass, which sees each part of the statement as the user wrote it.
+struct Desugaring;
+
+impl VisitorMut for Desugaring {
+    type Break = SqlRefusal;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
+        output_names::assign(query);
+        going_on(fetch::rewrite(query))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
+        going_on(output_names::resolve(query))
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
+        going_on(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
+        going_on(unsupported::check_table(table))
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRefusal> {
+        going_on(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }
 
@@ -86,6 +115,8 @@ impl VisitorMut for Rewriting<'_> {
         if self.names_windows {
             going_on(named_windows::rewrite(query))?;
         }
-        going_on(joined_using::rewrite(query, &self.named))
+        going_on(joined_using::rewrite(query, &self.named))?;
+        distinct_on::encode(query);
+        ControlFlow::Continue(())
     }
 }
