@@ -18,6 +18,7 @@ pub mod encoding;
 pub mod float_order;
 pub mod footprint;
 pub mod growing_dictionaries;
+pub mod interval_text;
 pub mod parquet_rows;
 pub mod plain;
 pub mod plain_texts;
