@@ -52,10 +52,10 @@ struct Ingest {
     /// Only the days of this team of the configuration file.
     #[arg(long)]
     team: Option<String>,
-    /// Only this day and later ones (YYYYMMDD).
+    /// Only this day and later ones (YYYY-MM-DD or YYYYMMDD).
     #[arg(long, value_name = "DATE")]
     from: Option<Date>,
-    /// Only this day and earlier ones (YYYYMMDD).
+    /// Only this day and earlier ones (YYYY-MM-DD or YYYYMMDD).
     #[arg(long, value_name = "DATE")]
     to: Option<Date>,
     /// Folder of the Parquet cache [default: the configuration's for this data set, else DATASET_DIR/.overlay].

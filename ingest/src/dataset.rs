@@ -189,7 +189,8 @@ impl Walk<'_> {
         for (name, entry) in sorted_entries(data)? {
             let path = entry.path();
             let below = format!("data/{name}");
-            let date = name.parse::<Date>().ok();
+            // A day has one directory name. With two spellings, its rows could be read twice.
+            let date = name.parse::<Date>().ok().filter(|date| date.to_string() == name);
             if is_link(&entry) && self.leads_outside(&path) {
                 match date {
                     Some(date) => self.days.entry(date).or_default().push(refused_link(below, &path)?),

@@ -7,13 +7,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const SECONDS_PER_DAY: i64 = 86_400;
 
-/// A UTC day, kept as days since 1970-01-01. Written `YYYYMMDD`, the form of the folder names.
+/// A UTC day, kept as days since 1970-01-01. Written `YYYYMMDD`, the form of the folder names;
+/// `YYYY-MM-DD` is parsed too.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Date(i32);
 
-/// The text is not a date of the form `YYYYMMDD`.
+/// The text is not a date of the form `YYYY-MM-DD` or `YYYYMMDD`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a date; write YYYYMMDD, for example 20200810")]
+#[error("{0:?} is not a date; write YYYY-MM-DD or YYYYMMDD, for example 2020-08-10")]
 pub struct BadDate(pub String);
 
 impl Date {
@@ -98,10 +99,16 @@ impl FromStr for Date {
 
     fn from_str(text: &str) -> Result<Date, BadDate> {
         let bad = || BadDate(text.chars().take(40).collect());
-        if text.len() != 8 || !text.bytes().all(|b| b.is_ascii_digit()) {
+        let digits = match *text.as_bytes() {
+            [y1, y2, y3, y4, m1, m2, d1, d2] | [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] => {
+                [y1, y2, y3, y4, m1, m2, d1, d2]
+            }
+            _ => return Err(bad()),
+        };
+        if !digits.iter().all(u8::is_ascii_digit) {
             return Err(bad());
         }
-        let number: u32 = text.parse().map_err(|_| bad())?;
+        let number = digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0'));
         let (year, month, day) = (number / 10_000, number / 100 % 100, number % 100);
         Date::new(year as u16, month as u8, day as u8).ok_or_else(bad)
     }
@@ -167,8 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn only_real_days_of_eight_digits_parse() {
+    fn parses_real_days_with_or_without_hyphens() {
         assert_eq!("20200229".parse::<Date>().unwrap().to_string(), "20200229");
+        assert_eq!("2020-02-29".parse::<Date>(), "20200229".parse());
+        for text in ["2021-02-29", "2020-0229", "202002-29", "2020/02/29", "+020-02-29", "2020-02-29T00", "2020-02-2x"]
+        {
+            assert!(text.parse::<Date>().is_err(), "{text}");
+        }
         for text in ["20210229", "2020081", "202008100", "2020-8-1", "20201301", "20200800", "2020081x", ""] {
             assert!(text.parse::<Date>().is_err(), "{text}");
         }

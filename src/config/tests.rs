@@ -176,6 +176,14 @@ fn check(written: &str, instead: &str, path: &str, words: &str) {
 }
 
 #[test]
+fn spelling_of_dates_does_not_change_the_fingerprint() {
+    let fingerprint = |text: &str| fingerprint::Fingerprint::of(&Config::parse(text, "f").unwrap(), 1, 1, "s").digest();
+    let with_hyphens = ONE_HOST.replace("20200810", "2020-08-10");
+    assert_ne!(with_hyphens, ONE_HOST);
+    assert_eq!(fingerprint(&with_hyphens), fingerprint(ONE_HOST));
+}
+
+#[test]
 fn unknown_missing_and_repeated_keys_are_told_by_path() {
     check(
         r#""forwarding_strategy""#,
@@ -262,7 +270,7 @@ fn wrong_values_are_told_with_what_would_be_right() {
     check(r#""state_dir": ".overlay""#, r#""state_dir": """#, "state_dir", "not empty");
     check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(is "a/b")"#);
     check(r#""observations""#, r#""Observations; drop""#, "dataset.table", "a lower-case letter");
-    check(r#""20200810""#, r#""2020-08-10""#, "teams.green.from", r#"a date, as "20200810""#);
+    check(r#""20200810""#, r#""2020/08/10""#, "teams.green.from", r#"a date, as "2020-08-10" or "20200810""#);
     check(r#""20200810""#, "20200810", "teams.green.from", "(is 20200810)");
     check(r#""20200820""#, r#""20200809""#, "teams.green.to", "20200809 < 20200810");
     check(r#""weight": 1"#, r#""weight": 0"#, "teams.green.weight", "(is 0)");

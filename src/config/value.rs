@@ -179,13 +179,13 @@ pub(super) fn address(tree: &Tree) -> Result<(String, u16), ConfigFault> {
     Ok((host(&Tree::Text(written.to_owned()))?, port))
 }
 
-/// `"YYYYMMDD"`.
+/// Reads `"YYYY-MM-DD"` or `"YYYYMMDD"`.
 pub(super) fn date(tree: &Tree) -> Result<Date, ConfigFault> {
     let date = match tree {
         Tree::Text(text) => text.parse().ok(),
         _ => None,
     };
-    date.map_or_else(|| wrong("a date, as \"20200810\"", tree), Ok)
+    date.map_or_else(|| wrong("a date, as \"2020-08-10\" or \"20200810\"", tree), Ok)
 }
 
 pub(super) fn role(tree: &Tree) -> Result<Role, ConfigFault> {

@@ -150,8 +150,8 @@ fn usage_and_configuration_errors_end_with_2() {
     with(&["--team", "green"], "there is no team");
     with(&["--config", text(&config), "--team", "gren"], "known are: green, pink");
     with(&["--config", text(&config), "--team", "green", "--from", "20200812"], "no day is in the range");
-    fs::write(&config, r#"{"teams": {"green": {"from": "2020-08-10", "to": "20200811"}}}"#).unwrap();
-    with(&["--config", text(&config)], "caused by: \"2020-08-10\" is not a date");
+    fs::write(&config, r#"{"teams": {"green": {"from": "2020/08/10", "to": "20200811"}}}"#).unwrap();
+    with(&["--config", text(&config)], "caused by: \"2020/08/10\" is not a date");
 }
 
 #[test]

@@ -190,6 +190,7 @@ fn strange_files_are_ignored_and_refused_by_name() {
         tree.write(ignored, row("z"));
     }
     tree.write("20201301/20201301-01.csv", row("z"));
+    tree.write("2020-08-10/20200810-05.csv", row("z"));
     tree.write("old/readme.txt", "");
     let dataset = tree.dataset();
     assert_eq!(
@@ -205,8 +206,9 @@ fn strange_files_are_ignored_and_refused_by_name() {
     let manifest = tree.run().manifest;
     let refused: Vec<_> = manifest.partitions[0].sources.iter().map(|source| source.refused).collect();
     assert_eq!(refused, [None, Some(Refusal::Gzip)]);
-    assert_eq!(manifest.refused[0].path, "data/20201301/20201301-01.csv");
-    assert_eq!(manifest.refused[0].refused, Some(Refusal::BadDirectoryName));
+    let paths: Vec<_> = manifest.refused.iter().map(|source| source.path.as_str()).collect();
+    assert_eq!(paths, ["data/2020-08-10/20200810-05.csv", "data/20201301/20201301-01.csv"]);
+    assert!(manifest.refused.iter().all(|source| source.refused == Some(Refusal::BadDirectoryName)));
     assert_eq!(manifest.partitions[0].rows, 1);
     // What is refused is not forgotten by a run that has nothing to do.
     let again = tree.run();

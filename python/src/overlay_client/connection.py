@@ -116,7 +116,7 @@ class Connection:
         table: str = "observations",
     ) -> Answer:
         """Asks for observations: a parameter such as "PM2.5" whatever its letter case, concentrations from `min` to `max`, whole days in
-        UTC from the first to the second of `dates` (`date` or "YYYYMMDD"), and `bbox` as south, west, north, east.
+        UTC from the first to the second of `dates` (`date`, "YYYY-MM-DD" or "YYYYMMDD"), and `bbox` as south, west, north, east.
 
         All bounds are inclusive. A missing concentration matches no bound. Rows come in no particular order.
         """
@@ -204,7 +204,13 @@ class Connection:
 
 
 def _date(date: Date) -> datetime.date:
-    return date if isinstance(date, datetime.date) else datetime.datetime.strptime(date, "%Y%m%d").date()
+    if isinstance(date, datetime.date):
+        # A datetime is a date too, but would be bound as a timestamp.
+        return datetime.date(date.year, date.month, date.day)
+    parts = re.fullmatch(r"(\d{4})(-?)(\d{2})\2(\d{2})", date, re.ASCII)
+    if parts is None:
+        raise ValueError(f"{date!r} is not a date; write YYYY-MM-DD or YYYYMMDD")
+    return datetime.date(int(parts[1]), int(parts[3]), int(parts[4]))
 
 
 def _midnight(date: datetime.date) -> datetime.datetime:

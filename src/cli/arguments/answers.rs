@@ -44,10 +44,10 @@ pub struct RangeArgs {
     /// Of a data set that was added: this version, as long as it is kept
     #[arg(long, value_name = "NUMBER", requires = "table")]
     pub version: Option<u32>,
-    /// First day, YYYYMMDD, UTC
+    /// First day, YYYY-MM-DD or YYYYMMDD, UTC
     #[arg(long, value_name = "DATE")]
     pub from: Option<Date>,
-    /// Last day, YYYYMMDD, UTC, included
+    /// Last day, included
     #[arg(long, value_name = "DATE")]
     pub to: Option<Date>,
     /// South,west,north,east in degrees, edges included; west greater than east crosses 180 degrees.

@@ -189,8 +189,11 @@ mod tests {
 
     #[test]
     fn a_range_and_a_statement_are_read_from_every_place() {
-        let range =
-            Parameters::read("table=other&parameter=PM2.5&min=5&max=35&from=20200815&bbox=30,-125,50,-110", None, b"");
+        let range = Parameters::read(
+            "table=other&parameter=PM2.5&min=5&max=35&from=2020-08-15&bbox=30,-125,50,-110",
+            None,
+            b"",
+        );
         let Ask::Range(filter) = range.expect("read").spec.ask else { panic!("a range") };
         assert_eq!(filter.table.as_deref(), Some("other"));
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("PM2.5"), Some(5.0), Some(35.0)));
@@ -216,7 +219,7 @@ mod tests {
         for (query, part) in [
             ("min=x", "min=x"),
             ("minimum=5", "there is no \"minimum\""),
-            ("from=2020-08-15", "from=2020-08-15"),
+            ("from=2020-8-15", "from=2020-8-15"),
             ("timeout=0", "above 0"),
             ("hour=24", "from 0 to 23"),
             ("sql=SELECT 1&aqi_min=5", "leave out"),

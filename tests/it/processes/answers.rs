@@ -34,7 +34,7 @@ const CASES: &[(&[&str], Wanted)] = &[
     (&["OZONE", "0", "30", "--from", "20200820", "--to", "20200821"], |row| {
         within(row, "OZONE", 0.0, 30.0) && ("2020-08-20".."2020-08-22").contains(&&row[UTC][..10])
     }),
-    (&["--from", "20200825"], |row| &row[UTC][..10] >= "2020-08-25"),
+    (&["--from", "2020-08-25"], |row| &row[UTC][..10] >= "2020-08-25"),
     (&["--to", "20190101"], |_| false),
     (&["PM10", "--bbox", "30,-120,40.5,-90"], |row| {
         let [latitude, longitude] = [0, 1].map(|column| row[column].parse::<f64>().unwrap());

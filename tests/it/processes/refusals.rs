@@ -53,7 +53,7 @@ fn usage_ends_with_2_before_anything_is_asked() {
         (&[], &["Usage"]),
         (&["query", "PM2.5", "five", "35"], &["five"]),
         (&["query", "PM2.5", "35", "5"], &["the range is empty", "overlay query PM2.5 5 35"]),
-        (&["query", "--from", "2020-08-10"], &["2020-08-10"]),
+        (&["query", "--from", "2020/08/10"], &["2020/08/10", "YYYY-MM-DD"]),
         (&["query", "--from", "20200811", "--to", "20200810"], &["--from 20200811 is after --to 20200810"]),
         (&["query", "--bbox", "1,2,3"], &["south,west,north,east"]),
         (&["query", "--bbox", "40,-120,30,-90"], &["south"]),

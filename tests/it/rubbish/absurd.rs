@@ -153,7 +153,7 @@ fn queries() -> Vec<(&'static str, Message)> {
             queries.push(("a strange bound", of_range(Message::new().double(field, number))));
         }
     }
-    for date in ["", "00000000", "99999999", "20201301", "2020-08-10", "２０２００８１０", &long[..9]] {
+    for date in ["", "00000000", "99999999", "20201301", "2020-0810", "２０２００８１０", &long[..9]] {
         queries.push(("a strange date", of_range(Message::new().bytes(4, date))));
     }
     queries.push(("the last day there is", of_range(Message::new().bytes(4, "00010101").bytes(5, "99991231"))));
