@@ -7,6 +7,7 @@ use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay::api::request::Ask;
 use overlay::api::request::RangeFilter;
 use overlay::engine::message::ScanPath;
+use overlay::engine::planning::plan_cache::RowSelection;
 use overlay::node::local::{LocalOverlay, Way};
 
 pub fn bench(criterion: &mut Criterion) {
@@ -22,11 +23,16 @@ pub fn bench(criterion: &mut Criterion) {
         let local = LocalOverlay::open(&data.config(folder.path(), 0)).expect("the cache can be loaded");
         let ask = |ask: &Ask, scan_path: ScanPath, plain_texts: bool| {
             let mut batches = Vec::new();
-            let answered =
-                local.answer_by(Way { scan_path, plain_texts }, ask, None, Duration::from_secs(60), |_, batch| {
+            let answered = local.answer_by(
+                Way { scan_path, plain_texts },
+                ask,
+                RowSelection::default(),
+                Duration::from_secs(60),
+                |_, batch| {
                     batches.extend(batch);
                     Ok(())
-                });
+                },
+            );
             runtime.block_on(answered).expect("it is answered");
             batches
         };

@@ -241,6 +241,18 @@ class Questions(unittest.TestCase):
         self.assertEqual(str(found.dtypes["utc"]), "datetime64[s, UTC]")
         self.assertEqual(str(found.dtypes["aqi"]), "Int16")
 
+    def test_tz_selects_local_days(self) -> None:
+        statement = "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-25'"
+        for tz, hour in [("UTC", "00"), ("America/Los_Angeles", "07")]:
+            expected = sorted(utc for utc in self.rows.utc if f"2020-08-25T{hour}" <= utc < f"2020-08-26T{hour}")
+            with self.subTest(tz=tz), overlay_client.connect(node("A", "address"), tz=tz) as overlay:
+                for answer in (overlay.sql(statement), overlay.query(dates=("2020-08-25", "20200825"))):
+                    times = answer.to_pandas()["utc"]
+                    self.assertEqual(str(times.dt.tz), tz)
+                    self.assertEqual(sorted(times.dt.tz_convert("UTC").dt.strftime("%Y-%m-%dT%H:%M")), expected)
+        with overlay_client.connect(node("A", "address"), tz="Los Angeles") as overlay:
+            self.assertRaisesRegex(overlay_client.InvalidRequest, "America/Los_Angeles", overlay.sql, "SELECT 1")
+
     def test_keys_and_prefixes(self) -> None:
         keys = list(self.rows.full_aqs_id.drop_duplicates()[:3])[::-1]
         found = self.overlay.get_by_key(*keys).to_arrow()["full_aqs_id"].to_pylist()

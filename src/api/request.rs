@@ -7,6 +7,7 @@ use overlay_ingest::DateRange;
 
 use crate::columnar::encoding;
 use crate::routing::Team;
+use crate::time_zone::TimeZone;
 
 /// The most time a query or scan has, whatever is asked: about 32 years. gRPC cannot write times that are much longer,
 /// and clocks cannot add them.
@@ -71,14 +72,14 @@ pub struct RangeFilter {
     pub parameter: Option<String>,
     pub min: Option<f64>,
     pub max: Option<f64>,
-    /// UTC dates, both whole days.
+    /// Whole days in the session time zone, both included.
     pub dates: Option<DateRange>,
     pub bbox: Option<BoundingBox>,
     /// The whole name, whatever its letter case.
     pub agency: Option<String>,
     /// A part of the site's name, the same.
     pub site_contains: Option<String>,
-    /// Hour of the day, 0 to 23, UTC.
+    /// Hour of the day, 0 to 23, in the session time zone.
     pub hour: Option<u8>,
     /// Least Air Quality Index. What has none matches no bound.
     pub aqi_min: Option<i16>,
@@ -90,6 +91,8 @@ pub struct RangeFilter {
 #[derive(Debug, Clone, PartialEq)]
 pub struct QuerySpec {
     pub ask: Ask,
+    /// The session time zone. It decides where days begin, and labels the instants of the result.
+    pub time_zone: TimeZone,
     /// The team that is billed.
     pub team: Option<Team>,
     /// A name of the table of encodings.
@@ -115,6 +118,7 @@ impl QuerySpec {
     pub fn of(ask: Ask) -> QuerySpec {
         QuerySpec {
             ask,
+            time_zone: TimeZone::UTC,
             team: None,
             encoding: encoding::DEFAULT,
             time_left: None,
@@ -131,6 +135,7 @@ impl QuerySpec {
     pub fn without_ask(&self) -> QuerySpec {
         let QuerySpec {
             ask: _,
+            time_zone,
             team,
             encoding,
             time_left,
@@ -143,6 +148,7 @@ impl QuerySpec {
         } = self;
         QuerySpec {
             ask: Ask::Sql(String::new()),
+            time_zone: *time_zone,
             team: team.clone(),
             encoding,
             time_left: *time_left,

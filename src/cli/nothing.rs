@@ -18,8 +18,10 @@ use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::client::Client;
 use crate::engine::planning::compared_texts::texts_compared_with;
-use crate::node::local::LocalOverlay;
+use crate::engine::planning::plan_cache::RowSelection;
+use crate::node::local::{LocalOverlay, Way};
 use crate::suggestion::suggestion;
+use crate::time_zone::TimeZone;
 
 /// Nobody waits longer for a remark.
 const LOOK_MAX: Duration = Duration::from_secs(3);
@@ -27,11 +29,11 @@ const LOOK_MAX: Duration = Duration::from_secs(3);
 /// Names that one may be chosen from.
 const PARAMETERS_MAX: u64 = 40;
 
-/// Who answered.
+/// Where the query ran, and in which session time zone.
 #[derive(Clone, Copy)]
 pub enum AnswerSource<'a> {
-    Leader(&'a Client),
-    Here(&'a LocalOverlay),
+    Leader(&'a Client, TimeZone),
+    Here(&'a LocalOverlay, TimeZone),
 }
 
 /// The reason in one line; no more than is known if there is no answer now. `table` is the name that SQL uses.
@@ -186,20 +188,22 @@ impl AnswerSource<'_> {
     async fn rows(self, ask: Ask, limit: u64) -> Option<Vec<Vec<String>>> {
         let mut rows = Vec::new();
         match self {
-            AnswerSource::Leader(client) => {
-                let spec = QuerySpec { limit: Some(limit), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
+            AnswerSource::Leader(client, time_zone) => {
+                let spec =
+                    QuerySpec { time_zone, limit: Some(limit), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
                 let mut answer = client.open(spec).await.ok()?;
                 while let Some(batch) = answer.next().await {
                     rows.extend(cells(&batch.ok()?).ok()?);
                 }
                 answer.cancel().await;
             }
-            AnswerSource::Here(local) => {
+            AnswerSource::Here(local, time_zone) => {
                 let each = |_: &SchemaRef, batch: Option<RecordBatch>| {
                     rows.extend(batch.and_then(|batch| cells(&batch).ok()).unwrap_or_default());
                     Ok(())
                 };
-                local.answer(&ask, Some(limit), LOOK_MAX, each).await.ok()?;
+                let wanted = RowSelection { limit: Some(limit), time_zone, ..RowSelection::default() };
+                local.answer_by(Way::default(), &ask, wanted, LOOK_MAX, each).await.ok()?;
             }
         }
         Some(rows)

@@ -27,9 +27,10 @@ use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::client::{Client, is_leader_lost};
 use crate::delivery::cached_answer::CachedAnswer;
+use crate::engine::planning::plan_cache::RowSelection;
 use crate::engine::planning::sql_refusal::SQL_BYTES_MAX;
 use crate::node::host_cache;
-use crate::node::local::LocalOverlay;
+use crate::node::local::{LocalOverlay, Way};
 use crate::routing::Team;
 
 /// How long an interrupted query may take to end in order: to tell the Leader, and to write what is there.
@@ -125,13 +126,25 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
                 Some(cached) => print_cached(cached, asked, answer, &interrupt, &mut reading)?,
                 None => ask_leader(&client, spec, answer, &interrupt, &mut reading).await?,
             };
-            let note = note(AnswerSource::Leader(&client), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
+            let note = note(
+                AnswerSource::Leader(&client, answer.time_zone),
+                common,
+                (&ask, keys.as_ref()),
+                footer.as_ref(),
+                answer,
+            );
             Ok((unless_interrupted(note, &interrupt).await, footer))
         } else {
             let target = Target::read(common, &OverrideArgs::default())?;
             let local = open_local(&target, &interrupt).await?;
             let footer = ask_local(&local, &target, &ask, answer, &interrupt).await?;
-            let note = note(AnswerSource::Here(&local), common, (&ask, keys.as_ref()), footer.as_ref(), answer);
+            let note = note(
+                AnswerSource::Here(&local, answer.time_zone),
+                common,
+                (&ask, keys.as_ref()),
+                footer.as_ref(),
+                answer,
+            );
             Ok((unless_interrupted(note, &interrupt).await, footer))
         }
     });
@@ -234,6 +247,7 @@ impl Printer<'_> {
 
 fn spec(ask: Ask, answer: &AnswerArgs) -> QuerySpec {
     QuerySpec {
+        time_zone: answer.time_zone,
         team: answer.team.as_deref().map(Team::from),
         encoding: answer.encoding,
         time_left: answer.timeout.map(Duration::from_secs_f64),
@@ -418,7 +432,8 @@ async fn ask_local(
     let deadline = answer.timeout.map_or(Duration::from_secs(target.config.limits.deadline_s), Duration::from_secs_f64);
     let mut printer = Printer { answer, interrupt, writer: None };
     let mut closed = false;
-    let answering = local.answer(ask, answer.limit, deadline, |schema, batch| {
+    let wanted = RowSelection { limit: answer.limit, time_zone: answer.time_zone, ..RowSelection::default() };
+    let answering = local.answer_by(Way::default(), ask, wanted, deadline, |schema, batch| {
         let written = printer.open(schema).and_then(|writer| match &batch {
             Some(batch) => writer.write(batch),
             None => Ok(()),

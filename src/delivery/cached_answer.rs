@@ -35,6 +35,7 @@ impl CachedAnswer {
     pub fn key(spec: &QuerySpec, data_version: u128) -> CacheKey {
         let QuerySpec {
             ask,
+            time_zone,
             limit,
             fixed_order,
             team: _,
@@ -67,7 +68,7 @@ impl CachedAnswer {
                 json!([table, parameter, bounds, dates, bbox, agency, site_contains, hour, aqi_min, columns])
             }
         };
-        let asked = json!([ask, limit, fixed_order]).to_string();
+        let asked = json!([ask, time_zone.name(), limit, fixed_order]).to_string();
         CacheKey::of(EntryKind::Answer, &[asked.as_bytes(), &data_version.to_le_bytes()])
     }
 

@@ -114,7 +114,7 @@ impl LocalOverlay {
         self.remark.as_deref()
     }
 
-    /// Answers one query; the batches go to `each` as they come.
+    /// Answers one query with UTC as the session time zone; the batches go to `each` as they come.
     pub async fn answer(
         &self,
         ask: &Ask,
@@ -122,15 +122,15 @@ impl LocalOverlay {
         deadline: Duration,
         each: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
-        self.answer_by(Way::default(), ask, limit, deadline, each).await
+        self.answer_by(Way::default(), ask, RowSelection { limit, ..RowSelection::default() }, deadline, each).await
     }
 
-    /// The same by a given way.
+    /// Like [`LocalOverlay::answer`], with a given scan path and session time zone.
     pub async fn answer_by(
         &self,
         way: Way,
         ask: &Ask,
-        limit: Option<u64>,
+        wanted: RowSelection,
         deadline: Duration,
         mut each: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
@@ -156,11 +156,7 @@ impl LocalOverlay {
             plain_texts: way.plain_texts,
             meter: Arc::default(),
         });
-        let plan = self
-            .engine
-            .plan(&context, ask, RowSelection { limit, ..RowSelection::default() })
-            .await
-            .map_err(|error| plan_failure(error, me))?;
+        let plan = self.engine.plan(&context, ask, wanted).await.map_err(|error| plan_failure(error, me))?;
         let planned = (self.relay.clock)().since(start);
         // A plan that was not made for it still gives dictionaries.
         let schema = if way.plain_texts { plain_schema(&plan.schema()) } else { plan.schema() };

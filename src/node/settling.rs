@@ -87,7 +87,7 @@ impl QueryRunner {
                     _ => self.pool.turn(&share).await,
                 };
                 let wanted =
-                    RowSelection { limit: spec.limit, fixed_order: spec.fixed_order, ..RowSelection::default() };
+                    RowSelection { limit: spec.limit, fixed_order: spec.fixed_order, time_zone: spec.time_zone };
                 let (plan, cpu) = self.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
                 drop(turn);
                 self.bill_planning(id, cpu);

@@ -20,6 +20,7 @@ use crate::api::request::{BoundingBox, RangeFilter};
 use crate::columnar::encoding::{ChunkMeta, ENCODINGS};
 use crate::delivery::message::ChunkMessage;
 use crate::routing::{Link, NodeId, Team};
+use crate::time_zone::TimeZone;
 
 pub(super) fn query_id(uid: &str) -> Result<QueryId, Failure> {
     uid.parse().map_err(|_| {
@@ -84,6 +85,7 @@ pub(super) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         client_id: client_id.to_owned(),
         fixed_order: spec.fixed_order,
         in_parts: spec.in_parts,
+        time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
     }
 }
 
@@ -92,8 +94,10 @@ pub(super) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, F
         wire::query_request::Ask::Sql(sql) => Ask::Sql(sql),
         wire::query_request::Ask::Range(range) => Ask::Range(filter_from_wire(range)?),
     };
+    let time_zone = request.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
     Ok(QuerySpec {
         ask,
+        time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
         team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
         encoding: encoding_from_wire(request.encoding)?,
         time_left: (request.time_left_ms > 0).then(|| time_left(request.time_left_ms)),

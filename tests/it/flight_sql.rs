@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Int64Type};
+use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::client::FlightSqlServiceClient;
@@ -270,6 +270,44 @@ async fn values_take_the_places_of_parameters() {
         assert_eq!(counted, cluster.oracle.rows.iter().filter(matches).count() as i64, "{parameter}");
     }
     prepared.close().await.expect("closed");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn time_zone_header_applies_to_statements_and_prepared_statements() {
+    let with_cache = |text: &mut Value| text["host_cache"] = serde_json::json!({ "bytes_max": "64MiB" });
+    let cluster = Cluster::start_changed(Setup { graph: Graph::Pair, ..Setup::default() }, with_cache).await;
+    let statement = "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'";
+    let times = |is_wanted: fn(&Row) -> bool| {
+        let wanted = cluster.oracle.rows.iter().filter(|row| is_wanted(row));
+        let mut times: Vec<String> = wanted.map(|row| row.text("utc").to_owned()).collect();
+        times.sort();
+        times
+    };
+    let zones = [("UTC", times(|row| row.date == "20200820")), ("America/Los_Angeles", times(Row::is_of_local_day))];
+    for (zone, expected) in zones {
+        // B forwards to the Leader.
+        let mut driver = driver(&cluster, "B").await;
+        driver.set_header("overlay-tz", zone);
+        assert_same(&rows(&mut driver, statement).await, &expected, zone);
+        let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("prepared");
+        let instant = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &instant);
+        let info = prepared.execute().await.expect("started");
+        // The handle keeps the zone for a call without the header.
+        let mut plain = connect(cluster.node("B").address()).await;
+        let descriptor = info.flight_descriptor.clone().expect("a descriptor");
+        let again = plain.inner_mut().get_flight_info(descriptor).await.expect("started").into_inner();
+        for info in [info, again] {
+            let mut found: Vec<String> = read(&mut plain, info).await.expect("rows").iter().flat_map(texts).collect();
+            found.sort();
+            assert_same(&found, &expected, zone);
+        }
+    }
+    let mut driver = driver(&cluster, "A").await;
+    driver.set_header("overlay-tz", "Los Angeles");
+    let rejected = driver.execute(statement.to_owned(), None).await.expect_err("an unknown zone");
+    assert!(rejected.to_string().contains("did you mean America/Los_Angeles?"), "{rejected}");
 }
 
 #[tokio::test]

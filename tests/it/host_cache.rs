@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arrow::datatypes::{DataType, TimeUnit};
 use overlay::api::answer::QueryState;
 use overlay::api::request::QuerySpec;
 use overlay::node::host_cache;
@@ -62,6 +63,28 @@ async fn what_was_asked_before_is_answered_the_same_by_nobody() {
         })
         .await;
         assert_eq!(cluster.metrics().await.queries_admitted, admitted);
+    }
+}
+
+#[tokio::test]
+async fn results_are_cached_per_time_zone() {
+    let cluster = with_cache().await;
+    let rows = &cluster.oracle.rows;
+    let in_utc = rows.iter().filter(|row| row.date == "20200820").count();
+    let in_los_angeles = rows.iter().filter(|row| row.is_of_local_day()).count();
+    let by_range = range(&Question { dates: Some(("2020-08-20", "2020-08-20")), ..Question::default() });
+    for spec in [by_range, sql("SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'")] {
+        for is_cached in [false, true] {
+            let mut results = Vec::new();
+            for (zone, expected) in [("UTC", in_utc), ("America/Los_Angeles", in_los_angeles)] {
+                let answer = ask(&cluster, &QuerySpec { time_zone: zone.parse().expect(zone), ..spec.clone() }).await;
+                assert_eq!((answer.rows.len(), answer.footer.is_cached), (expected, is_cached), "{zone}: {spec:?}");
+                let utc = answer.schema.field_with_name("utc").expect("utc");
+                assert_eq!(utc.data_type(), &DataType::Timestamp(TimeUnit::Second, Some(zone.into())));
+                results.push(answer.rows);
+            }
+            assert_ne!(results[0], results[1]);
+        }
     }
 }
 

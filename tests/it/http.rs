@@ -234,6 +234,39 @@ async fn rejects_byte_ranges_that_cannot_be_exact() {
     assert_ne!(head().await, tag);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn tz_selects_local_days_in_streamed_and_ranged_results() {
+    let cluster = crate::host_cache::with_cache().await;
+    // B forwards to the Leader.
+    let address = cluster.node("B").address().to_owned();
+    let statement = "sql=SELECT+utc+FROM+observations+WHERE+utc::date+=+DATE+'2020-08-20'";
+    let in_utc = cluster.oracle.rows.iter().filter(|row| row.date == "20200820").count();
+    let in_los_angeles = cluster.oracle.rows.iter().filter(|row| row.is_of_local_day()).count();
+    for query in [statement, "from=2020-08-20&to=20200820&columns=utc"] {
+        let mut tags = Vec::new();
+        for (zone, offset, count) in [("UTC", "Z", in_utc), ("America/Los_Angeles", "-07:00", in_los_angeles)] {
+            let (streamed, form) = (get(&format!("/api/v1/query.csv?{query}&tz={zone}")), format!("tz={zone}&{query}"));
+            let posted = get("/api/v1/query.csv").replacen("GET", "POST", 1);
+            let posted = with_headers(&posted, &format!("Content-Length: {}", form.len())) + &form;
+            let ranged = with_headers(&streamed, "Range: bytes=0-9999999");
+            for (request, status) in [(&streamed, 200), (&posted, 200), (&ranged, 206)] {
+                let reply = ask(&address, request).await;
+                assert_eq!(reply.status, status, "{request}: {}", reply.text());
+                let times: Vec<&str> = reply.text().lines().skip(1).collect();
+                assert_eq!(times.len(), count, "{request}");
+                assert!(
+                    times.iter().all(|time| time.starts_with("2020-08-20T") && time.ends_with(offset)),
+                    "{times:?}"
+                );
+                tags.extend((status == 206).then(|| reply.header("etag")));
+            }
+        }
+        assert_ne!(tags[0], tags[1]);
+    }
+    ask(&address, &get("/api/v1/query?tz=Mars/Olympus")).await.assert_rejected(400, "QUERY");
+}
+
 #[tokio::test]
 async fn never_drops_or_alters_a_parameter() {
     let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;

@@ -38,6 +38,11 @@ impl Row {
         &self.fields[position(column)]
     }
 
+    /// Returns whether the row is of 20 August 2020 in Los Angeles, which is then 7 hours behind UTC.
+    pub fn is_of_local_day(&self) -> bool {
+        ("2020-08-20T07:00".."2020-08-21T07:00").contains(&self.text("utc"))
+    }
+
     /// The number in a column; none where the text says -999.
     pub fn number(&self, column: &str) -> Option<f64> {
         let number: f64 = self.text(column).parse().expect("the generator writes numbers");

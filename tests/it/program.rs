@@ -131,7 +131,7 @@ impl Place {
     /// The program, to be started.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_overlay"));
-        command.args(arguments).current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG);
+        command.args(arguments).current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
         command
     }
 
@@ -139,7 +139,7 @@ impl Place {
     pub fn command_after(&self, before: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("{before}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_overlay")]).args(arguments);
-        command.current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG);
+        command.current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
         command
     }
 

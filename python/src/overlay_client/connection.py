@@ -45,6 +45,7 @@ def connect(
     client: str | None = None,
     timeout: float | None = None,
     allow_partial: bool = False,
+    tz: str | None = None,
 ) -> Connection:
     """Connects to the Leader at `host:port`.
 
@@ -52,16 +53,26 @@ def connect(
     after `timeout` seconds is an error; without one the Leader's own limit holds. With `allow_partial` an answer may lack dates that
     no node can give: `Answer.coverage` names them.
 
+    `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It decides where days begin, both in SQL
+    and in `query(dates=...)`, and it is the zone of the instants in a result.
+
     Nothing is sent before the first question.
     """
-    return Connection(address, team=team, client=client, timeout=timeout, allow_partial=allow_partial)
+    return Connection(address, team=team, client=client, timeout=timeout, allow_partial=allow_partial, tz=tz)
 
 
 class Connection:
     """See `connect`. Threads may share one."""
 
     def __init__(
-        self, address: str, *, team: str | None, client: str | None, timeout: float | None, allow_partial: bool
+        self,
+        address: str,
+        *,
+        team: str | None,
+        client: str | None,
+        timeout: float | None,
+        allow_partial: bool,
+        tz: str | None = None,
     ) -> None:
         address = address.removeprefix("grpc://")
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
@@ -69,7 +80,7 @@ class Connection:
         self._flight = pyarrow.flight.FlightClient(
             f"grpc://{address}", generic_options=_KEEPALIVE, middleware=[DetailsOfCalls()]
         )
-        named = {"team": team, "client": client, "timeout": timeout, "allow-partial": str(allow_partial).lower()}
+        named = {"team": team, "client": client, "timeout": timeout, "tz": tz, "allow-partial": str(allow_partial).lower()}
         headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode())]
         for name, value in named.items():
             if not str(value).isascii():
@@ -116,7 +127,8 @@ class Connection:
         table: str = "observations",
     ) -> Answer:
         """Asks for observations: a parameter such as "PM2.5" whatever its letter case, concentrations from `min` to `max`, whole days in
-        UTC from the first to the second of `dates` (`date`, "YYYY-MM-DD" or "YYYYMMDD"), and `bbox` as south, west, north, east.
+        the session time zone from the first to the second of `dates` (`date`, "YYYY-MM-DD" or "YYYYMMDD"), and `bbox` as south, west,
+        north, east.
 
         All bounds are inclusive. A missing concentration matches no bound. Rows come in no particular order.
         """
@@ -137,11 +149,7 @@ class Connection:
             require("concentration <= ?", float(max))
         if dates is not None:
             begin, end = (_date(date) for date in dates)
-            # Times beyond these are none that can be compared, and there is no data there.
-            if begin.year > 1700:
-                require("utc >= ?", _midnight(begin))
-            if end.year < 2200:
-                require("utc < ?", _midnight(end + datetime.timedelta(days=1)))
+            require("utc::date >= ? AND utc::date <= ?", begin, end)
         if bbox is not None:
             south, west, north, east = (float(degrees) for degrees in bbox)
             require("latitude >= ? AND latitude <= ?", south, north)
@@ -211,10 +219,6 @@ def _date(date: Date) -> datetime.date:
     if parts is None:
         raise ValueError(f"{date!r} is not a date; write YYYY-MM-DD or YYYYMMDD")
     return datetime.date(int(parts[1]), int(parts[3]), int(parts[4]))
-
-
-def _midnight(date: datetime.date) -> datetime.datetime:
-    return datetime.datetime(date.year, date.month, date.day, tzinfo=datetime.timezone.utc)
 
 
 def _quoted(name: str) -> str:

@@ -9,6 +9,7 @@ use super::strategies::family_help;
 use crate::api::request::BoundingBox;
 use crate::columnar::encoding;
 use crate::columnar::encoding::ENCODINGS;
+use crate::time_zone::TimeZone;
 
 /// What rows look like on stdout or in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,7 +45,7 @@ pub struct RangeArgs {
     /// Of a data set that was added: this version, as long as it is kept
     #[arg(long, value_name = "NUMBER", requires = "table")]
     pub version: Option<u32>,
-    /// First day, YYYY-MM-DD or YYYYMMDD, UTC
+    /// First day, YYYY-MM-DD or YYYYMMDD, in the time zone of --tz
     #[arg(long, value_name = "DATE")]
     pub from: Option<Date>,
     /// Last day, included
@@ -60,7 +61,7 @@ pub struct RangeArgs {
     /// A part of the site's name, whatever its letter case
     #[arg(long, value_name = "TEXT")]
     pub site_contains: Option<String>,
-    /// Hour of the day, 0 to 23, UTC
+    /// Hour of the day, 0 to 23, in the time zone of --tz
     #[arg(long, value_name = "0-23", allow_negative_numbers = true, value_parser = clap::value_parser!(u8).range(0..=23))]
     pub hour: Option<u8>,
     /// Least Air Quality Index
@@ -123,6 +124,9 @@ pub struct AnswerArgs {
     /// .parquet, .arrow, .arrows or .txt
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Session time zone, such as America/Los_Angeles: days and hours are local to it, and times print with its offset
+    #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
+    pub time_zone: TimeZone,
     /// At most so many rows
     #[arg(long, value_name = "N")]
     pub limit: Option<u64>,

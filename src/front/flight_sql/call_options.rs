@@ -11,16 +11,20 @@ use tonic::metadata::KeyRef;
 
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
+use crate::api::request::{Ask, QuerySpec};
+use crate::columnar::encoding::row_block;
 use crate::routing::Team;
+use crate::time_zone::TimeZone;
 use crate::transport::cluster_key;
 use crate::transport::connector::Caller;
 
 const PREFIX: &str = "overlay-";
 
 /// Every header there is.
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 8] = [
     "overlay-team",
     "overlay-client",
+    "overlay-tz",
     "overlay-timeout",
     "overlay-allow-partial",
     "overlay-dictionaries",
@@ -35,6 +39,8 @@ pub struct CallOptions {
     pub team: Option<Team>,
     /// As the client calls itself, or else its address.
     pub client: String,
+    /// The session time zone; `None` if the call has no such header.
+    pub time_zone: Option<TimeZone>,
     pub time_left: Option<Duration>,
     /// What is missing is told with the last rows, in their `app_metadata`.
     pub allow_partial: bool,
@@ -70,6 +76,7 @@ impl CallOptions {
             match name {
                 "overlay-team" => options.team = Some(Team::from(value)),
                 "overlay-client" => options.client = value.to_owned(),
+                "overlay-tz" => options.time_zone = Some(value_of(name, value)?),
                 "overlay-timeout" => options.time_left = Some(seconds(name, value)?),
                 "overlay-allow-partial" => options.allow_partial = value_of(name, value)?,
                 "overlay-dictionaries" => options.dictionaries = value_of(name, value)?,
@@ -79,6 +86,21 @@ impl CallOptions {
             }
         }
         Ok(options)
+    }
+
+    /// Builds the query that runs a statement with these options.
+    pub fn query(&self, statement: String) -> QuerySpec {
+        QuerySpec {
+            time_zone: self.time_zone.unwrap_or_default(),
+            encoding: row_block::NAME,
+            // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
+            cancel_on_disconnect: false,
+            in_parts: true,
+            team: self.team.clone(),
+            time_left: self.time_left,
+            allow_partial: self.allow_partial,
+            ..QuerySpec::of(Ask::Sql(statement))
+        }
     }
 }
 
@@ -116,6 +138,7 @@ mod tests {
             ("user-agent", "adbc"),
             ("overlay-team", "blue"),
             ("overlay-client", "notebook"),
+            ("overlay-tz", "Asia/Tokyo"),
             ("overlay-timeout", "2.5"),
             ("overlay-dictionaries", "true"),
             ("overlay-from-chunk", "7"),
@@ -125,6 +148,7 @@ mod tests {
         let expected = CallOptions {
             team: Some(Team::from("blue")),
             client: "notebook".to_owned(),
+            time_zone: "Asia/Tokyo".parse().ok(),
             time_left: Some(Duration::from_millis(2500)),
             allow_partial: false,
             dictionaries: true,
@@ -133,6 +157,7 @@ mod tests {
         };
         assert_eq!(read_all.expect("read"), expected);
         for (name, value, part) in [
+            ("overlay-tz", "Tokyo", "did you mean Asia/Tokyo?"),
             ("overlay-timeout", "0", "above 0"),
             ("overlay-allow-partial", "perhaps", "overlay-allow-partial: perhaps"),
             ("overlay-taem", "blue", "there are overlay-team"),

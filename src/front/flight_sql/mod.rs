@@ -57,8 +57,7 @@ use crate::api::answer::AnswerHead;
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
-use crate::api::request::{Ask, QuerySpec};
-use crate::columnar::encoding::row_block;
+use crate::api::request::QuerySpec;
 use crate::transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// How long `PollFlightInfo` waits before it says that the query still runs.
@@ -107,42 +106,29 @@ type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// What a command asks for.
 enum Question {
-    Statement(String),
+    Statement(Box<QuerySpec>),
     /// What there is, rather than what is in it.
     Metadata(RecordBatch),
 }
 
 impl FlightSql {
-    fn asked(&self, command: &[u8]) -> Result<Question, Status> {
+    fn asked(&self, command: &[u8], options: &CallOptions) -> Result<Question, Status> {
         match read_command(command)? {
             Command::CommandStatementQuery(asked) => {
                 without_transaction(asked.transaction_id.as_deref())?;
-                Ok(Question::Statement(asked.query))
+                Ok(Question::Statement(Box::new(options.query(asked.query))))
             }
             Command::CommandPreparedStatementQuery(asked) => {
                 let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
-                Ok(Question::Statement(prepared.into_statement(&*self.0).map_err(to_status)?))
+                let time_zone = options.time_zone.or(prepared.time_zone().map_err(to_status)?).unwrap_or_default();
+                let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
+                Ok(Question::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
             }
             other => {
                 let rows = metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(broken(&error)))?;
                 rows.map(Question::Metadata).ok_or_else(|| unknown(other.type_url()))
             }
         }
-    }
-
-    async fn submit(&self, statement: String, options: &CallOptions, limit: Option<u64>) -> Result<QueryId, Failure> {
-        let spec = QuerySpec {
-            encoding: row_block::NAME,
-            limit,
-            // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
-            cancel_on_disconnect: false,
-            in_parts: limit.is_none(),
-            team: options.team.clone(),
-            time_left: options.time_left,
-            allow_partial: options.allow_partial,
-            ..QuerySpec::of(Ask::Sql(statement))
-        };
-        Ok(self.0.submit(spec, &options.client).await?.id)
     }
 
     /// What is known of an answer once its first rows are there, with its columns as the client gets them.
@@ -152,13 +138,8 @@ impl FlightSql {
     }
 
     /// Starts a query and waits for its first rows. It ends if nobody waits any more.
-    async fn start(
-        &self,
-        statement: String,
-        options: &CallOptions,
-        limit: Option<u64>,
-    ) -> Result<(QueryTicket, AnswerHead), Failure> {
-        let id = self.submit(statement, options, limit).await?;
+    async fn start(&self, query: QuerySpec, options: &CallOptions) -> Result<(QueryTicket, AnswerHead), Failure> {
+        let id = self.0.submit(query, &options.client).await?.id;
         let mut unwanted = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
         let ticket = QueryTicket { id, chunks: None, dictionaries: options.dictionaries };
         let head = self.head(&ticket).await?;
@@ -167,17 +148,17 @@ impl FlightSql {
     }
 
     /// The columns of a statement's answer, of which no row is computed.
-    async fn described(&self, statement: String, options: &CallOptions) -> Result<SchemaRef, Failure> {
-        let (ticket, head) = self.start(statement, options, Some(0)).await?;
+    async fn described(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
+        let (ticket, head) = self.start(QuerySpec { limit: Some(0), in_parts: false, ..query }, options).await?;
         // It may be over already.
         let _ = self.0.cancel(ticket.id).await;
         Ok(head.schema)
     }
 
     async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
-        match self.asked(&descriptor.cmd)? {
-            Question::Statement(statement) => {
-                let (ticket, head) = self.start(statement, options, None).await.map_err(to_status)?;
+        match self.asked(&descriptor.cmd, options)? {
+            Question::Statement(query) => {
+                let (ticket, head) = self.start(*query, options).await.map_err(to_status)?;
                 info_of_answer(&ticket, &head, descriptor, options)
             }
             // They are cheap, and made again when they are read.
@@ -194,10 +175,10 @@ impl FlightSql {
         options: &CallOptions,
     ) -> Result<Bytes, Status> {
         without_transaction(asked.transaction_id.as_deref())?;
-        let prepared = PreparedStatement::new(asked.query);
+        let prepared = PreparedStatement::new(asked.query, options.time_zone);
         let parameters = prepared.parameters(&*self.0).map_err(to_status)?;
         let statement = prepared.example(&*self.0, &parameters).map_err(to_status)?;
-        let columns = match self.described(statement, options).await {
+        let columns = match self.described(options.query(statement), options).await {
             Ok(columns) => columns,
             // It may well be answered with other values, and what is wrong otherwise is said then. A query without
             // columns would be taken for an update.
@@ -222,7 +203,7 @@ impl FlightSql {
             Command::TicketStatementQuery(_) => {
                 rows::of_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
             }
-            _ => match self.asked(ticket)? {
+            _ => match self.asked(ticket, &options)? {
                 Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
                 // A statement starts when its info is asked for.
                 Question::Statement(_) => Err(malformed(&"a statement is no ticket; ask for its FlightInfo")),
@@ -351,9 +332,9 @@ impl FlightService for FlightSql {
         let descriptor = request.into_inner();
         let ticket = match QueryTicket::read(&descriptor.cmd) {
             Ok(ticket) => ticket,
-            Err(_) => match self.asked(&descriptor.cmd)? {
-                Question::Statement(statement) => {
-                    let id = self.submit(statement, &options, None).await.map_err(to_status)?;
+            Err(_) => match self.asked(&descriptor.cmd, &options)? {
+                Question::Statement(query) => {
+                    let id = self.0.submit(*query, &options.client).await.map_err(to_status)?.id;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
                 Question::Metadata(_) => {
@@ -373,8 +354,8 @@ impl FlightService for FlightSql {
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
         let options = CallOptions::of(&request).map_err(to_status)?;
-        let schema = match self.asked(&request.get_ref().cmd)? {
-            Question::Statement(statement) => self.described(statement, &options).await.map_err(to_status)?,
+        let schema = match self.asked(&request.get_ref().cmd, &options)? {
+            Question::Statement(query) => self.described(*query, &options).await.map_err(to_status)?,
             Question::Metadata(rows) => rows.schema(),
         };
         Ok(Response::new(SchemaResult { schema: as_ipc(&schema)? }))

@@ -20,6 +20,7 @@ use super::malformed;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::front::answer_rows::broken;
+use crate::time_zone::TimeZone;
 use crate::transport::REQUEST_BYTES_MAX;
 use crate::transport::services::ClientService;
 
@@ -32,11 +33,14 @@ pub struct PreparedStatement {
     /// With values in their places.
     #[prost(string, optional, tag = "2")]
     with_values: Option<String>,
+    /// The session time zone of the call that prepared it.
+    #[prost(string, optional, tag = "3")]
+    time_zone: Option<String>,
 }
 
 impl PreparedStatement {
-    pub fn new(statement: String) -> PreparedStatement {
-        PreparedStatement { statement, with_values: None }
+    pub fn new(statement: String, time_zone: Option<TimeZone>) -> PreparedStatement {
+        PreparedStatement { statement, with_values: None, time_zone: time_zone.map(|zone| zone.to_string()) }
     }
 
     pub fn read(handle: &Bytes) -> Result<PreparedStatement, Failure> {
@@ -46,6 +50,12 @@ impl PreparedStatement {
 
     pub fn handle(&self) -> Bytes {
         self.encode_to_vec().into()
+    }
+
+    /// Returns the time zone that applies if the call that executes the statement names none.
+    pub fn time_zone(&self) -> Result<Option<TimeZone>, Failure> {
+        let zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
+        zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
     /// A column for each parameter, of the type that is wanted at a guess; values of others are taken too.

@@ -14,9 +14,10 @@ use crate::api::reason::Reason;
 use crate::api::request::{Ask, QuerySpec, RangeFilter};
 use crate::columnar::encoding::row_block;
 use crate::routing::Team;
+use crate::time_zone::TimeZone;
 
 /// Every name there is.
-const NAMES: [&str; 19] = [
+const NAMES: [&str; 20] = [
     "sql",
     "table",
     "parameter",
@@ -31,6 +32,7 @@ const NAMES: [&str; 19] = [
     "aqi_min",
     "columns",
     "limit",
+    "tz",
     "as",
     "client",
     "timeout",
@@ -92,6 +94,7 @@ impl Parameters {
                 "aqi_min" => filter.aqi_min = Some(value_of("aqi_min", &value)?),
                 "columns" => filter.columns = value.split(',').map(str::to_owned).collect(),
                 "limit" => read.spec.limit = Some(value_of("limit", &value)?),
+                "tz" => read.spec.time_zone = time_zone(&value)?,
                 "as" => read.spec.team = Some(Team::from(&*value)),
                 "client" => read.client = Some(value),
                 "timeout" => read.spec.time_left = Some(seconds(&value)?),
@@ -172,6 +175,13 @@ fn hour(value: &str) -> Result<u8, Failure> {
     Some(hour).filter(|hour| *hour < 24).ok_or_else(|| invalid("hour", value, &"write an hour from 0 to 23"))
 }
 
+fn time_zone(value: &str) -> Result<TimeZone, Failure> {
+    value_of("tz", value).map_err(|failure| match value.replace(' ', "+").parse::<TimeZone>() {
+        Ok(_) => invalid("tz", value, &"`+` means a space in a URL; write %2B for a plus sign"),
+        Err(_) => failure,
+    })
+}
+
 fn seconds(value: &str) -> Result<Duration, Failure> {
     let seconds: f64 = value_of("timeout", value)?;
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| !time.is_zero());
@@ -220,6 +230,8 @@ mod tests {
             ("min=x", "min=x"),
             ("minimum=5", "there is no \"minimum\""),
             ("from=2020-8-15", "from=2020-8-15"),
+            ("tz=Europe/Berlim", "did you mean Europe/Berlin?"),
+            ("tz=Etc/GMT+8", "write %2B"),
             ("timeout=0", "above 0"),
             ("hour=24", "from 0 to 23"),
             ("sql=SELECT 1&aqi_min=5", "leave out"),

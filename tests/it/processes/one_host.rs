@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::csv_text::{self, UTC};
 use crate::program::{Place, eventually};
 
 #[test]
@@ -31,6 +32,32 @@ fn a_repeated_query_is_answered_from_shared_memory_even_while_the_leader_stands_
     place.check(&query, 0, &["scanned"]);
     up.terminate();
     assert_eq!(std::fs::read_dir(place.config().state_dir.join("host")).unwrap().count(), 0);
+}
+
+#[test]
+fn tz_selects_local_days_with_the_host_cache_and_locally() {
+    let place = Place::with_data("one_host.json");
+    let _up = place.up(&["--host-cache", "32MiB"]);
+    let by_range = ["query", "--from", "2020-08-20", "--to", "2020-08-20", "--columns", "utc"];
+    let by_sql = ["sql", "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'"];
+    for (zone, offset, day) in [
+        ("UTC", "Z", "2020-08-20T00".."2020-08-21T00"),
+        ("America/Los_Angeles", "-07:00", "2020-08-20T07".."2020-08-21T07"),
+    ] {
+        let count = csv_text::select(&place.data_set(), |row| day.contains(&row[UTC].as_str())).len();
+        for query in [&by_range[..], &by_sql] {
+            for (flags, footer) in [(&[][..], &[][..]), (&[], &["cached"]), (&["--local"], &[])] {
+                let text = place.check(&[query, &["--tz", zone], flags].concat(), 0, footer);
+                let times: Vec<&str> = text.lines().skip(1).collect();
+                assert_eq!(times.len(), count, "{query:?} {zone} {flags:?}");
+                assert!(
+                    times.iter().all(|time| time.starts_with("2020-08-20T") && time.ends_with(offset)),
+                    "{times:?}"
+                );
+            }
+        }
+    }
+    place.check(&["sql", "--tz", "Los Angeles", "SELECT 1"], 2, &["did you mean America/Los_Angeles?"]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 use crate::config::Config;
 use crate::engine::message::ScanPath;
+use crate::engine::planning::plan_cache::RowSelection;
 use crate::node::local::{LocalOverlay, Way};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -90,7 +91,7 @@ impl WarmData {
 
     fn ask(&self, ask: &Ask, way: Way) -> Result<Vec<RecordBatch>, CliError> {
         let mut batches = Vec::new();
-        let answered = self.local.answer_by(way, ask, None, DEADLINE, |_, batch| {
+        let answered = self.local.answer_by(way, ask, RowSelection::default(), DEADLINE, |_, batch| {
             batches.extend(batch);
             Ok::<(), Failure>(())
         });

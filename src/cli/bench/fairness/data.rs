@@ -14,6 +14,7 @@ use crate::api::request::RangeFilter;
 use crate::cli::bench::folder::Folder;
 use crate::cli::bench::load::request::MixQuery;
 use crate::cli::error::{CliError, Exit};
+use crate::time_zone::TimeZone;
 
 /// The first day and the number of days: those of the shipped configurations.
 const FIRST_DAY: &str = "20200810";
@@ -96,5 +97,5 @@ pub fn point(site: &str, parameter: &str, utc: &str) -> MixQuery {
 }
 
 fn question(name: &str, ask: Ask) -> MixQuery {
-    MixQuery { name: Arc::from(name), ask, limit: None, allow_partial: false, expected: None }
+    MixQuery { name: Arc::from(name), ask, time_zone: TimeZone::UTC, limit: None, allow_partial: false, expected: None }
 }

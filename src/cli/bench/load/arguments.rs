@@ -13,6 +13,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::query::range_ask;
 use crate::columnar::encoding;
 use crate::routing::Team;
+use crate::time_zone::TimeZone;
 
 /// A run keeps every request in memory to tell exact percentiles.
 pub const REQUESTS_MAX: u64 = 1_000_000;
@@ -42,6 +43,9 @@ pub struct LoadArgs {
     /// What is asked, as after `overlay sql`; may be repeated
     #[arg(long, value_name = "STATEMENT")]
     pub sql: Vec<String>,
+    /// Session time zone of --sql; a --query takes its own --tz
+    #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
+    pub time_zone: TimeZone,
     /// The rows of a right answer; default: those of the first complete answer, asked for before the run
     #[arg(long, value_name = "ROWS")]
     pub expect: Option<u64>,
@@ -96,8 +100,15 @@ impl LoadArgs {
         for sql in &self.sql {
             // A statement that clap's own rules for `overlay sql` would refuse is refused here, with their words.
             parse::<SqlArgs>("sql", &[sql])?;
-            let ask = Ask::Sql(sql.clone());
-            questions.push(MixQuery { name: name(sql), ask, limit: None, allow_partial: false, expected: None });
+            let (ask, time_zone) = (Ask::Sql(sql.clone()), self.time_zone);
+            questions.push(MixQuery {
+                name: name(sql),
+                ask,
+                time_zone,
+                limit: None,
+                allow_partial: false,
+                expected: None,
+            });
         }
         for question in &mut questions {
             question.expected = self.expect;
@@ -114,8 +125,8 @@ fn range_question(text: &str) -> Result<MixQuery, CliError> {
         let what = format!("--query {text:?}: --local, --output, --format and --as do not belong into it");
         return Err(CliError::new(Exit::USAGE, what).hint("teams are given by --as beside --query"));
     }
-    let (limit, allow_partial) = (answer.limit, answer.allow_partial);
-    Ok(MixQuery { name: name(text), ask: range_ask(range)?, limit, allow_partial, expected: None })
+    let (time_zone, limit, allow_partial) = (answer.time_zone, answer.limit, answer.allow_partial);
+    Ok(MixQuery { name: name(text), ask: range_ask(range)?, time_zone, limit, allow_partial, expected: None })
 }
 
 /// Reads words as a command does.

@@ -17,6 +17,7 @@ use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::client::{Answer, Client};
 use crate::routing::Team;
+use crate::time_zone::TimeZone;
 
 /// What is allowed beyond the query's own time before a Leader that says nothing is given up.
 const GRACE: Duration = Duration::from_secs(3);
@@ -27,6 +28,7 @@ pub struct MixQuery {
     /// Without commas and line ends: it stands in files.
     pub name: Arc<str>,
     pub ask: Ask,
+    pub time_zone: TimeZone,
     pub limit: Option<u64>,
     pub allow_partial: bool,
     /// The rows of its answer; `None` if any number is right.
@@ -61,6 +63,7 @@ impl MixQuery {
     /// The query as it crosses the wire.
     pub fn spec(&self, team: Option<Team>, manner: Manner) -> QuerySpec {
         QuerySpec {
+            time_zone: self.time_zone,
             team,
             encoding: manner.encoding,
             time_left: Some(manner.deadline),
