@@ -253,6 +253,11 @@ class Questions(unittest.TestCase):
         with overlay_client.connect(node("A", "address"), tz="Los Angeles") as overlay:
             self.assertRaisesRegex(overlay_client.InvalidRequest, "America/Los_Angeles", overlay.sql, "SELECT 1")
 
+    def test_intervals_are_read_by_pandas_and_rejected_by_polars(self) -> None:
+        answer = self.overlay.sql("SELECT INTERVAL '1 month' AS span")
+        self.assertRaisesRegex(TypeError, "'span' is an interval", answer.to_polars)
+        self.assertEqual(answer.to_pandas()["span"][0].months, 1)
+
     def test_keys_and_prefixes(self) -> None:
         keys = list(self.rows.full_aqs_id.drop_duplicates()[:3])[::-1]
         found = self.overlay.get_by_key(*keys).to_arrow()["full_aqs_id"].to_pylist()

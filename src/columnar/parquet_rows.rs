@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, IntervalUnit, Schema, SchemaRef, TimeUnit};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::errors::ParquetError;
@@ -27,6 +27,13 @@ pub struct ParquetRows<W: Write + Send> {
 impl<W: Write + Send> ParquetRows<W> {
     /// For rows of this schema. Fails if Parquet has no place for one of its types.
     pub fn new(out: W, schema: &Schema) -> Result<ParquetRows<W>, ParquetError> {
+        // The writer would fail only at the first row, after the response has begun.
+        if let Some(field) = schema.fields().iter().find(|field| has_intervals(field.data_type())) {
+            return Err(ParquetError::General(format!(
+                "column {:?} has intervals, which Parquet cannot store; cast them to text or use extract(epoch FROM ...)",
+                field.name()
+            )));
+        }
         let written = Arc::new(in_millis(&with_plain_texts(schema)));
         let properties = WriterProperties::builder()
             .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
@@ -45,6 +52,15 @@ impl<W: Write + Send> ParquetRows<W> {
     /// Writes what is left and the footer, without which it is no Parquet. Gives the place back.
     pub fn finish(self) -> Result<W, ParquetError> {
         self.writer.into_inner()
+    }
+}
+
+/// Returns whether a type contains intervals with nanoseconds. Parquet's own intervals are unsigned milliseconds.
+fn has_intervals(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(item) | DataType::LargeList(item) => has_intervals(item.data_type()),
+        DataType::Struct(fields) => fields.iter().any(|field| has_intervals(field.data_type())),
+        other => *other == DataType::Interval(IntervalUnit::MonthDayNano),
     }
 }
 

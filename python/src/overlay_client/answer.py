@@ -172,9 +172,13 @@ class Answer:
         return self.to_arrow().to_pandas(types_mapper=nullable.get)
 
     def to_polars(self) -> polars.DataFrame:
-        """All rows as a Polars frame."""
+        """All rows as a Polars frame. Raises `TypeError` for an interval column: Polars has only durations."""
         import polars
 
+        for column in self.schema:
+            if pa.types.is_interval(column.type):
+                remedy = "cast it to text, use extract(epoch FROM ...), or call to_pandas()"
+                raise TypeError(f"column {column.name!r} is an interval, which Polars cannot store; {remedy}")
         frame = polars.from_arrow(self.to_arrow())
         assert isinstance(frame, polars.DataFrame)
         return frame

@@ -352,11 +352,12 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::{
-        ArrayRef, Date32Array, Date64Array, Float64Array, Int64Array, ListArray, StringArray, Time32SecondArray,
+        ArrayRef, Date32Array, Date64Array, DurationMicrosecondArray, DurationSecondArray, Float64Array, Int64Array,
+        IntervalMonthDayNanoArray, IntervalYearMonthArray, ListArray, StringArray, Time32SecondArray,
         TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
     };
     use arrow::buffer::OffsetBuffer;
-    use arrow::datatypes::Field;
+    use arrow::datatypes::{Field, IntervalMonthDayNano};
 
     use super::*;
 
@@ -407,6 +408,32 @@ mod tests {
         check(Date32Array::from(vec![18_484]), "2020-08-10");
         check(Date64Array::from(vec![HOUR * 1000]), "2020-08-10T01:00:00");
         check(Time32SecondArray::from(vec![3601]), "01:00:01");
+    }
+
+    #[test]
+    fn offsets_follow_daylight_saving_time_and_years_reach_9999() {
+        let local = |seconds| TimestampSecondArray::from(vec![seconds]).with_timezone("America/Los_Angeles");
+        check(local(1_583_661_599), "2020-03-08T01:59:59-08:00");
+        check(local(1_583_661_600), "2020-03-08T03:00:00-07:00");
+        check(local(1_604_219_400), "2020-11-01T01:30:00-07:00");
+        check(local(1_604_223_000), "2020-11-01T01:30:00-08:00");
+        let last = TimestampMicrosecondArray::from(vec![253_402_300_799_999_999]);
+        check(last.clone(), "9999-12-31T23:59:59.999999");
+        check(last.clone().with_timezone("UTC"), "9999-12-31T23:59:59.999999Z");
+        check(last.with_timezone("America/Los_Angeles"), "9999-12-31T15:59:59.999999-08:00");
+        check(TimestampMicrosecondArray::from(vec![-62_135_596_800_000_000]), "0001-01-01T00:00:00");
+    }
+
+    #[test]
+    fn intervals_and_durations_print_as_in_postgresql() {
+        check(DurationSecondArray::from(vec![74 * 3600]), "3 days 02:00:00");
+        check(DurationSecondArray::from(vec![-74 * 3600]), "-3 days -02:00:00");
+        check(DurationMicrosecondArray::from(vec![1_500_000]), "00:00:01.5");
+        check(IntervalYearMonthArray::from(vec![14]), "1 year 2 mons");
+        let hours = IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(0, 0, 74 * 3_600_000_000_000)]);
+        check(hours.clone(), "74:00:00");
+        let error = written(RowForm::Parquet, vec![("t", Arc::new(hours))]).unwrap_err().to_string();
+        assert!(error.contains("column \"t\" has intervals"), "{error}");
     }
 
     #[test]

@@ -1,11 +1,12 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, AsArray, Date32Array, DictionaryArray, Float64Array, Int16Array, StringArray, StringViewArray,
-    TimestampSecondArray,
+    Array, AsArray, Date32Array, DictionaryArray, Float64Array, Int16Array, Int64Array, IntervalMonthDayNanoArray,
+    StringArray, StringViewArray, TimestampSecondArray,
 };
+use arrow::compute::cast;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Field, Int32Type, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Field, Int32Type, IntervalMonthDayNano, Schema, TimeUnit};
 use arrow::util::pretty::pretty_format_batches;
 
 use super::row_block::RowBlock;
@@ -64,6 +65,33 @@ fn batches(chunk: &Chunk) -> Vec<RecordBatch> {
 
 fn text(batches: &[RecordBatch]) -> String {
     pretty_format_batches(batches).expect("printable").to_string()
+}
+
+#[test]
+fn every_encoding_preserves_temporal_values() {
+    // Both sides of the end of daylight saving time, an offset with seconds, and the years 1 and 9999.
+    let seconds = [1_604_219_400, 1_604_223_000, -2_840_140_800, -62_135_510_400, 253_402_214_400];
+    let seconds = Int64Array::from_iter(seconds.into_iter().map(Some).chain([None]));
+    let micros: Int64Array = seconds.unary(|seconds| seconds * 1_000_000 + 5);
+    let intervals = [(0, 0, 0), (14, 3, 1), (-13, 2, -10_500_000_000), (1, -1, 5_400_000_000_000), (0, 0, -1_000)];
+    let intervals = intervals.map(|(months, days, nanos)| Some(IntervalMonthDayNano::new(months, days, nanos)));
+    let zone = || Some("America/Los_Angeles".into());
+    let columns = [
+        cast(&seconds, &DataType::Timestamp(TimeUnit::Second, zone())),
+        cast(&micros, &DataType::Timestamp(TimeUnit::Microsecond, zone())),
+        cast(&micros, &DataType::Timestamp(TimeUnit::Microsecond, None)),
+        cast(&seconds, &DataType::Duration(TimeUnit::Second)),
+        cast(&micros, &DataType::Duration(TimeUnit::Microsecond)),
+        Ok(Arc::new(IntervalMonthDayNanoArray::from_iter(intervals.into_iter().chain([None]))) as _),
+    ];
+    let named = columns.into_iter().enumerate().map(|(place, column)| (format!("c{place}"), column.expect("a cast")));
+    let batch = RecordBatch::try_from_iter(named).expect("a batch");
+    for line in ENCODINGS {
+        let (encoding, chunk) = ((line.make)(), Chunk { index: 0, pieces: vec![batch.clone().into()], is_last: true });
+        let (pieces, metas) = encoding.message(&[chunk], &batch.schema()).expect(line.name);
+        let decoded = encoding.decode(&pieces.joined(), &metas, &batch.schema()).expect(line.name);
+        assert_eq!(decoded, std::slice::from_ref(&batch), "{}", line.name);
+    }
 }
 
 #[test]

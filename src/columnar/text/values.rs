@@ -2,14 +2,19 @@
 //!
 //! Times follow RFC 3339 as Arrow writes them: in their own zone with its offset, in UTC with `Z`, and without either
 //! where they have no zone. What cannot be written, such as a time far beyond the calendar, is an error and never a
-//! text in the place of a value.
+//! text in the place of a value. Intervals and durations are written as in PostgreSQL.
 
 use std::fmt::Write;
 
-use arrow::array::Array;
-use arrow::datatypes::{DataType, Field};
+use arrow::array::{Array, AsArray, Int64Array, IntervalMonthDayNanoArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, IntervalUnit, TimeUnit};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, ArrayFormatterFactory, DisplayIndex, FormatOptions, FormatResult};
+
+use crate::columnar::interval_text::interval_text;
+
+const DAY_NANOS: i64 = 86_400_000_000_000;
 
 /// With the seconds that offsets had before there were time zones: Arrow rounds them away, and names another instant.
 const EXACT: &str = "%Y-%m-%dT%H:%M:%S%.f%::z";
@@ -21,15 +26,63 @@ pub fn formatter(column: &dyn Array) -> Result<ArrayFormatter<'_>, ArrowError> {
 }
 
 fn with<'a>(values: &'a dyn Array, options: &FormatOptions<'a>) -> Result<ArrayFormatter<'a>, ArrowError> {
-    if !has_odd_offsets(values.data_type()) {
-        return ArrayFormatter::try_new(values, options);
+    let format: Box<dyn DisplayIndex + 'a> = match values.data_type() {
+        DataType::Interval(_) | DataType::Duration(_) => {
+            Box::new(IntervalFormat { values: as_intervals(values)?, null: options.null() })
+        }
+        zoned if has_odd_offsets(zoned) => Box::new(OffsetTimes(ArrayFormatter::try_new(
+            values,
+            &options.clone().with_timestamp_tz_format(Some(EXACT)),
+        )?)),
+        _ => return ArrayFormatter::try_new(values, options),
+    };
+    Ok(ArrayFormatter::new(format, options.safe()))
+}
+
+/// Converts intervals of any unit, or durations, to months, days and nanoseconds. Whole days of a duration become days,
+/// as in PostgreSQL's difference of two timestamps.
+///
+/// # Errors
+/// For values of another type, and for a duration of more than `i32::MAX` days.
+pub fn as_intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray, ArrowError> {
+    let DataType::Duration(unit) = values.data_type() else {
+        return Ok(cast(values, &DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive().clone());
+    };
+    let (unit_nanos, counts) = (unit_nanos(*unit), cast(values, &DataType::Int64)?);
+    let (units_per_day, counts): (i64, &Int64Array) = (DAY_NANOS / unit_nanos, counts.as_primitive());
+    counts.try_unary(|count| match i32::try_from(count / units_per_day) {
+        Ok(days) => Ok(IntervalMonthDayNano::new(0, days, count % units_per_day * unit_nanos)),
+        Err(_) => Err(ArrowError::CastError(format!("a duration of {count} {unit} is out of range for an interval"))),
+    })
+}
+
+/// Returns the nanoseconds in one unit.
+pub fn unit_nanos(unit: TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::Second => 1_000_000_000,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1_000,
+        TimeUnit::Nanosecond => 1,
     }
-    let exact = ArrayFormatter::try_new(values, &options.clone().with_timestamp_tz_format(Some(EXACT)))?;
-    Ok(ArrayFormatter::new(Box::new(OffsetTimes(exact)), options.safe()))
+}
+
+struct IntervalFormat<'a> {
+    values: IntervalMonthDayNanoArray,
+    null: &'a str,
+}
+
+impl DisplayIndex for IntervalFormat<'_> {
+    fn write(&self, row: usize, out: &mut dyn Write) -> FormatResult {
+        if self.values.is_null(row) {
+            return Ok(out.write_str(self.null)?);
+        }
+        let IntervalMonthDayNano { months, days, nanoseconds } = self.values.value(row);
+        Ok(out.write_str(&interval_text(months, days, nanoseconds))?)
+    }
 }
 
 /// Whether these are times in a zone that has a name, and so a history.
-fn has_odd_offsets(data_type: &DataType) -> bool {
+pub fn has_odd_offsets(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(_, Some(zone)) if &**zone != "UTC" && !zone.starts_with(['+', '-']))
 }
 

@@ -2,8 +2,9 @@
 //!
 //! Every column is present in every object, missing values as `null`; times are RFC 3339 (`2020-08-18T09:00:00Z`),
 //! dates `2020-08-18`; a float has as many digits as it takes to get the same float back. JSON has no infinities and no
-//! NaN: they become `null`.
+//! NaN: they become `null`. Intervals are strings such as `3 days 02:00:00` ([`times`]).
 
+mod times;
 mod write;
 
 use std::sync::Arc;
@@ -130,7 +131,10 @@ fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowErro
         .columns()
         .iter()
         .zip(schema.fields())
-        .map(|(column, field)| cast(column, field.data_type()))
+        .map(|(column, field)| match field.data_type() {
+            interval if times::is_interval(interval) => times::parse_intervals(column, interval),
+            other => cast(column, other),
+        })
         .collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(Arc::clone(schema) as Arc<Schema>, columns, &options)
@@ -140,6 +144,7 @@ fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowErro
 fn without_dictionary(field: &Field) -> Field {
     let data_type = match field.data_type() {
         DataType::Dictionary(_, values) => values.as_ref(),
+        interval if times::is_interval(interval) => &DataType::Utf8,
         other => other,
     };
     Field::new(field.name(), data_type.clone(), true)

@@ -17,6 +17,8 @@ use arrow::error::ArrowError;
 use arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use overlay_ingest::Date;
 
+use super::times;
+
 /// Appends each row as an object, separated by commas. `is_first`: no row was written before these; false afterwards if
 /// there were any.
 pub(super) fn rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) -> Result<(), ArrowError> {
@@ -87,7 +89,11 @@ impl<'a> JsonColumn<'a> {
         escape(field.name(), &mut name);
         name.push(b':');
         let arrow = make_encoder(field, values.as_ref(), options)?;
-        Ok(JsonColumn { name, quick: quick(values), has_nulls: arrow.has_nulls(), arrow })
+        let quick = match times::replacements(values)? {
+            Some(strings) => Some(Box::new(Replacements(strings)) as _),
+            None => quick(values),
+        };
+        Ok(JsonColumn { name, quick, has_nulls: arrow.has_nulls(), arrow })
     }
 
     fn write(&mut self, row: usize, out: &mut Vec<u8>) {
@@ -119,6 +125,19 @@ fn quick(values: &ArrayRef) -> Option<Box<dyn Quick + '_>> {
         ),
         _ => return None,
     })
+}
+
+/// See [`times::replacements`].
+struct Replacements(StringArray);
+
+impl Quick for Replacements {
+    fn write(&mut self, name: &[u8], row: usize, out: &mut Vec<u8>) -> bool {
+        if self.0.is_valid(row) {
+            out.extend_from_slice(name);
+            escape(self.0.value(row), out);
+        }
+        self.0.is_valid(row)
+    }
 }
 
 struct Integers<'a, T: ArrowPrimitiveType>(&'a PrimitiveArray<T>);
