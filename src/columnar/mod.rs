@@ -7,6 +7,7 @@
 //! - [`RowSlice`] are rows as they came, read or not; a [`Chunk`] has some of them.
 //! - [`text`] writes them as CSV and JSON, [`parquet_rows`] as Parquet; [`plain_texts`] and [`growing_dictionaries`]
 //!   give them the types that every reader of Arrow knows.
+//! - [`sql_type`] names their types in SQL; [`interval_text`] formats intervals.
 //! - [`float_order`] sorts floats as integers.
 
 mod array_size;
@@ -22,6 +23,7 @@ pub mod interval_text;
 pub mod parquet_rows;
 pub mod plain;
 pub mod plain_texts;
+pub mod sql_type;
 pub mod text;
 pub mod zone_rows;
 

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Int64Type, TimeUnit};
+use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use arrow_flight::sql::{CommandGetDbSchemas, CommandGetTables, CommandStatementQuery, ProstMessageExt};
-use arrow_flight::{Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo, Ticket};
+use arrow_flight::{
+    Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo, IpcMessage, Ticket,
+};
 use futures::TryStreamExt;
 use prost::Message;
 use serde_json::Value;
@@ -328,6 +330,21 @@ async fn tools_find_the_tables() {
     let info = driver.get_tables(asked).await.expect("tables");
     let tables = &read(&mut driver, info).await.expect("rows")[0];
     assert_eq!(tables.column_by_name("table_name").expect("names").as_string::<i32>().value(0), "observations");
+    let columns = tables.column_by_name("table_schema").expect("schemas").as_binary::<i32>().value(0);
+    let columns = Schema::try_from(IpcMessage(columns.to_vec().into())).expect("a schema");
+    let described = cluster.ask(sql("DESCRIBE observations")).await.expect("described").in_order;
+    assert_eq!(columns.fields().len(), described.len());
+    for (column, described) in columns.fields().iter().zip(described) {
+        let [name, remarks] =
+            ["TYPE_NAME", "REMARKS"].map(|key| &column.metadata()[&format!("ARROW:FLIGHT:SQL:{key}")]);
+        assert!(
+            described.starts_with(&format!("{}|{name}|", column.name())) && described.ends_with(remarks),
+            "{column}"
+        );
+    }
+    let info = driver.execute("SELECT count(*) FROM observations".to_owned(), None).await.expect("started");
+    let result = info.try_decode_schema().expect("a schema");
+    assert_eq!(result.field(0).metadata()["ARROW:FLIGHT:SQL:TYPE_NAME"], "BIGINT");
     let info = driver.get_sql_info(Vec::new()).await.expect("what it can do");
     assert!(read(&mut driver, info).await.expect("rows")[0].num_rows() > 50);
 }

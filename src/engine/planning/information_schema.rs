@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{MemorySchemaProvider, SchemaProvider};
 use datafusion::datasource::MemTable;
 use datafusion::error::Result;
@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 use overlay_ingest::schema::meaning;
 
 use crate::api::request::{CATALOG, SCHEMA};
+use crate::columnar::sql_type::sql_type;
 
 /// As the standard calls it.
 pub const INFORMATION_SCHEMA: &str = "information_schema";
@@ -70,21 +71,9 @@ fn description_of(table: &ObjectName) -> Option<String> {
     Some(format!("SELECT * FROM {DESCRIPTIONS}.{name}"))
 }
 
-/// A type in words of SQL that a CAST takes.
-fn sql_type(data_type: &DataType) -> String {
-    match data_type {
-        DataType::Float64 => "DOUBLE".to_owned(),
-        DataType::Int8 => "TINYINT".to_owned(),
-        DataType::Int16 => "SMALLINT".to_owned(),
-        DataType::Int32 => "INTEGER".to_owned(),
-        DataType::Int64 => "BIGINT".to_owned(),
-        DataType::Boolean => "BOOLEAN".to_owned(),
-        DataType::Date32 => "DATE".to_owned(),
-        DataType::Utf8 | DataType::Utf8View => "VARCHAR".to_owned(),
-        DataType::Dictionary(_, values) => sql_type(values),
-        DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, Some(_)) => "TIMESTAMP WITH TIME ZONE".to_owned(),
-        other => other.to_string(),
-    }
+/// Returns the SQL name of a type, or else Arrow's.
+fn type_name(data_type: &DataType) -> String {
+    sql_type(data_type).map_or_else(|| data_type.to_string(), str::to_owned)
 }
 
 fn table(rows: RecordBatch) -> Result<Arc<MemTable>> {
@@ -114,7 +103,7 @@ fn of_tables(tables: &[String]) -> Result<RecordBatch> {
 fn of_columns(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
     let all = || tables.iter().flat_map(|table| columns.fields().iter().enumerate().map(move |field| (table, field)));
     let same = |text: &'static str| texts(all().map(|_| text));
-    let types: Vec<String> = all().map(|(_, (_, field))| sql_type(field.data_type())).collect();
+    let types: Vec<String> = all().map(|(_, (_, field))| type_name(field.data_type())).collect();
     batch(vec![
         ("table_catalog", same(CATALOG)),
         ("table_schema", same(SCHEMA)),
@@ -127,7 +116,7 @@ fn of_columns(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
 }
 
 fn description(columns: &SchemaRef) -> Result<RecordBatch> {
-    let types: Vec<String> = columns.fields().iter().map(|field| sql_type(field.data_type())).collect();
+    let types: Vec<String> = columns.fields().iter().map(|field| type_name(field.data_type())).collect();
     batch(vec![
         ("column_name", texts(columns.fields().iter().map(|field| field.name().as_str()))),
         ("data_type", texts(types.iter().map(String::as_str))),

@@ -14,12 +14,18 @@ use arrow_flight::sql::{
     Command, Nullable, Searchable, SqlInfo, SqlNullOrdering, SqlOuterJoinsSupportLevel, SqlSupportedCaseSensitivity,
     SqlSupportedTransaction, SqlSupportsConvert, SqlTransactionIsolationLevel, XdbcDataType,
 };
+use overlay_ingest::schema::meaning;
 
 use crate::api::request::{CATALOG, SCHEMA};
 use crate::columnar::plain_texts::with_plain_texts;
+use crate::columnar::sql_type::sql_type;
 
 /// What all tables are.
 const TABLE: &str = "TABLE";
+
+/// Keys of field metadata that Flight SQL defines.
+const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
+const REMARKS: &str = "ARROW:FLIGHT:SQL:REMARKS";
 
 /// The rows that a command asks for; `None` if it asks for something else.
 pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<RecordBatch>> {
@@ -37,7 +43,7 @@ pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<
         Command::CommandGetTables(asked) => {
             let mut found = asked.into_builder();
             for (name, schema) in tables {
-                found.append(CATALOG, SCHEMA, name, TABLE, &with_plain_texts(schema))?;
+                found.append(CATALOG, SCHEMA, name, TABLE, &table_schema(schema))?;
             }
             found.build()?
         }
@@ -61,6 +67,25 @@ pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<
         | Command::CommandGetCrossReference(_) => RecordBatch::new_empty(foreign_keys()),
         _ => return Ok(None),
     }))
+}
+
+/// Adds to each field the SQL name of its type, if it has one.
+pub fn with_type_names(schema: &Schema) -> Schema {
+    annotated(schema, TYPE_NAME, |field| sql_type(field.data_type()))
+}
+
+/// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
+fn table_schema(table: &Schema) -> Schema {
+    annotated(&with_type_names(&with_plain_texts(table)), REMARKS, |field| Some(meaning(field.name())))
+}
+
+fn annotated(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'static str>) -> Schema {
+    let fields = schema.fields().iter().map(|field| {
+        let mut metadata = field.metadata().clone();
+        metadata.extend(value(field).map(|value| (key.to_owned(), value.to_owned())));
+        Field::clone(field).with_metadata(metadata)
+    });
+    Schema::new(fields.collect::<Vec<_>>())
 }
 
 fn columns(columns: &[(&str, DataType, bool)]) -> SchemaRef {
@@ -236,10 +261,16 @@ static TYPES: LazyLock<Option<XdbcTypeInfoData>> = LazyLock::new(|| {
         ("BIGINT", XdbcDataType::XdbcBigint, 19, None),
         ("BOOLEAN", XdbcDataType::XdbcBit, 1, None),
         ("DATE", XdbcDataType::XdbcDate, 10, Some("'")),
+        ("DECIMAL", XdbcDataType::XdbcDecimal, 38, None),
         ("DOUBLE", XdbcDataType::XdbcDouble, 15, None),
         ("INTEGER", XdbcDataType::XdbcInteger, 10, None),
+        ("INTERVAL", XdbcDataType::XdbcInterval, 49, Some("'")),
+        ("REAL", XdbcDataType::XdbcReal, 6, None),
         ("SMALLINT", XdbcDataType::XdbcSmallint, 5, None),
-        ("TIMESTAMP", XdbcDataType::XdbcTimestamp, 20, Some("'")),
+        ("TIME", XdbcDataType::XdbcTime, 15, Some("'")),
+        ("TIMESTAMP", XdbcDataType::XdbcTimestamp, 26, Some("'")),
+        ("TIMESTAMP WITH TIME ZONE", XdbcDataType::XdbcTimestamp, 32, Some("'")),
+        ("TINYINT", XdbcDataType::XdbcTinyint, 3, None),
         ("VARCHAR", XdbcDataType::XdbcVarchar, i32::MAX, Some("'")),
     ] {
         let is_number = quote.is_none() && data_type != XdbcDataType::XdbcBit;
@@ -288,5 +319,16 @@ mod tests {
         assert_eq!(all.difference(&told).copied().collect::<BTreeSet<_>>(), without);
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
         assert!(rows(&types, &[]).expect("rows").expect("known").num_rows() > 5);
+    }
+
+    #[test]
+    fn table_columns_have_a_listed_type_name_and_a_description() {
+        let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
+        let types = rows(&types, &[]).expect("rows").expect("known");
+        let listed: Vec<&str> = types.column(0).as_string::<i32>().iter().flatten().collect();
+        for field in table_schema(&overlay_ingest::observations()).fields() {
+            assert!(listed.contains(&field.metadata()[TYPE_NAME].as_str()), "{field}");
+            assert!(!field.metadata()[REMARKS].is_empty(), "{field}");
+        }
     }
 }

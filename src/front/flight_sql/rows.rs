@@ -18,6 +18,7 @@ use prost::Message;
 use serde_json::json;
 use tonic::Status;
 
+use super::metadata::with_type_names;
 use super::row_message::RowMessage;
 use super::status::to_status;
 use super::{FlightStream, malformed, read_command};
@@ -106,6 +107,7 @@ impl QueryTicket {
 
     /// The columns of an answer as its client gets them.
     pub fn schema(&self, answer: &Schema) -> SchemaRef {
+        let answer = &with_type_names(answer);
         match self.dictionaries {
             true => Arc::clone(GrowingDictionaries::new(answer).schema()),
             false => Arc::new(with_plain_texts(answer)),
@@ -254,7 +256,8 @@ async fn next_messages(
     is_resumable: bool,
 ) -> Result<(Vec<Bytes>, Option<FlightWriter>), Failure> {
     let write = move |part: AnswerPart| {
-        let mut writer = writer.map_or_else(|| FlightWriter::new(part.rows.schema_ref(), dictionaries), Ok)?;
+        let mut writer =
+            writer.map_or_else(|| FlightWriter::new(&with_type_names(part.rows.schema_ref()), dictionaries), Ok)?;
         if part.rows.num_rows() > 0 {
             writer.write(&part.rows)?;
         }
