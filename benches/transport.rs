@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use axum::Router;
 use bytes::Bytes;
@@ -127,7 +127,7 @@ impl ClientService for Ready {
         unreachable!("the bench asks for no tables")
     }
 
-    fn parameter_types(&self, _: &str) -> Result<Vec<DataType>, Failure> {
+    fn number_parameters(&self, _: &str) -> Result<(String, usize), Failure> {
         not_here()
     }
 

@@ -258,6 +258,18 @@ class Questions(unittest.TestCase):
         self.assertRaisesRegex(TypeError, "'span' is an interval", answer.to_polars)
         self.assertEqual(answer.to_pandas()["span"][0].months, 1)
 
+    def test_binds_temporal_values(self) -> None:
+        noon = datetime.datetime(2020, 8, 25, 12)
+        for condition, values in [
+            ("? = TIMESTAMPTZ '2020-08-25 12:00:00Z'", [noon.replace(tzinfo=datetime.timezone.utc)]),
+            ("? = TIMESTAMPTZ '2020-08-25 19:00:00Z'", [noon]),
+            ("? - ? = TIMESTAMP '2020-08-24 06:00:00'", [noon, datetime.timedelta(hours=30)]),
+            ("TIMESTAMP '2020-08-25 06:00:00'::time = ?", [datetime.time(6)]),
+            ("now() BETWEEN ? AND ?", [datetime.datetime.min, datetime.datetime.max]),
+        ]:
+            with self.subTest(condition), overlay_client.connect(node("A", "address"), tz="America/Los_Angeles") as overlay:
+                self.assertEqual(overlay.sql(f"SELECT {condition} AS holds", *values).to_arrow()["holds"].to_pylist(), [True])
+
     def test_keys_and_prefixes(self) -> None:
         keys = list(self.rows.full_aqs_id.drop_duplicates()[:3])[::-1]
         found = self.overlay.get_by_key(*keys).to_arrow()["full_aqs_id"].to_pylist()

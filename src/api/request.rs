@@ -110,6 +110,9 @@ pub struct QuerySpec {
     /// Once it has ended its chunks are counted, so that several readers can each have a part, as often as they want:
     /// losing a stream of a part ends nothing, and the rows stay for their time to live.
     pub in_parts: bool,
+    /// The statement is planned but not run. The result has no rows, and a column `$n` for each parameter whose type
+    /// can be inferred.
+    pub parameters_only: bool,
 }
 
 impl QuerySpec {
@@ -128,6 +131,7 @@ impl QuerySpec {
             cancel_on_disconnect: false,
             wait: false,
             in_parts: false,
+            parameters_only: false,
         }
     }
 
@@ -145,6 +149,7 @@ impl QuerySpec {
             cancel_on_disconnect,
             wait,
             in_parts,
+            parameters_only,
         } = self;
         QuerySpec {
             ask: Ask::Sql(String::new()),
@@ -158,6 +163,7 @@ impl QuerySpec {
             cancel_on_disconnect: *cancel_on_disconnect,
             wait: *wait,
             in_parts: *in_parts,
+            parameters_only: *parameters_only,
         }
     }
 }

@@ -38,6 +38,7 @@ impl CachedAnswer {
             time_zone,
             limit,
             fixed_order,
+            parameters_only,
             team: _,
             encoding: _,
             time_left: _,
@@ -68,7 +69,7 @@ impl CachedAnswer {
                 json!([table, parameter, bounds, dates, bbox, agency, site_contains, hour, aqi_min, columns])
             }
         };
-        let asked = json!([ask, time_zone.name(), limit, fixed_order]).to_string();
+        let asked = json!([ask, time_zone.name(), limit, fixed_order, parameters_only]).to_string();
         CacheKey::of(EntryKind::Answer, &[asked.as_bytes(), &data_version.to_le_bytes()])
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 
@@ -81,8 +81,8 @@ impl ClientService for ClientApi {
         self.queries.tables()
     }
 
-    fn parameter_types(&self, sql: &str) -> Result<Vec<DataType>, Failure> {
-        self.queries.parameter_types(sql)
+    fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
+        self.queries.number_parameters(sql)
     }
 
     fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {

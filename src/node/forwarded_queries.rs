@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
@@ -183,8 +183,8 @@ impl ClientService for ForwardedQueries {
         self.own.tables()
     }
 
-    fn parameter_types(&self, sql: &str) -> Result<Vec<DataType>, Failure> {
-        self.own.parameter_types(sql)
+    fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
+        self.own.number_parameters(sql)
     }
 
     fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
@@ -248,9 +248,9 @@ impl QueryService {
         catalog.tables().iter().map(|table| (table.name.to_string(), Arc::clone(schema))).collect()
     }
 
-    /// The types of the values that a statement's parameters want, at a guess.
-    pub fn parameter_types(&self, sql: &str) -> Result<Vec<DataType>, Failure> {
-        sql_parameters::types(sql, self.runner.engine.schema()).map_err(|refused| self.refused(&refused))
+    /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
+    pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
+        sql_parameters::numbered(sql).map_err(|refused| self.refused(&refused))
     }
 
     /// The statement with the values of this row in the places of its parameters.

@@ -86,8 +86,12 @@ impl QueryRunner {
                     Ask::Sql(sql) if sql.len() > SHORT_SQL_BYTES => self.pool.long_turn(&share).await,
                     _ => self.pool.turn(&share).await,
                 };
-                let wanted =
-                    RowSelection { limit: spec.limit, fixed_order: spec.fixed_order, time_zone: spec.time_zone };
+                let wanted = RowSelection {
+                    limit: spec.limit,
+                    fixed_order: spec.fixed_order,
+                    time_zone: spec.time_zone,
+                    parameters_only: spec.parameters_only,
+                };
                 let (plan, cpu) = self.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
                 drop(turn);
                 self.bill_planning(id, cpu);

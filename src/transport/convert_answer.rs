@@ -85,6 +85,7 @@ pub(super) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         client_id: client_id.to_owned(),
         fixed_order: spec.fixed_order,
         in_parts: spec.in_parts,
+        parameters_only: spec.parameters_only,
         time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
     }
 }
@@ -105,6 +106,7 @@ pub(super) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, F
         limit: request.limit,
         fixed_order: request.fixed_order,
         in_parts: request.in_parts,
+        parameters_only: request.parameters_only,
         cancel_on_disconnect: request.cancel_on_disconnect,
         wait: request.wait,
     })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -378,8 +378,8 @@ pub trait ClientService: Send + Sync + 'static {
     /// The tables that a statement can name, with their columns.
     fn tables(&self) -> Vec<(String, SchemaRef)>;
 
-    /// The types of the values that a statement's parameters want, at a guess.
-    fn parameter_types(&self, sql: &str) -> Result<Vec<DataType>, Failure>;
+    /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
+    fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure>;
 
     /// The statement with the values of this row in the places of its parameters.
     fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure>;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Int64Type, IntervalUnit, Schema, TimeUnit};
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::client::FlightSqlServiceClient;
@@ -272,6 +272,33 @@ async fn values_take_the_places_of_parameters() {
         assert_eq!(counted, cluster.oracle.rows.iter().filter(matches).count() as i64, "{parameter}");
     }
     prepared.close().await.expect("closed");
+}
+
+#[tokio::test]
+async fn infers_parameter_types_from_expressions() {
+    use DataType::{Date32, Float64, Int16, Int32, Int64, Utf8};
+    let cluster = pair().await;
+    // B forwards to the Leader.
+    let mut driver = driver(&cluster, "B").await;
+    let instant = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    for (rest, expected) in [
+        ("WHERE utc::date = ?", vec![Date32]),
+        ("WHERE extract(hour FROM utc) = ?", vec![Float64]),
+        ("HAVING count(*) > ?", vec![Int64]),
+        ("WHERE ? < concentration AND utc < ?", vec![Float64, instant]),
+        ("WHERE utc >= now() - ?", vec![DataType::Interval(IntervalUnit::MonthDayNano)]),
+        ("WHERE (utc AT TIME ZONE ?)::date = ?", vec![Utf8, Date32]),
+        ("WHERE lower(site_name) LIKE ?", vec![Utf8]),
+        ("WHERE latitude > CAST(? AS INT)", vec![Int32]),
+        ("WHERE aqi IN (?, ?) AND latitude BETWEEN ? AND ? LIMIT ?", vec![Int16, Int16, Float64, Float64, Int64]),
+        ("JOIN (SELECT avg(aqi) AS mean FROM observations) AS m ON mean > ?", vec![Float64]),
+        ("WHERE ? IS NULL", vec![Utf8]),
+    ] {
+        let prepared = driver.prepare(format!("SELECT count(*) FROM observations {rest}"), None).await.expect(rest);
+        let parameters = prepared.parameter_schema().expect("a schema").fields();
+        assert_eq!(parameters.iter().map(|field| field.data_type().clone()).collect::<Vec<_>>(), expected, "{rest}");
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &Int64, "{rest}");
+    }
 }
 
 #[cfg(target_os = "linux")]

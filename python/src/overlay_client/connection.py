@@ -102,7 +102,10 @@ class Connection:
         self._flight.close()
 
     def sql(self, statement: str, *values: Any) -> Answer:
-        """Asks in SQL. `?` in the statement, or `$1`, stand for the values: texts, numbers, dates, times or None."""
+        """Asks in SQL. `?` in the statement, or `$1`, stand for the values: strings, numbers, None, and the types of `datetime`.
+
+        A `datetime` with a zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
+        """
 
         def ask() -> Answer:
             if values:

@@ -4,7 +4,7 @@
 //!   of [`fast_path`]; [`plan_cache`] keeps plans for when they are asked for again.
 //! - [`sql_policy`] says which SQL is let in, by its [`allow_list`]; [`sql_refusal`] why not, [`sql_error`] what is
 //!   wrong with it. [`sql`] sees to it that it is answered as it is meant. [`sql_parameters`] puts values into
-//!   statements before.
+//!   statements before, and [`parameter_types`] infers their types.
 //! - [`leaf`] is the only way to read observations, [`table`] what the planner sees of it, [`query_tables`] all that a
 //!   query can name, [`estimate`] and [`row_count`] what the planner is told of the data.
 //! - An [`exchange_strategy`] spreads a plan over the nodes: [`aggregate_pushdown`] lets holders compute aggregates,
@@ -33,6 +33,7 @@ pub mod information_schema;
 pub mod leaf;
 pub mod listed_texts;
 pub mod memoised_functions;
+pub mod parameter_types;
 pub mod plan_cache;
 pub mod query_plan;
 pub mod query_tables;

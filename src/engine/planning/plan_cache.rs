@@ -46,6 +46,8 @@ pub struct RowSelection {
     pub fixed_order: bool,
     /// The session time zone.
     pub time_zone: TimeZone,
+    /// No rows, and a column for each parameter: see [`super::parameter_types::describe`].
+    pub parameters_only: bool,
 }
 
 /// What a plan is kept under.

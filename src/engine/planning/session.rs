@@ -37,6 +37,7 @@ use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
 use super::hash_window::HashWindows;
 use super::memoised_functions::{ExtractByDistinct, by_distinct};
+use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
@@ -214,6 +215,7 @@ impl Engine {
             Ask::Sql(sql) => Some(sql_policy::parse(sql, self.short.schema())?),
         };
         let short = self.plan_short(context, ask, statement.as_ref(), limit).filter(|_| !wanted.fixed_order);
+        let short = short.filter(|_| !wanted.parameters_only);
         let is_short = short.is_some();
         let PhysicalPlan { plan, task, is_repeatable } = match short {
             // The short way takes columns and literals, and no function.
@@ -319,7 +321,10 @@ impl Engine {
                     (Ask::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
                     (Ask::Sql(_), None) => return Err(PlanError::Failed("a statement was not parsed".to_owned())),
                 };
-                let logical = limited(logical, wanted.limit)?;
+                let logical = match wanted.parameters_only {
+                    true => parameter_types::describe(logical, state.config_options())?,
+                    false => limited(logical, wanted.limit)?,
+                };
                 let logical = if wanted.fixed_order { in_fixed_order(logical)? } else { logical };
                 (while_wanted(&context.stop, || state.optimize(&logical))?, Some(logical))
             }
@@ -502,6 +507,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(IntervalProducts), Arc::new(FineTimes)];
     planners.extend(ExtractByDistinct::of(&functions).map(|extract| Arc::new(extract) as _));
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
+    state.expr_planners().get_or_insert_default().insert(0, Arc::new(ParameterOperands));
     functions.extend(allow_list::own_scalars());
     let aggregates = with_exact_percentile(state.aggregate_functions().take().unwrap_or_default());
     state

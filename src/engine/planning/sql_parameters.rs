@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float64Type, Schema};
+use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whi
 
 use super::sql_error::placed;
 use super::sql_refusal::{SQL_BYTES_MAX, SqlRefusal};
+use crate::columnar::text::values::as_intervals;
 
 /// The highest number of a parameter. A statement may have no more operators, and each is one.
 const PARAMETERS_MAX: usize = 500;
@@ -23,19 +24,24 @@ const PARAMETERS_MAX: usize = 500;
 struct Place {
     bytes: Range<usize>,
     parameter: usize,
-    /// What it is compared with, or a text.
-    data_type: DataType,
+    /// The keyword before it, if there is one.
+    after: Keyword,
 }
 
-/// The types of the values that the statement wants: that of the column before, at a guess. Others may be given.
+/// Returns the statement with its parameters written as `$n`, for [`super::parameter_types`], and their number.
+///
+/// A string parameter that the planner accepts only as a constant is replaced by one.
 ///
 /// # Errors
 /// For a text that has no tokens of SQL, and for a parameter where no value can stand.
-pub fn types(sql: &str, table: &Schema) -> Result<Vec<DataType>, SqlRefusal> {
-    let places = places(sql, table)?;
-    let mut types = vec![DataType::Utf8; count(&places)];
-    places.into_iter().for_each(|place| types[place.parameter] = place.data_type);
-    Ok(types)
+pub fn numbered(sql: &str) -> Result<(String, usize), SqlRefusal> {
+    let places = places(sql)?;
+    let numbered = replaced(sql, &places, |place| match place.after {
+        Keyword::ZONE => "'UTC'".to_owned(),
+        Keyword::INTERVAL => "'1'".to_owned(),
+        _ => format!("${}", place.parameter + 1),
+    });
+    Ok((numbered, count(&places)))
 }
 
 /// The statement with the values of this row: the first column for the first parameter.
@@ -43,7 +49,7 @@ pub fn types(sql: &str, table: &Schema) -> Result<Vec<DataType>, SqlRefusal> {
 /// # Errors
 /// The same, and for more or fewer values than parameters, and for values that no literal stands for.
 pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRefusal> {
-    let places = places(sql, &Schema::empty())?;
+    let places = places(sql)?;
     let parameters = count(&places);
     if parameters != values.num_columns() || values.num_rows() != 1 {
         return Err(SqlRefusal::Parameters { parameters, values: values.num_columns() });
@@ -54,21 +60,24 @@ pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRefusal> {
     if length > SQL_BYTES_MAX {
         return Err(SqlRefusal::TooLong(length));
     }
-    let (mut bound, mut after) = (String::with_capacity(length + 2 * places.len()), 0);
-    for Place { bytes, parameter, .. } in places {
+    Ok(replaced(sql, &places, |place| literals[place.parameter].clone()))
+}
+
+fn replaced(sql: &str, places: &[Place], replacement: impl Fn(&Place) -> String) -> String {
+    let (mut replaced, mut end) = (String::with_capacity(sql.len()), 0);
+    for place in places {
         // Apart from its neighbours, so that nothing becomes one word with it.
-        bound.extend([&sql[after..bytes.start], " ", &literals[parameter], " "]);
-        after = bytes.end;
+        replaced.extend([&sql[end..place.bytes.start], " ", &replacement(place), " "]);
+        end = place.bytes.end;
     }
-    bound.push_str(&sql[after..]);
-    Ok(bound)
+    replaced + &sql[end..]
 }
 
 fn count(places: &[Place]) -> usize {
     places.iter().map(|place| place.parameter + 1).max().unwrap_or(0)
 }
 
-fn places(sql: &str, table: &Schema) -> Result<Vec<Place>, SqlRefusal> {
+fn places(sql: &str) -> Result<Vec<Place>, SqlRefusal> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRefusal::TooLong(sql.len()));
     }
@@ -77,15 +86,10 @@ fn places(sql: &str, table: &Schema) -> Result<Vec<Place>, SqlRefusal> {
         .map_err(|error| SqlRefusal::Syntax(placed(&error.to_string(), sql)))?;
     let (mut places, mut unnumbered) = (Vec::new(), 0);
     let mut spans = Spans::new(sql);
-    let mut compared = None;
     let mut before: Option<&TokenWithSpan> = None;
     for token in &tokens {
         match &token.token {
             Token::Whitespace(Whitespace::Space | Whitespace::Newline | Whitespace::Tab) => continue,
-            Token::Word(word) => {
-                let column = table.fields().iter().find(|field| field.name().eq_ignore_ascii_case(&word.value));
-                compared = column.map(|field| plain(field.data_type())).or(compared);
-            }
             Token::Placeholder(name) => {
                 let parameter = match (name.as_str(), name[1..].parse::<usize>()) {
                     ("?", _) => {
@@ -99,13 +103,11 @@ fn places(sql: &str, table: &Schema) -> Result<Vec<Place>, SqlRefusal> {
                 if !before.is_some_and(may_precede_value) {
                     return Err(SqlRefusal::ParameterPlace(before.map(ToString::to_string).unwrap_or_default()));
                 }
-                let data_type = match before {
-                    Some(Token::Word(word)) if matches!(word.keyword, Keyword::LIMIT | Keyword::OFFSET) => {
-                        DataType::Int64
-                    }
-                    _ => compared.clone().unwrap_or(DataType::Utf8),
+                let after = match before {
+                    Some(Token::Word(word)) => word.keyword,
+                    _ => Keyword::NoKeyword,
                 };
-                places.push(Place { bytes: spans.bytes(token), parameter, data_type });
+                places.push(Place { bytes: spans.bytes(token), parameter, after });
             }
             _ => {}
         }
@@ -128,14 +130,6 @@ fn may_precede_value(token: &Token) -> bool {
             false
         }
         _ => true,
-    }
-}
-
-/// As clients know it.
-fn plain(data_type: &DataType) -> DataType {
-    match data_type {
-        DataType::Dictionary(_, values) => values.as_ref().clone(),
-        other => other.clone(),
     }
 }
 
@@ -205,13 +199,26 @@ fn literal(values: &ArrayRef) -> Result<String, SqlRefusal> {
             format!("'{}'", text.as_string::<i32>().value(0).replace('\'', "''"))
         }
         DataType::Date32 => format!("DATE '{}'", written(values)?),
-        // The instant, in the zone of the table's times.
-        DataType::Timestamp(unit, _) => {
+        DataType::Date64 => format!("DATE '{}'", written(&cast(values, &DataType::Date32).map_err(|_| unfit())?)?),
+        DataType::Time32(_) | DataType::Time64(_) => format!("TIME '{}'", written(values)?),
+        DataType::Timestamp(_, None) => format!("TIMESTAMP '{}'", written(values)?),
+        // Without its zone, the value reads as the time in UTC.
+        DataType::Timestamp(unit, Some(_)) => {
             let values = cast(values, &DataType::Timestamp(*unit, None)).map_err(|_| unfit())?;
-            format!("TIMESTAMP '{}'", written(&values)?)
+            format!("TIMESTAMPTZ '{}+00:00'", written(&values)?)
+        }
+        DataType::Interval(_) | DataType::Duration(_) => {
+            interval_literal(as_intervals(values).map_err(|_| unfit())?.value(0))
         }
         _ => return Err(unfit()),
     })
+}
+
+/// Writes each field with its own sign and unit, which is the form that Arrow's parser accepts.
+fn interval_literal(IntervalMonthDayNano { months, days, nanoseconds }: IntervalMonthDayNano) -> String {
+    let (sign, nanos) = (if nanoseconds < 0 { "-" } else { "" }, nanoseconds.unsigned_abs());
+    let seconds = format!("{sign}{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000);
+    format!("INTERVAL '{months} months {days} days {} seconds'", seconds.trim_end_matches('0').trim_end_matches('.'))
 }
 
 #[cfg(test)]
@@ -219,11 +226,10 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::{
-        BinaryArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int32Array, Int64Array, ListArray,
-        StringArray, TimestampMillisecondArray,
+        BinaryArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int32Array, Int64Array,
+        IntervalMonthDayNanoArray, ListArray, StringArray, TimestampMillisecondArray,
     };
     use arrow::datatypes::{Int32Type, TimeUnit};
-    use overlay_ingest::observations;
 
     use super::*;
 
@@ -246,14 +252,31 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_has_the_type_of_what_it_is_compared_with() {
-        let sql =
-            "SELECT ? FROM observations WHERE parameter = ? AND Concentration BETWEEN ? AND ? AND utc < ? LIMIT ?";
-        let utc = DataType::Timestamp(TimeUnit::Second, Some("UTC".into()));
-        let expected =
-            [DataType::Utf8, DataType::Utf8, DataType::Float64, DataType::Float64, utc, DataType::Int64].to_vec();
-        assert_eq!(types(sql, &observations()).expect("typed"), expected);
-        assert!(types("SELECT 1", &observations()).expect("typed").is_empty());
+    fn numbers_parameters_in_the_order_of_the_text() {
+        let (sql, count) = numbered("SELECT ?, utc AT TIME ZONE ? FROM t LIMIT ?").expect("numbered");
+        assert_eq!((sql.as_str(), count), ("SELECT  $1 , utc AT TIME ZONE  'UTC'  FROM t LIMIT  $3 ", 3));
+        assert_eq!(numbered("SELECT '?'").expect("numbered").1, 0);
+    }
+
+    #[test]
+    fn binds_temporal_values_as_typed_literals() {
+        use DataType::{Date64, Duration, Time32, Time64, Timestamp};
+        use TimeUnit::{Microsecond, Second};
+        let check = |value: ArrayRef, expected: &str| assert_eq!(literal(&value).expect(expected), expected);
+        for (count, data_type, expected) in [
+            (0, Timestamp(Second, Some("Asia/Tokyo".into())), "TIMESTAMPTZ '1970-01-01 00:00:00+00:00'"),
+            (-62_135_596_800_000_000, Timestamp(Microsecond, None), "TIMESTAMP '0001-01-01 00:00:00'"),
+            (253_402_300_799_999_999, Timestamp(Microsecond, None), "TIMESTAMP '9999-12-31 23:59:59.999999'"),
+            (1_597_449_600_000, Date64, "DATE '2020-08-15'"),
+            (21_600_000_001, Time64(Microsecond), "TIME '06:00:00.000001'"),
+            (93_600, Duration(Second), "INTERVAL '0 months 1 days 7200 seconds'"),
+            (-500_000, Duration(Microsecond), "INTERVAL '0 months 0 days -0.5 seconds'"),
+        ] {
+            check(cast(&Int64Array::from(vec![count]), &data_type).expect(expected), expected);
+        }
+        check(cast(&Int32Array::from(vec![21_600]), &Time32(Second)).expect("a time"), "TIME '06:00:00'");
+        let interval = IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(14, -3, 0)]);
+        check(Arc::new(interval), "INTERVAL '14 months -3 days 0 seconds'");
     }
 
     #[test]
@@ -273,7 +296,7 @@ mod tests {
             (Arc::new(Float64Array::from(vec![f64::NAN])) as ArrayRef, "CAST('NaN' AS DOUBLE)"),
             (Arc::new(BooleanArray::from(vec![true])) as ArrayRef, "true"),
             (Arc::new(Date32Array::from(vec![18_489])) as ArrayRef, "DATE '2020-08-15'"),
-            (Arc::new(utc) as ArrayRef, "TIMESTAMP '2020-08-15 00:00:00.500'"),
+            (Arc::new(utc) as ArrayRef, "TIMESTAMPTZ '2020-08-15 00:00:00.500+00:00'"),
         ] {
             assert_eq!(bind("SELECT ?", &row(&[value])).expect("bound"), format!("SELECT  {expected} "));
         }

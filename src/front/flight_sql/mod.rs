@@ -169,14 +169,37 @@ impl FlightSql {
         }
     }
 
+    /// Returns a column for each parameter of a statement. A parameter whose type cannot be inferred is a string.
+    ///
+    /// Inference plans the statement, so it runs as a query: with admission, a deadline and billing.
+    async fn parameters(&self, statement: &str, options: &CallOptions) -> Result<Schema, Failure> {
+        let (numbered, count) = self.0.number_parameters(statement)?;
+        if count == 0 {
+            return Ok(Schema::empty());
+        }
+        let inferred =
+            match self.described(QuerySpec { parameters_only: true, ..options.query(numbered) }, options).await {
+                Ok(inferred) => inferred,
+                // Some statements can be planned only with values. An invalid one fails when it is executed.
+                Err(failure) if failure.kind.is_of_query() || failure.reason == Some(Reason::Plan) => {
+                    Arc::new(Schema::empty())
+                }
+                Err(failure) => return Err(failure),
+            };
+        let field = |name: String| {
+            inferred.field_with_name(&name).cloned().unwrap_or_else(|_| Field::new(name, DataType::Utf8, true))
+        };
+        Ok(Schema::new((1..=count).map(|number| field(format!("${number}"))).collect::<Vec<_>>()))
+    }
+
     async fn prepare(
         &self,
         asked: ActionCreatePreparedStatementRequest,
         options: &CallOptions,
     ) -> Result<Bytes, Status> {
         without_transaction(asked.transaction_id.as_deref())?;
+        let parameters = self.parameters(&asked.query, options).await.map_err(to_status)?;
         let prepared = PreparedStatement::new(asked.query, options.time_zone);
-        let parameters = prepared.parameters(&*self.0).map_err(to_status)?;
         let statement = prepared.example(&*self.0, &parameters).map_err(to_status)?;
         let columns = match self.described(options.query(statement), options).await {
             Ok(columns) => columns,

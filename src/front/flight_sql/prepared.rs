@@ -4,9 +4,10 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use arrow::array::{Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::compute::cast;
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{DataType, Schema};
+use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
@@ -58,22 +59,13 @@ impl PreparedStatement {
         zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
-    /// A column for each parameter, of the type that is wanted at a guess; values of others are taken too.
-    pub fn parameters(&self, service: &dyn ClientService) -> Result<Schema, Failure> {
-        let types = service.parameter_types(&self.statement)?;
-        let fields =
-            types.into_iter().enumerate().map(|(n, data_type)| Field::new(format!("${}", n + 1), data_type, true));
-        Ok(Schema::new(fields.collect::<Vec<_>>()))
-    }
-
     /// The statement with some value for each parameter, to see which columns its answer has.
     pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
         if parameters.fields().is_empty() {
             return Ok(self.statement.clone());
         }
-        let one = Int64Array::from(vec![1]);
         let values =
-            parameters.fields().iter().map(|field| cast(&one, field.data_type())).collect::<Result<Vec<_>, _>>();
+            parameters.fields().iter().map(|field| example_value(field.data_type())).collect::<Result<Vec<_>, _>>();
         let row = values.and_then(|values| RecordBatch::try_new(Arc::new(parameters.clone()), values));
         service.bind_parameters(&self.statement, &row.map_err(|error| broken(&error))?)
     }
@@ -88,7 +80,7 @@ impl PreparedStatement {
     pub fn into_statement(self, service: &dyn ClientService) -> Result<String, Failure> {
         match self.with_values {
             Some(statement) => Ok(statement),
-            None => match service.parameter_types(&self.statement)?.len() {
+            None => match service.number_parameters(&self.statement)?.1 {
                 0 => Ok(self.statement),
                 count => {
                     let message = format!("the statement has {count} parameters, and no values were given");
@@ -96,6 +88,16 @@ impl PreparedStatement {
                 }
             },
         }
+    }
+}
+
+/// Returns one value of a type that is valid in most places.
+fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    match data_type {
+        // `AT TIME ZONE` checks its string while the statement is planned.
+        DataType::Utf8 => Ok(Arc::new(StringArray::from(vec!["UTC"]))),
+        DataType::Interval(_) => cast(&StringArray::from(vec!["1 hour"]), data_type),
+        _ => cast(&Int64Array::from(vec![1]), data_type),
     }
 }
 
