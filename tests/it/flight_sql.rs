@@ -292,6 +292,10 @@ async fn infers_parameter_types_from_expressions() {
         ("WHERE latitude > CAST(? AS INT)", vec![Int32]),
         ("WHERE aqi IN (?, ?) AND latitude BETWEEN ? AND ? LIMIT ?", vec![Int16, Int16, Float64, Float64, Int64]),
         ("JOIN (SELECT avg(aqi) AS mean FROM observations) AS m ON mean > ?", vec![Float64]),
+        (
+            "JOIN (SELECT lag(aqi, ?) OVER (ORDER BY utc) AS before FROM observations) AS m ON before > ?",
+            vec![Int64, Int16],
+        ),
         ("WHERE ? IS NULL", vec![Utf8]),
     ] {
         let prepared = driver.prepare(format!("SELECT count(*) FROM observations {rest}"), None).await.expect(rest);

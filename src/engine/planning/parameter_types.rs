@@ -47,10 +47,21 @@ pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPla
 fn typed_parameter(expr: &Expr) -> Option<(&str, &DataType)> {
     match expr {
         Expr::Placeholder(Placeholder { id, field: Some(field) }) => Some((id, field.data_type())),
-        Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => match &**expr {
-            Expr::Placeholder(Placeholder { id, field: None }) => Some((id, field.data_type())),
-            _ => None,
-        },
+        Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
+            Some((untyped(expr)?, field.data_type()))
+        }
+        Expr::Negative(expr) => Some((untyped(expr)?, &DataType::Float64)),
+        // The signatures of these functions accept any type, so coercion adds no cast.
+        Expr::WindowFunction(call) if ["lag", "lead", "nth_value"].contains(&call.fun.name()) => {
+            Some((untyped(call.params.args.get(1)?)?, &DataType::Int64))
+        }
+        _ => None,
+    }
+}
+
+fn untyped(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Placeholder(Placeholder { id, field: None }) => Some(id),
         _ => None,
     }
 }

@@ -38,7 +38,7 @@ pub fn numbered(sql: &str) -> Result<(String, usize), SqlRefusal> {
     let places = places(sql)?;
     let numbered = replaced(sql, &places, |place| match place.after {
         Keyword::ZONE => "'UTC'".to_owned(),
-        Keyword::INTERVAL => "'1'".to_owned(),
+        Keyword::INTERVAL | Keyword::TO | Keyword::ESCAPE => "'1'".to_owned(),
         _ => format!("${}", place.parameter + 1),
     });
     Ok((numbered, count(&places)))

@@ -120,7 +120,8 @@ impl FlightSql {
             }
             Command::CommandPreparedStatementQuery(asked) => {
                 let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
-                let time_zone = options.time_zone.or(prepared.time_zone().map_err(to_status)?).unwrap_or_default();
+                let time_zone =
+                    options.time_zone.or(prepared.default_time_zone().map_err(to_status)?).unwrap_or_default();
                 let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
                 Ok(Question::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
             }

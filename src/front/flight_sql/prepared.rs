@@ -2,7 +2,6 @@
 //! them: so no node has to remember anything of a client that may never come back.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::compute::cast;
@@ -54,20 +53,23 @@ impl PreparedStatement {
     }
 
     /// Returns the time zone that applies if the call that executes the statement names none.
-    pub fn time_zone(&self) -> Result<Option<TimeZone>, Failure> {
+    pub fn default_time_zone(&self) -> Result<Option<TimeZone>, Failure> {
         let zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
         zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
     /// The statement with some value for each parameter, to see which columns its answer has.
     pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
-        if parameters.fields().is_empty() {
-            return Ok(self.statement.clone());
+        // Numbering puts valid constants where not every string would do, as after `AT TIME ZONE`.
+        let (numbered, _) = service.number_parameters(&self.statement)?;
+        let (_, count) = service.number_parameters(&numbered)?;
+        if count == 0 {
+            return Ok(numbered);
         }
         let values =
-            parameters.fields().iter().map(|field| example_value(field.data_type())).collect::<Result<Vec<_>, _>>();
-        let row = values.and_then(|values| RecordBatch::try_new(Arc::new(parameters.clone()), values));
-        service.bind_parameters(&self.statement, &row.map_err(|error| broken(&error))?)
+            parameters.fields().iter().take(count).map(|field| Ok((field.name(), example_value(field.data_type())?)));
+        let row = values.collect::<Result<Vec<_>, _>>().and_then(RecordBatch::try_from_iter);
+        service.bind_parameters(&numbered, &row.map_err(|error| broken(&error))?)
     }
 
     /// The same with the values of this row.
@@ -94,8 +96,6 @@ impl PreparedStatement {
 /// Returns one value of a type that is valid in most places.
 fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
-        // `AT TIME ZONE` checks its string while the statement is planned.
-        DataType::Utf8 => Ok(Arc::new(StringArray::from(vec!["UTC"]))),
         DataType::Interval(_) => cast(&StringArray::from(vec!["1 hour"]), data_type),
         _ => cast(&Int64Array::from(vec![1]), data_type),
     }
