@@ -241,6 +241,35 @@ class Questions(unittest.TestCase):
         self.assertEqual(str(found.dtypes["utc"]), "datetime64[s, UTC]")
         self.assertEqual(str(found.dtypes["aqi"]), "Int16")
 
+    def test_tz_selects_local_days(self) -> None:
+        statement = "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-25'"
+        for tz, hour in [("UTC", "00"), ("America/Los_Angeles", "07")]:
+            expected = sorted(utc for utc in self.rows.utc if f"2020-08-25T{hour}" <= utc < f"2020-08-26T{hour}")
+            with self.subTest(tz=tz), overlay_client.connect(node("A", "address"), tz=tz) as overlay:
+                for answer in (overlay.sql(statement), overlay.query(dates=("2020-08-25", "20200825"))):
+                    times = answer.to_pandas()["utc"]
+                    self.assertEqual(str(times.dt.tz), tz)
+                    self.assertEqual(sorted(times.dt.tz_convert("UTC").dt.strftime("%Y-%m-%dT%H:%M")), expected)
+        with overlay_client.connect(node("A", "address"), tz="Los Angeles") as overlay:
+            self.assertRaisesRegex(overlay_client.InvalidRequest, "America/Los_Angeles", overlay.sql, "SELECT 1")
+
+    def test_intervals_are_read_by_pandas_and_rejected_by_polars(self) -> None:
+        answer = self.overlay.sql("SELECT INTERVAL '1 month' AS span")
+        self.assertRaisesRegex(TypeError, "'span' is an interval", answer.to_polars)
+        self.assertEqual(answer.to_pandas()["span"][0].months, 1)
+
+    def test_binds_temporal_values(self) -> None:
+        noon = datetime.datetime(2020, 8, 25, 12)
+        for condition, values in [
+            ("? = TIMESTAMPTZ '2020-08-25 12:00:00Z'", [noon.replace(tzinfo=datetime.timezone.utc)]),
+            ("? = TIMESTAMPTZ '2020-08-25 19:00:00Z'", [noon]),
+            ("? - ? = TIMESTAMP '2020-08-24 06:00:00'", [noon, datetime.timedelta(hours=30)]),
+            ("TIMESTAMP '2020-08-25 06:00:00'::time = ?", [datetime.time(6)]),
+            ("now() BETWEEN ? AND ?", [datetime.datetime.min, datetime.datetime.max]),
+        ]:
+            with self.subTest(condition), overlay_client.connect(node("A", "address"), tz="America/Los_Angeles") as overlay:
+                self.assertEqual(overlay.sql(f"SELECT {condition} AS holds", *values).to_arrow()["holds"].to_pylist(), [True])
+
     def test_keys_and_prefixes(self) -> None:
         keys = list(self.rows.full_aqs_id.drop_duplicates()[:3])[::-1]
         found = self.overlay.get_by_key(*keys).to_arrow()["full_aqs_id"].to_pylist()

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Int64Type};
+use arrow::datatypes::{DataType, Int64Type, IntervalUnit, Schema, TimeUnit};
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use arrow_flight::sql::{CommandGetDbSchemas, CommandGetTables, CommandStatementQuery, ProstMessageExt};
-use arrow_flight::{Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo, Ticket};
+use arrow_flight::{
+    Action, CancelFlightInfoRequest, CancelFlightInfoResult, FlightDescriptor, FlightInfo, IpcMessage, Ticket,
+};
 use futures::TryStreamExt;
 use prost::Message;
 use serde_json::Value;
@@ -273,6 +275,75 @@ async fn values_take_the_places_of_parameters() {
 }
 
 #[tokio::test]
+async fn infers_parameter_types_from_expressions() {
+    use DataType::{Date32, Float64, Int16, Int32, Int64, Utf8};
+    let cluster = pair().await;
+    // B forwards to the Leader.
+    let mut driver = driver(&cluster, "B").await;
+    let instant = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    for (rest, expected) in [
+        ("WHERE utc::date = ?", vec![Date32]),
+        ("WHERE extract(hour FROM utc) = ?", vec![Float64]),
+        ("HAVING count(*) > ?", vec![Int64]),
+        ("WHERE ? < concentration AND utc < ?", vec![Float64, instant]),
+        ("WHERE utc >= now() - ?", vec![DataType::Interval(IntervalUnit::MonthDayNano)]),
+        ("WHERE (utc AT TIME ZONE ?)::date = ?", vec![Utf8, Date32]),
+        ("WHERE lower(site_name) LIKE ?", vec![Utf8]),
+        ("WHERE latitude > CAST(? AS INT)", vec![Int32]),
+        ("WHERE aqi IN (?, ?) AND latitude BETWEEN ? AND ? LIMIT ?", vec![Int16, Int16, Float64, Float64, Int64]),
+        ("JOIN (SELECT avg(aqi) AS mean FROM observations) AS m ON mean > ?", vec![Float64]),
+        (
+            "JOIN (SELECT lag(aqi, ?) OVER (ORDER BY utc) AS before FROM observations) AS m ON before > ?",
+            vec![Int64, Int16],
+        ),
+        ("WHERE ? IS NULL", vec![Utf8]),
+    ] {
+        let prepared = driver.prepare(format!("SELECT count(*) FROM observations {rest}"), None).await.expect(rest);
+        let parameters = prepared.parameter_schema().expect("a schema").fields();
+        assert_eq!(parameters.iter().map(|field| field.data_type().clone()).collect::<Vec<_>>(), expected, "{rest}");
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &Int64, "{rest}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn time_zone_header_applies_to_statements_and_prepared_statements() {
+    let with_cache = |text: &mut Value| text["host_cache"] = serde_json::json!({ "bytes_max": "64MiB" });
+    let cluster = Cluster::start_changed(Setup { graph: Graph::Pair, ..Setup::default() }, with_cache).await;
+    let statement = "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'";
+    let times = |is_wanted: fn(&Row) -> bool| {
+        let wanted = cluster.oracle.rows.iter().filter(|row| is_wanted(row));
+        let mut times: Vec<String> = wanted.map(|row| row.text("utc").to_owned()).collect();
+        times.sort();
+        times
+    };
+    let zones = [("UTC", times(|row| row.date == "20200820")), ("America/Los_Angeles", times(Row::is_of_local_day))];
+    for (zone, expected) in zones {
+        // B forwards to the Leader.
+        let mut driver = driver(&cluster, "B").await;
+        driver.set_header("overlay-tz", zone);
+        assert_same(&rows(&mut driver, statement).await, &expected, zone);
+        let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("prepared");
+        let instant = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &instant);
+        let info = prepared.execute().await.expect("started");
+        // The handle keeps the zone for a call without the header.
+        let mut plain = connect(cluster.node("B").address()).await;
+        let descriptor = info.flight_descriptor.clone().expect("a descriptor");
+        let again = plain.inner_mut().get_flight_info(descriptor).await.expect("started").into_inner();
+        for info in [info, again] {
+            let mut found: Vec<String> = read(&mut plain, info).await.expect("rows").iter().flat_map(texts).collect();
+            found.sort();
+            assert_same(&found, &expected, zone);
+        }
+    }
+    let mut driver = driver(&cluster, "A").await;
+    driver.set_header("overlay-tz", "Los Angeles");
+    let rejected = driver.execute(statement.to_owned(), None).await.expect_err("an unknown zone");
+    assert!(rejected.to_string().contains("did you mean America/Los_Angeles?"), "{rejected}");
+}
+
+#[tokio::test]
 async fn tools_find_the_tables() {
     let cluster = pair().await;
     let mut driver = driver(&cluster, "A").await;
@@ -290,6 +361,21 @@ async fn tools_find_the_tables() {
     let info = driver.get_tables(asked).await.expect("tables");
     let tables = &read(&mut driver, info).await.expect("rows")[0];
     assert_eq!(tables.column_by_name("table_name").expect("names").as_string::<i32>().value(0), "observations");
+    let columns = tables.column_by_name("table_schema").expect("schemas").as_binary::<i32>().value(0);
+    let columns = Schema::try_from(IpcMessage(columns.to_vec().into())).expect("a schema");
+    let described = cluster.ask(sql("DESCRIBE observations")).await.expect("described").in_order;
+    assert_eq!(columns.fields().len(), described.len());
+    for (column, described) in columns.fields().iter().zip(described) {
+        let [name, remarks] =
+            ["TYPE_NAME", "REMARKS"].map(|key| &column.metadata()[&format!("ARROW:FLIGHT:SQL:{key}")]);
+        assert!(
+            described.starts_with(&format!("{}|{name}|", column.name())) && described.ends_with(remarks),
+            "{column}"
+        );
+    }
+    let info = driver.execute("SELECT count(*) FROM observations".to_owned(), None).await.expect("started");
+    let result = info.try_decode_schema().expect("a schema");
+    assert_eq!(result.field(0).metadata()["ARROW:FLIGHT:SQL:TYPE_NAME"], "BIGINT");
     let info = driver.get_sql_info(Vec::new()).await.expect("what it can do");
     assert!(read(&mut driver, info).await.expect("rows")[0].num_rows() > 50);
 }

@@ -37,6 +37,7 @@ use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
 use super::hash_window::HashWindows;
 use super::output_types::{in_time_zone, with_integer_fields};
+use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
@@ -201,7 +202,8 @@ impl Engine {
             Ask::Range(_) => None,
             Ask::Sql(sql) => Some(sql_policy::parse(sql, self.short.schema())?),
         };
-        let short = self.plan_short(context, ask, statement.as_ref(), wanted).filter(|_| !wanted.fixed_order);
+        let is_direct = !wanted.fixed_order && !wanted.parameters_only;
+        let short = self.plan_short(context, ask, statement.as_ref(), wanted).filter(|_| is_direct);
         let is_short = short.is_some();
         let PhysicalPlan { plan, task, is_repeatable } = match short {
             // The short way takes columns and literals, and no function.
@@ -311,7 +313,10 @@ impl Engine {
                     (Ask::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
                     (Ask::Sql(_), None) => return Err(PlanError::Failed("a statement was not parsed".to_owned())),
                 };
-                let logical = limited(logical, wanted.limit)?;
+                let logical = match wanted.parameters_only {
+                    true => parameter_types::describe(logical, state.config_options())?,
+                    false => limited(logical, wanted.limit)?,
+                };
                 let logical = if wanted.fixed_order { in_fixed_order(logical)? } else { logical };
                 (while_wanted(&context.stop, || state.optimize(&logical))?, Some(logical))
             }
@@ -500,8 +505,13 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     state.window_functions().get_or_insert_default().push(nowcast::function());
     let mut functions = text_sizes::bounded(state.scalar_functions().take().unwrap_or_default());
     // The first planner that knows what to do does it.
-    let planners: Vec<Arc<dyn ExprPlanner>> =
-        vec![Arc::new(IntervalProducts), Arc::new(TimePlanner), Arc::new(SignedResults), Arc::new(DecimalOperators)];
+    let planners: Vec<Arc<dyn ExprPlanner>> = vec![
+        Arc::new(ParameterOperands),
+        Arc::new(IntervalProducts),
+        Arc::new(TimePlanner),
+        Arc::new(SignedResults),
+        Arc::new(DecimalOperators),
+    ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
     functions.extend(allow_list::own_scalars());
     let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());

@@ -2,11 +2,11 @@
 //! them: so no node has to remember anything of a client that may never come back.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 
-use arrow::array::{Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::compute::cast;
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{DataType, Schema};
+use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
@@ -20,6 +20,7 @@ use super::malformed;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::front::answer_rows::broken;
+use crate::time_zone::TimeZone;
 use crate::transport::REQUEST_BYTES_MAX;
 use crate::transport::services::ClientService;
 
@@ -32,11 +33,14 @@ pub struct PreparedStatement {
     /// With values in their places.
     #[prost(string, optional, tag = "2")]
     with_values: Option<String>,
+    /// The session time zone of the call that prepared it.
+    #[prost(string, optional, tag = "3")]
+    time_zone: Option<String>,
 }
 
 impl PreparedStatement {
-    pub fn new(statement: String) -> PreparedStatement {
-        PreparedStatement { statement, with_values: None }
+    pub fn new(statement: String, time_zone: Option<TimeZone>) -> PreparedStatement {
+        PreparedStatement { statement, with_values: None, time_zone: time_zone.map(|zone| zone.to_string()) }
     }
 
     pub fn read(handle: &Bytes) -> Result<PreparedStatement, Failure> {
@@ -48,24 +52,24 @@ impl PreparedStatement {
         self.encode_to_vec().into()
     }
 
-    /// A column for each parameter, of the type that is wanted at a guess; values of others are taken too.
-    pub fn parameters(&self, service: &dyn ClientService) -> Result<Schema, Failure> {
-        let types = service.parameter_types(&self.statement)?;
-        let fields =
-            types.into_iter().enumerate().map(|(n, data_type)| Field::new(format!("${}", n + 1), data_type, true));
-        Ok(Schema::new(fields.collect::<Vec<_>>()))
+    /// Returns the time zone that applies if the call that executes the statement names none.
+    pub fn default_time_zone(&self) -> Result<Option<TimeZone>, Failure> {
+        let zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
+        zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
     /// The statement with some value for each parameter, to see which columns its answer has.
     pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
-        if parameters.fields().is_empty() {
-            return Ok(self.statement.clone());
+        // Numbering puts valid constants where not every string would do, as after `AT TIME ZONE`.
+        let (numbered, _) = service.number_parameters(&self.statement)?;
+        let (_, count) = service.number_parameters(&numbered)?;
+        if count == 0 {
+            return Ok(numbered);
         }
-        let one = Int64Array::from(vec![1]);
         let values =
-            parameters.fields().iter().map(|field| cast(&one, field.data_type())).collect::<Result<Vec<_>, _>>();
-        let row = values.and_then(|values| RecordBatch::try_new(Arc::new(parameters.clone()), values));
-        service.bind_parameters(&self.statement, &row.map_err(|error| broken(&error))?)
+            parameters.fields().iter().take(count).map(|field| Ok((field.name(), example_value(field.data_type())?)));
+        let row = values.collect::<Result<Vec<_>, _>>().and_then(RecordBatch::try_from_iter);
+        service.bind_parameters(&numbered, &row.map_err(|error| broken(&error))?)
     }
 
     /// The same with the values of this row.
@@ -78,7 +82,7 @@ impl PreparedStatement {
     pub fn into_statement(self, service: &dyn ClientService) -> Result<String, Failure> {
         match self.with_values {
             Some(statement) => Ok(statement),
-            None => match service.parameter_types(&self.statement)?.len() {
+            None => match service.number_parameters(&self.statement)?.1 {
                 0 => Ok(self.statement),
                 count => {
                     let message = format!("the statement has {count} parameters, and no values were given");
@@ -86,6 +90,14 @@ impl PreparedStatement {
                 }
             },
         }
+    }
+}
+
+/// Returns one value of a type that is valid in most places.
+fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    match data_type {
+        DataType::Interval(_) => cast(&StringArray::from(vec!["1 hour"]), data_type),
+        _ => cast(&Int64Array::from(vec![1]), data_type),
     }
 }
 
