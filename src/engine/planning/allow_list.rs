@@ -57,8 +57,7 @@ pub fn is_denied(name: &str) -> bool {
         let (scalars, of_lambdas) = (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
         let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
         let all = scalars.chain(of_lambdas.iter().map(|function| (function.name(), function.aliases())));
-        // generate_series is left to the check of the plan, because a rewrite may replace it.
-        let denied = all.filter(|(name, _)| !has_function(name) && *name != "generate_series");
+        let denied = all.filter(|(name, _)| !has_function(name));
         denied.flat_map(|(name, aliases)| aliases.iter().cloned().chain([name.to_owned()])).collect()
     });
     NAMES.contains(name)

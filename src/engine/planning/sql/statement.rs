@@ -88,11 +88,6 @@ impl VisitorMut for Rewriting<'_> {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
-        table_functions::name_columns(select);
-        ControlFlow::Continue(())
-    }
-
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
         going_on(table_functions::rewrite(table))
     }

@@ -3,13 +3,10 @@
 //! DataFusion's table functions take constants only and are evaluated before the session time zone is applied. Ours are
 //! scalar functions that return a bounded list, and a call becomes `unnest` of that list.
 
-use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Select, SelectItem, SetExpr, TableAlias, TableFactor,
-};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor};
 
 use super::function_call::call;
+use super::subqueries::{derived, select, table_alias};
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
 const SERIES: &str = "generate_series";
@@ -26,28 +23,11 @@ pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRefusal> {
         _ => Err(SqlRefusal::Syntax(format!("{name} takes no named arguments; pass them by position"))),
     });
     let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
-    let alias =
-        alias.take().unwrap_or(TableAlias { explicit: true, name: Ident::new(name), columns: Vec::new(), at: None });
+    let alias = alias.take().unwrap_or_else(|| table_alias(name));
     // As in PostgreSQL, the column of a series has the name of its table.
     let column = if name == HOURS { Ident::new("utc") } else { alias.name.clone() };
-    let template = Parser::new(&GenericDialect {}).try_with_sql("SELECT 1").and_then(|mut parser| parser.parse_query());
-    let mut subquery = template.map_err(|error| SqlRefusal::Syntax(error.to_string()))?;
-    if let SetExpr::Select(select) = subquery.body.as_mut() {
-        select.projection = vec![SelectItem::ExprWithAlias { expr, alias: column }];
-    }
-    *table = TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None };
+    *table = derived(select(vec![SelectItem::ExprWithAlias { expr, alias: column }], None), Some(alias));
     Ok(())
-}
-
-/// Names the columns that are a series.
-pub fn name_columns(select: &mut Select) {
-    for item in &mut select.projection {
-        if let SelectItem::UnnamedExpr(expr @ Expr::Function(function)) = &*item
-            && is_called(&function.name, SERIES)
-        {
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::new(SERIES) };
-        }
-    }
 }
 
 /// Rewrites a call in an expression.

@@ -96,8 +96,7 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRefusal> {
             if ["md5", "sha1", "sha224", "sha256", "sha384", "sha512", "digest"].contains(&name.as_str()) {
                 return Err(SqlRefusal::unsupported(format!("the function {name}"), "compute hashes in the client"));
             }
-            // Checked here because the plan has only the canonical name, and because arguments of table functions are
-            // evaluated before the plan is checked.
+            // Checked here because the plan has only the canonical name.
             return if allow_list::is_denied(&name) { Err(SqlRefusal::DeniedFunction(name)) } else { Ok(()) };
         }
         Expr::Array(_) | Expr::InUnnest { .. } => ("an array outside ANY or ALL", FOR_ARRAYS),
