@@ -162,10 +162,8 @@ impl RowWriter {
             }
             RowForm::Csv => OutputForm::Csv(Box::new(CsvRows::new(sink(out), schema)?)),
             RowForm::Tsv => OutputForm::Csv(Box::new(CsvRows::separated_by('\t', sink(out), schema)?)),
-            RowForm::Json => OutputForm::Json(Box::new(JsonRows::new(sink(out), schema).map_err(WriteError::Failed)?)),
-            RowForm::JsonLines => {
-                OutputForm::JsonLines(Box::new(JsonRows::new(sink(out), schema).map_err(WriteError::Failed)?))
-            }
+            RowForm::Json => OutputForm::Json(Box::new(JsonRows::new(sink(out)))),
+            RowForm::JsonLines => OutputForm::JsonLines(Box::new(JsonRows::new(sink(out)))),
             RowForm::ArrowStream => {
                 let grown = GrowingDictionaries::new(schema);
                 OutputForm::ArrowStream(Box::new(StreamWriter::try_new(sink(out), grown.schema())?), grown)
@@ -352,7 +350,7 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::{
-        ArrayRef, Date32Array, Date64Array, Float64Array, Int64Array, ListArray, StringArray, Time32SecondArray,
+        ArrayRef, Date32Array, Date64Array, Float64Array, ListArray, StringArray, Time32SecondArray,
         TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
     };
     use arrow::buffer::OffsetBuffer;
@@ -431,9 +429,6 @@ mod tests {
                 assert!(error.contains("9223372036854775807"), "{form:?}: {error}");
             }
         }
-        let one: ArrayRef = Arc::new(Int64Array::from(vec![1]));
-        let twice = written(RowForm::Json, vec![("a", Arc::clone(&one)), ("a", one)]).unwrap_err().to_string();
-        assert!(twice.contains("two columns are called \"a\""), "{twice}");
     }
 
     #[test]

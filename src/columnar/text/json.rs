@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type, Schema};
+use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type};
 use arrow::error::ArrowError;
 use arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, JsonArray, JsonFormat, NullableEncoder, Writer, WriterBuilder,
@@ -33,20 +33,14 @@ struct Met {
 }
 
 impl<W: Write, F: JsonFormat> JsonRows<W, F> {
-    /// Refuses columns of the same name: most readers keep the last of two values, and say nothing.
-    pub fn new(out: W, schema: &Schema) -> Result<JsonRows<W, F>, String> {
-        let names: Vec<&String> = schema.fields().iter().map(|field| field.name()).collect();
-        if let Some((_, name)) = names.iter().enumerate().find(|(place, name)| names[..*place].contains(name)) {
-            return Err(format!(
-                "JSON has one value for a name, and two columns are called {name:?}; rename one with AS"
-            ));
-        }
+    /// Creates a writer. The planner has made the column names unique.
+    pub fn new(out: W) -> JsonRows<W, F> {
         let met = Arc::default();
         let writer = WriterBuilder::new()
             .with_explicit_nulls(true)
             .with_encoder_factory(Arc::new(Encoders(Arc::clone(&met))))
             .build(out);
-        Ok(JsonRows { writer, met })
+        JsonRows { writer, met }
     }
 
     /// Writes rows.

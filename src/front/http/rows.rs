@@ -135,12 +135,8 @@ impl RowEncoder {
                 }
                 Form::Csv(CsvRows::new(out.clone(), &written).map_err(|error| unfit(&error))?)
             }
-            AnswerFormat::Json => {
-                Form::Json(Box::new(JsonRows::new(out.clone(), &written).map_err(|error| unfit(&error))?))
-            }
-            AnswerFormat::JsonLines => {
-                Form::JsonLines(Box::new(JsonRows::new(out.clone(), &written).map_err(|error| unfit(&error))?))
-            }
+            AnswerFormat::Json => Form::Json(Box::new(JsonRows::new(out.clone()))),
+            AnswerFormat::JsonLines => Form::JsonLines(Box::new(JsonRows::new(out.clone()))),
             AnswerFormat::Arrow => {
                 Form::Arrow(Box::new(StreamWriter::try_new(out.clone(), &written).map_err(|error| unfit(&error))?))
             }

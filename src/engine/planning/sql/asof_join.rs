@@ -1,11 +1,11 @@
-//! `ASOF [LEFT] JOIN` in DuckDB's syntax: each left row is joined to the nearest right row that satisfies an inequality.
+//! `ASOF [LEFT] JOIN` in DuckDB's syntax: joins each left row to the nearest right row that meets an inequality.
 //!
 //! Neither sqlparser 0.62 nor DataFusion 55 knows this join, so it passes through both as an ordinary one:
 //!
 //! 1. [`mark_tokens`] makes the parser read `ASOF` as ClickHouse's `GLOBAL`, a flag that any join can have.
 //! 2. [`mark_joins`] follows each flagged join with a cross join to a marker table, which survives planning.
-//! 3. [`lower`] replaces the marked join with a merge: the rows of both sides are sorted together by key and time, and a
-//!    window carries the latest right row forward. This takes O(n log n) time and reads each side once.
+//! 3. [`lower`] replaces the marked join with a merge: the rows of both sides are sorted together by key and time, and
+//!    a window carries the latest right row forward. This takes O(n log n) time and reads each side once.
 
 use std::sync::Arc;
 

@@ -88,8 +88,8 @@ fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<U
     Ok(shared)
 }
 
-/// Tests whether `*` would show the right side's column of a LEFT JOIN with USING. Of two such columns, DataFusion keeps
-/// the one whose table comes first in the alphabet.
+/// Tests whether `*` would show the right side's column of a LEFT JOIN with USING. Of two such columns, DataFusion
+/// keeps the one whose table comes first in the alphabet.
 fn prefers_right_side(from: &TableWithJoins) -> bool {
     use JoinOperator::{Left, LeftOuter};
     let tables = std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation));
