@@ -350,7 +350,7 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::{
-        ArrayRef, Date32Array, Date64Array, DurationMicrosecondArray, DurationSecondArray, Float64Array, Int64Array,
+        ArrayRef, Date32Array, Date64Array, DurationMicrosecondArray, DurationSecondArray, Float64Array,
         IntervalMonthDayNanoArray, IntervalYearMonthArray, ListArray, StringArray, Time32SecondArray,
         TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
     };
