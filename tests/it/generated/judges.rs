@@ -34,8 +34,7 @@ const NEEDED_RULES: [&str; 12] = [
 ];
 
 /// What the planner says that it cannot do, or that has no room here; there is no answer then, and so no wrong one.
-const CANNOT: [&str; 4] =
-    ["not implemented", "not supported", "Physical plan does not support logical expression", "Resources exhausted"];
+const CANNOT: [&str; 2] = ["not supported", "Resources exhausted"];
 
 pub enum Verdict {
     Right,
