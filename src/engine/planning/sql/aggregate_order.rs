@@ -8,6 +8,7 @@
 //! - It sorts the input once for all aggregates. Two `string_agg` calls with different orders fail, and a call with
 //!   `DISTINCT` that is reversed to share the sort returns the reversed order. See [`self_sorting`].
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
@@ -37,15 +38,17 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     }
     let uses_order =
         COLLECTING.contains(&name) || POSITIONAL.contains(&name) || call.func.supports_within_group_clause();
-    if uses_order || call.params.order_by.is_empty() {
+    if call.params.order_by.is_empty() {
         return Ok(Transformed::no(Expr::AggregateFunction(call)));
     }
     if name == "any_value" {
         call.func = first_value_udaf();
         call.params.null_treatment = Some(NullTreatment::IgnoreNulls);
-    } else {
+    } else if !uses_order {
         call.params.order_by.clear();
     }
+    let mut seen = HashSet::new();
+    call.params.order_by.retain(|key| seen.insert(key.expr.clone()));
     Ok(Transformed::yes(Expr::AggregateFunction(call)))
 }
 

@@ -71,8 +71,8 @@ fn rewrite_selects(body: &mut SetExpr, named: &NamedQueries<'_>) -> Result<(), S
 
 /// Gives the columns that were written out.
 fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRefusal> {
-    if select.from.iter().any(prefers_right_side) {
-        expand_wildcard(select);
+    if select.from.iter().any(prefers_right_side) && expand_wildcard(select).is_none() {
+        return Err(SqlRefusal::unsupported("* over this LEFT JOIN with shared columns", "list the columns"));
     }
     let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
     let mut shared = Vec::new();
@@ -91,10 +91,11 @@ fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<U
 /// Tests whether `*` would show the right side's column of a LEFT JOIN with USING. Of two such columns, DataFusion
 /// keeps the one whose table comes first in the alphabet.
 fn prefers_right_side(from: &TableWithJoins) -> bool {
+    use JoinConstraint::{Natural, Using};
     use JoinOperator::{Left, LeftOuter};
     let tables = std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation));
     let mut operators = from.joins.iter().map(|join| &join.join_operator);
-    operators.any(|join| matches!(join, Left(JoinConstraint::Using(_)) | LeftOuter(JoinConstraint::Using(_))))
+    operators.any(|join| matches!(join, Left(Using(_) | Natural) | LeftOuter(Using(_) | Natural)))
         && !tables.filter_map(table_name).map(|name| normalized(&name)).is_sorted()
 }
 
