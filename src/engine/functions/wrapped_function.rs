@@ -20,7 +20,16 @@ pub type InvokeFn = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
 /// The same function, called so.
 pub fn wrapped(function: Arc<ScalarUDF>, call: InvokeFn) -> Arc<ScalarUDF> {
-    Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call }))
+    Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call, prepare_types: <[_]>::to_vec }))
+}
+
+/// Returns the same function, whose own type coercion sees the argument types through `prepare_types`.
+pub fn with_prepared_types(
+    function: Arc<ScalarUDF>,
+    prepare_types: fn(&[DataType]) -> Vec<DataType>,
+) -> Arc<ScalarUDF> {
+    let call: InvokeFn = |function, args| function.inner().invoke_with_args(args);
+    Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call, prepare_types }))
 }
 
 /// Whether it is one that [`wrapped`] gave.
@@ -32,6 +41,7 @@ pub fn is_wrapped(function: &ScalarUDF) -> bool {
 struct WrappedFunction {
     function: Arc<ScalarUDF>,
     call: InvokeFn,
+    prepare_types: fn(&[DataType]) -> Vec<DataType>,
 }
 
 /// There is one way to call a function in a process.
@@ -123,7 +133,7 @@ impl ScalarUDFImpl for WrappedFunction {
     }
 
     fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
-        self.function.inner().coerce_types(arg_types)
+        self.function.inner().coerce_types(&(self.prepare_types)(arg_types))
     }
 
     fn documentation(&self) -> Option<&Documentation> {

@@ -59,7 +59,7 @@ use crate::engine::planning::sql::fewer_claims::FewerClaims;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
 use crate::engine::planning::sql::signed_results::SignedResults;
 use crate::engine::planning::sql::times::TimePlanner;
-use crate::engine::planning::sql::{aggregates, analysis, labels, lowering, output_names};
+use crate::engine::planning::sql::{aggregates, analysis, common_types, labels, lowering, output_names};
 use crate::engine::storage::cache_figures::CacheFigures;
 use crate::routing::DatasetId;
 use crate::scheduling::metered_memory::metered;
@@ -513,7 +513,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         Arc::new(DecimalOperators),
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
-    functions.extend(allow_list::own_scalars());
+    functions.extend(allow_list::own_scalars().chain([common_types::coalesce()]));
     let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_type_planner(Arc::new(TimePlanner))

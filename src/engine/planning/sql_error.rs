@@ -187,7 +187,7 @@ pub fn planner_message(error: &DataFusionError) -> String {
 const INVALID_STRING: &str = "Cannot cast string '";
 
 /// The alternative for errors that have no better one.
-const REFERENCE: &str = "see docs/sql.md for the supported syntax";
+const REFERENCE: &str = "see docs/sql_dialect.md for the supported syntax";
 
 /// Returns a message unchanged, or else only those of its leading clauses that show no internals.
 pub fn without_internals(message: &str) -> String {

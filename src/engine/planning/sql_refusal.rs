@@ -32,7 +32,7 @@ pub enum SqlRefusal {
     SeveralStatements(usize),
     #[error("only queries are answered, not {0}: this table is read-only")]
     NotAQuery(String),
-    #[error("the function {0} is not available here; see docs/sql.md for the supported functions")]
+    #[error("the function {0} is not available here; see docs/sql_dialect.md for the supported functions")]
     DeniedFunction(String),
     #[error("the statement reads {0} tables once each WITH is written out where it is named; at most {TABLES_MAX}")]
     TooManyTables(u64),

@@ -29,7 +29,7 @@ pub const COLLECTING: [&str; 2] = ["array_agg", "string_agg"];
 /// Aggregates that return the value at one position.
 const POSITIONAL: [&str; 3] = ["first_value", "last_value", "nth_value"];
 
-/// Removes an order that has no effect, and makes `any_value` honour its order.
+/// Removes sort keys that have no effect, and makes `any_value` honour its order.
 pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::AggregateFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let name = call.func.name();

@@ -9,12 +9,21 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, plan_err};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, cast};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast};
 
 use crate::engine::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_instant, is_string};
+use crate::engine::functions::wrapped_function::with_prepared_types;
 
 /// Functions whose arguments have one type.
 const UNIFORM: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
+
+/// Returns a `coalesce` that accepts a string beside a time. DataFusion's fails before [`rewrite`] can cast a literal.
+pub fn coalesce() -> Arc<ScalarUDF> {
+    with_prepared_types(datafusion::functions::core::coalesce(), |types| {
+        let time = types.iter().find(|data_type| data_type.is_temporal());
+        types.iter().map(|own| time.filter(|_| own.is_string()).unwrap_or(own).clone()).collect()
+    })
+}
 
 /// Casts the operands of an expression to their common type.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {

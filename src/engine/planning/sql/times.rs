@@ -15,6 +15,7 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, cast};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, TimezoneInfo};
 
+use super::session_time::literal_str;
 use crate::engine::functions::datetime::call;
 use crate::engine::functions::datetime::signatures::{INTERVAL, in_micros};
 use crate::engine::functions::opaque::opaque;
@@ -56,7 +57,7 @@ impl ExprPlanner for TimePlanner {
             return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
         };
         // DataFusion finds no type for a string literal in these places.
-        if right_type.is_string() && matches!(right, Expr::Literal(..)) {
+        if literal_str(&right).is_some() {
             match (&op, &left_type) {
                 (Plus, DataType::Timestamp(..)) | (_, DataType::Interval(_) | DataType::Duration(_))
                     if op != StringConcat =>
@@ -67,6 +68,10 @@ impl ExprPlanner for TimePlanner {
                 (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => right = cast(right, left_type),
                 _ => {}
             }
+        }
+        let is_length = matches!(right_type, DataType::Interval(_) | DataType::Duration(_));
+        if is_length && !matches!(op, Minus | StringConcat) && literal_str(&left).is_some() {
+            left = cast(left, INTERVAL);
         }
         if matches!(op, Plus | Minus) {
             left = fine_enough(left, &right, columns);

@@ -71,7 +71,7 @@ impl ExtractedCalls {
             && !subquery.outer_ref_columns.is_empty()
             && is_volatile_plan(&subquery.subquery)?
         {
-            return unsupported("a correlated subquery");
+            return unsupported("a subquery that refers to the outer query");
         }
         if !is_volatile_node(&node)? {
             return Ok(Transformed::no(node));
