@@ -161,8 +161,8 @@ pub fn to_timestamp(types: &[DataType]) -> CallTypes {
 }
 
 pub fn in_microseconds(types: &[DataType]) -> CallTypes {
-    let [time @ Timestamp(..)] = types else { return None };
-    Some((types.to_vec(), in_micros(time)))
+    let [value] = types else { return None };
+    calendar_time(value).map(|time| (vec![time.clone()], in_micros(&time)))
 }
 
 pub fn from_text(types: &[DataType]) -> CallTypes {

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, plan_err};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast};
+use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
+};
 
 use crate::engine::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_instant, is_string};
 use crate::engine::functions::wrapped_function::with_prepared_types;
@@ -59,6 +61,15 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             tested.transpose()?.unwrap_or(false)
                 | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
         }
+        // The result has the type of the first argument.
+        Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.first().is_some_and(is_time) => {
+            let [value, other] = call.args.as_slice() else { return Ok(Transformed::no(expr)) };
+            let is_equal = rewrite(value.clone().eq(other.clone()), columns)?;
+            if is_equal.transformed {
+                expr = when(is_equal.data, lit(ScalarValue::Null)).otherwise(value.clone())?;
+            }
+            is_equal.transformed
+        }
         Expr::ScalarFunction(call) if UNIFORM.contains(&call.name()) => unify(&mut call.args, columns)?,
         Expr::WindowFunction(call) if matches!(call.fun.name(), "lag" | "lead") => match &mut call.params.args[..] {
             [value, _, default] => unify_with_default(value, default, columns)?,
@@ -76,32 +87,46 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
-/// Checks the columns that a union or a join with `USING` matches, and gives those of a union their common type.
+/// Gives the columns of a set operation their common type, and checks those that a join with `USING` matches.
 pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let mut is_changed = false;
-    match &mut plan {
-        LogicalPlan::Union(union) => {
-            for column in 0..union.schema.fields().len() {
-                let types: Vec<DataType> =
-                    union.inputs.iter().map(|input| input.schema().field(column).data_type().clone()).collect();
-                // A string beside a time may be a literal.
-                check(types.iter().filter(|data_type| !data_type.is_temporal()))?;
-                let Some(common) = common_type(&types) else { continue };
-                for (input, _) in union.inputs.iter_mut().zip(&types).filter(|(_, own)| **own != common) {
-                    let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
-                    let (relation, name) = columns[column].qualified_name();
-                    columns[column] = cast(columns[column].clone(), common.clone()).alias_qualified(relation, name);
-                    *input = Arc::new(LogicalPlan::Projection(Projection::try_new(columns, Arc::clone(input))?));
-                    is_changed = true;
-                }
-            }
+    let is_changed = match &mut plan {
+        LogicalPlan::Union(union) => unify_columns(union.inputs.iter_mut().collect())?,
+        // `INTERSECT` and `EXCEPT`.
+        LogicalPlan::Join(join)
+            if matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
+                && join.null_equality == NullEquality::NullEqualsNull =>
+        {
+            unify_columns(vec![&mut join.left, &mut join.right])?
         }
-        LogicalPlan::Join(join) => join.on.iter().try_for_each(|(left, right)| {
-            check([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])
-        })?,
-        _ => {}
-    }
+        LogicalPlan::Join(join) => {
+            for (left, right) in &join.on {
+                check([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])?;
+            }
+            false
+        }
+        _ => false,
+    };
     Ok(Transformed::new_transformed(plan, is_changed))
+}
+
+/// Returns whether a column was cast.
+fn unify_columns(mut inputs: Vec<&mut Arc<LogicalPlan>>) -> Result<bool> {
+    let mut is_changed = false;
+    for column in 0..inputs.iter().map(|input| input.schema().fields().len()).min().unwrap_or(0) {
+        let types: Vec<DataType> =
+            inputs.iter().map(|input| input.schema().field(column).data_type().clone()).collect();
+        // A string beside a time may be a literal.
+        check(types.iter().filter(|data_type| !data_type.is_temporal()))?;
+        let Some(common) = common_type(&types) else { continue };
+        for (input, _) in inputs.iter_mut().zip(&types).filter(|(_, own)| **own != common) {
+            let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let (relation, name) = columns[column].qualified_name();
+            columns[column] = cast(columns[column].clone(), common.clone()).alias_qualified(relation, name);
+            **input = Arc::new(LogicalPlan::Projection(Projection::try_new(columns, Arc::clone(input))?));
+            is_changed = true;
+        }
+    }
+    Ok(is_changed)
 }
 
 fn is_comparison(op: Operator) -> bool {

@@ -15,6 +15,7 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, cast};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, TimezoneInfo};
 
+use super::common_types;
 use super::session_time::literal_str;
 use crate::engine::functions::datetime::call;
 use crate::engine::functions::datetime::signatures::{INTERVAL, in_micros};
@@ -52,7 +53,12 @@ impl ExprPlanner for TimePlanner {
 
     fn plan_binary_op(&self, sum: RawBinaryExpr, columns: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         use BinaryOperator::{Eq, Minus, NotEq, Plus, StringConcat};
-        let RawBinaryExpr { op, mut left, mut right } = sum;
+        // DataFusion takes the type of a `CASE` from its first branch.
+        let typed = |operand: Expr| match operand {
+            Expr::Case(_) => common_types::rewrite(operand, columns).map(|typed| typed.data),
+            other => Ok(other),
+        };
+        let (op, mut left, mut right) = (sum.op, typed(sum.left)?, typed(sum.right)?);
         let (Ok(left_type), Ok(right_type)) = (left.get_type(columns), right.get_type(columns)) else {
             return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
         };
@@ -74,29 +80,26 @@ impl ExprPlanner for TimePlanner {
             left = cast(left, INTERVAL);
         }
         if matches!(op, Plus | Minus) {
-            left = fine_enough(left, &right, columns);
-            right = fine_enough(right, &left, columns);
+            left = fine_enough(left, &right, columns)?;
+            right = fine_enough(right, &left, columns)?;
         }
         Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
     }
 }
 
-/// Casts a date or timestamp to a type that holds what is added to it.
-fn fine_enough(expr: Expr, added: &Expr, columns: &DFSchema) -> Expr {
+/// Converts a date or timestamp to a type that holds what is added to it. It calls a function rather than casting,
+/// because a column that looks like a date now may become an instant by [`common_types`].
+fn fine_enough(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
     let types = (expr.get_type(columns), added.get_type(columns));
-    let (Ok(own), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return expr };
-    let unit = match added {
-        Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
-            if interval.nanoseconds % SECOND_NANOS == 0 =>
-        {
-            TimeUnit::Second
-        }
-        _ => TimeUnit::Microsecond,
-    };
+    let (Ok(own), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return Ok(expr) };
+    let is_whole = matches!(added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
+        if interval.nanoseconds % SECOND_NANOS == 0);
     match own {
-        DataType::Date32 | DataType::Date64 => cast(expr, DataType::Timestamp(unit, None)),
-        DataType::Timestamp(TimeUnit::Second, _) if unit != TimeUnit::Second => cast(expr, in_micros(&own)),
-        _ => expr,
+        DataType::Timestamp(TimeUnit::Second, _) if is_whole => Ok(expr),
+        DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second, _) => {
+            call("in_microseconds", vec![expr])
+        }
+        _ => Ok(expr),
     }
 }
 
