@@ -61,7 +61,7 @@ fn is_whole_column(plan: &LogicalPlan, index: usize) -> bool {
             let mut named = keys.chain(&aggregate.aggr_expr).filter(|expr| expr.qualified_name().1 == *name);
             named.next().is_some_and(|expr| is_whole(expr, &aggregate.input)) && named.next().is_none()
         }
-        LogicalPlan::Join(_) | LogicalPlan::Window(_) => {
+        LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => {
             let column = plan.schema().qualified_field(index).into();
             let position = |input: &LogicalPlan| input.schema().maybe_index_of_column(&column);
             plan.inputs().into_iter().any(|input| position(input).is_some_and(|index| is_whole_column(input, index)))

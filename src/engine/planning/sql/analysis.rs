@@ -45,7 +45,7 @@ const BEFORE_TYPES: RewritePass = RewritePass {
         limits::rewrite,
         in_subqueries::rewrite,
     ],
-    outer_first: &[in_lists::rewrite, truths::rewrite],
+    outer_first: &[common_types::rewrite_list, in_lists::rewrite, truths::rewrite],
     inner_first: &[
         common_types::rewrite,
         range_frames::check_units,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
@@ -46,7 +46,6 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             true
         }
         Expr::Between(between) => unify([&mut *between.expr, &mut *between.low, &mut *between.high], columns)?,
-        Expr::InList(list) => unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?,
         Expr::InSubquery(test) => {
             let listed = test.subquery.subquery.schema().fields().first().map(|field| field.data_type());
             if let Some(listed) = listed.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
@@ -85,6 +84,19 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         _ => false,
     };
     Ok(Transformed::new_transformed(expr, is_changed))
+}
+
+/// Casts the operands of `IN` to their common type. Runs before [`super::in_lists`] splits the list.
+pub fn rewrite_list(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    if !matches!(expr, Expr::InList(_)) {
+        return Ok(Transformed::no(expr));
+    }
+    // The operands have not been visited yet, and the type of a `CASE` depends on that.
+    expr = expr.transform_up(|operand| rewrite(operand, columns))?.data;
+    if let Expr::InList(list) = &mut expr {
+        unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?;
+    }
+    Ok(Transformed::yes(expr))
 }
 
 /// Gives the columns of a set operation their common type, and checks those that a join with `USING` matches.
