@@ -199,7 +199,7 @@ async fn hours_are_a_table() {
         ("SELECT hours('2020-08-10', '2020-08-11')", "refused: hours is a table: write FROM hours(…)"),
         ("SELECT * FROM hours('soon', '2020-08-10')", "refused: invalid date or time"),
         ("SELECT * FROM hours('2020-08-10')", "refused: write hours('2020-08-10', "),
-        ("SELECT * FROM generate_series(1, 3)", "refused: "),
+        ("SELECT * FROM range(1, 3)", "refused: "),
     ])
     .await;
 }

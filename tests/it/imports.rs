@@ -417,8 +417,8 @@ fn columns_of_observations_are_named_at_the_edge() {
     const EDGE: [&str; 6] = [
         "engine/functions/air_quality.rs",
         "engine/planning/filter.rs",
-        "engine/planning/hours.rs",
         "engine/planning/sql/nowcasts.rs",
+        "engine/planning/sql/table_functions.rs",
         "engine/scan/cache_count.rs",
         "front/http/parameters.rs",
     ];

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, IntervalMonthDayNanoArray, Scalar, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Scalar, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::numeric::add;
 use arrow::datatypes::{
@@ -20,6 +20,7 @@ use datafusion::logical_expr::{
 };
 
 use super::null_where_an_argument_is;
+use crate::columnar::text::values::as_intervals;
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
 /// As PostgreSQL and DuckDB compare a month with days.
@@ -30,9 +31,7 @@ const MONTH_DAYS: i128 = 30;
 pub enum Canonical {
     /// Floats: -0.0 becomes 0.0.
     Zero,
-    /// Intervals and differences of times: months and days become time.
-    Length,
-    /// Differences of times: whole days, and time for what is left.
+    /// Intervals and differences of times: whole days, and time for what is left.
     Days,
     /// Either of them: its length as a number of nanoseconds.
     Nanos,
@@ -42,10 +41,9 @@ pub enum Canonical {
     Digits,
 }
 
-const ALL: [Canonical; 6] =
-    [Canonical::Zero, Canonical::Length, Canonical::Days, Canonical::Nanos, Canonical::Whole, Canonical::Digits];
+const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos, Canonical::Whole, Canonical::Digits];
 
-static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
+static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
     ALL.map(|form| {
         let signature = Signature::any(1, Volatility::Immutable);
         Arc::new(ScalarUDF::new_from_impl(CanonicalFunction { form, signature }))
@@ -85,12 +83,8 @@ impl Canonical {
                 let zero = cast(&Float64Array::from(vec![0.0]), values.data_type())?;
                 add(&values, &Scalar::new(zero))?
             }
-            Canonical::Length => Arc::new(intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_time)?),
-            Canonical::Days => Arc::new(intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_days)?),
-            Canonical::Nanos => {
-                let nanos = |interval| as_time(interval).map(|time| time.nanoseconds);
-                Arc::new(intervals(values)?.try_unary::<_, Int64Type, _>(nanos)?)
-            }
+            Canonical::Days => Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_days)?),
+            Canonical::Nanos => Arc::new(as_intervals(values)?.try_unary::<_, Int64Type, _>(nanos_of)?),
             Canonical::Whole => {
                 let floats = cast(values, &DataType::Float64)?;
                 let floats = floats.as_primitive::<Float64Type>();
@@ -115,24 +109,22 @@ fn significant(value: f64, digits: u32) -> String {
     format!("{value:.*e}", digits as usize - 1).parse().unwrap_or(value).to_string()
 }
 
-fn intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray> {
-    Ok(cast(values, &DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive().clone())
-}
-
-/// The same length without months and days. Fails beyond 292 years.
-fn as_time(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
+fn length(interval: IntervalMonthDayNano) -> i128 {
     let days = i128::from(interval.months) * MONTH_DAYS + i128::from(interval.days);
-    match i64::try_from(days * DAY_NANOS + i128::from(interval.nanoseconds)) {
-        Ok(nanos) => Ok(IntervalMonthDayNano::new(0, 0, nanos)),
-        Err(_) => Err(ArrowError::ComputeError("an interval of more than 292 years cannot be compared".to_owned())),
-    }
+    days * DAY_NANOS + i128::from(interval.nanoseconds)
 }
 
-/// The same length in days and time. Fails beyond 292 years.
+/// Returns the length of an interval in nanoseconds. Fails beyond 292 years.
+pub fn nanos_of(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
+    i64::try_from(length(interval))
+        .map_err(|_| ArrowError::ComputeError("a window cannot use an interval of more than 292 years".to_owned()))
+}
+
+/// Returns the same length in days and time, both with its sign. Such intervals sort by their length.
 fn as_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
-    let nanos = i128::from(as_time(interval)?.nanoseconds);
-    // Both fit: 292 years have 106,752 days.
-    Ok(IntervalMonthDayNano::new(0, (nanos / DAY_NANOS) as i32, (nanos % DAY_NANOS) as i64))
+    let days = i32::try_from(length(interval) / DAY_NANOS);
+    let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
+    Ok(IntervalMonthDayNano::new(0, days, (length(interval) % DAY_NANOS) as i64))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -145,7 +137,6 @@ impl ScalarUDFImpl for CanonicalFunction {
     fn name(&self) -> &str {
         match self.form {
             Canonical::Zero => "positive_zero",
-            Canonical::Length => "interval_length",
             Canonical::Days => "interval_days",
             Canonical::Nanos => "interval_nanos",
             Canonical::Whole => "nearest_whole",
@@ -166,7 +157,7 @@ impl ScalarUDFImpl for CanonicalFunction {
 
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match (self.form, arg_types) {
-            (Canonical::Length | Canonical::Days, _) => Ok(DataType::Interval(IntervalUnit::MonthDayNano)),
+            (Canonical::Days, _) => Ok(DataType::Interval(IntervalUnit::MonthDayNano)),
             (Canonical::Nanos, _) => Ok(DataType::Int64),
             (Canonical::Whole, _) => Ok(DataType::Float64),
             (Canonical::Digits, _) => Ok(DataType::Utf8),
@@ -198,8 +189,8 @@ mod tests {
     #[test]
     fn a_day_is_24_hours_and_a_month_30_days() {
         let check = |months, days, nanos, expected: Option<i64>| {
-            let time = as_time(IntervalMonthDayNano::new(months, days, nanos)).ok();
-            assert_eq!(time.map(|time| time.nanoseconds), expected, "{months} {days} {nanos}");
+            let length = nanos_of(IntervalMonthDayNano::new(months, days, nanos)).ok();
+            assert_eq!(length, expected, "{months} {days} {nanos}");
         };
         let hour = 3_600_000_000_000;
         check(0, 1, 0, Some(24 * hour));

@@ -61,7 +61,11 @@ impl ExprPlanner for IntervalProducts {
 /// time. The result is rounded to microseconds.
 fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let to_millionths = |value: f64| (value * 1e6).round() / 1e6;
-    let (months, days) = (f64::from(interval.months) * factor, f64::from(interval.days) * factor);
+    let (months, days) = (
+        // A quotient arrives as a product with the reciprocal, which may fall just short of a whole number.
+        to_millionths(f64::from(interval.months) * factor * 1e6) / 1e6,
+        to_millionths(f64::from(interval.days) * factor * 1e6) / 1e6,
+    );
     let month_days = to_millionths(months.fract() * 30.0);
     let seconds = to_millionths((days.fract() + month_days.fract()) * DAY_SECONDS);
     let days = days.trunc() + month_days.trunc() + (seconds / DAY_SECONDS).trunc();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::Result;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Projection, cast};
 use datafusion::physical_expr::PhysicalExpr;
@@ -20,16 +20,25 @@ pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<
     let (schema, mut is_changed) = (plan.schema(), false);
     let columns = schema.fields().iter().enumerate().map(|(index, field)| {
         let mut column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
-        if let DataType::Timestamp(unit, Some(label)) = field.data_type()
-            && &**label != zone.name()
-        {
-            column = Arc::new(CastExpr::new(column, DataType::Timestamp(*unit, Some(zone.name().into())), None));
+        let labelled = with_label(field.data_type(), zone);
+        if labelled != *field.data_type() {
+            column = Arc::new(CastExpr::new(column, labelled, None));
             is_changed = true;
         }
         (column, field.name().clone())
     });
     let columns: Vec<_> = columns.collect();
     Ok(if is_changed { Arc::new(ProjectionExec::try_new(columns, plan)?) } else { plan })
+}
+
+fn with_label(data_type: &DataType, zone: TimeZone) -> DataType {
+    match data_type {
+        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.name().into())),
+        DataType::List(item) => {
+            DataType::List(Arc::new(Field::clone(item).with_data_type(with_label(item.data_type(), zone))))
+        }
+        other => other.clone(),
+    }
 }
 
 /// Returns fields such as the hour or the year as integers. Within the plan they are floats, so that dividing them does

@@ -24,6 +24,18 @@ const SHOWN_MAX: usize = 100;
 /// Of those before the place.
 const SHOWN_BEFORE: usize = 60;
 
+/// Functions of PostgreSQL and DuckDB that are often tried, and what to write instead.
+const ALTERNATIVES: [(&[&str], &str); 8] = [
+    (&["age", "date_diff", "datediff", "date_sub"], "subtract the times, as in extract(epoch FROM b - a) / 3600"),
+    (&["date_add", "dateadd"], "add an interval, as in utc + INTERVAL '3 hours'"),
+    (&["make_interval"], "multiply an interval, as in n * INTERVAL '1 hour'"),
+    (&["make_timestamp", "make_timestamptz"], "write make_date(y, m, d) + make_time(h, mi, s)"),
+    (&["strptime"], "write to_timestamp(text, '%d.%m.%Y %H:%M')"),
+    (&["mod"], "write a % b"),
+    (&["width_bucket"], "write floor((x - low) / width)"),
+    (&["format", "printf"], "join the parts with || or concat"),
+];
+
 /// A fault of a statement, and the word of it that is to blame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatementFault {
@@ -84,6 +96,9 @@ impl StatementFault {
             if name == nowcast::NAME || of_windows.iter().any(|function| function.name() == name) {
                 return fault(format!("{name} is over a window: write {name}(…) OVER (…)"), name);
             }
+            if let Some((_, alternative)) = ALTERNATIVES.iter().find(|(names, _)| names.contains(&name)) {
+                return fault(format!("no function {name}; {alternative}"), name);
+            }
             // The planner always has a guess, however unlike; but it knows the aliases.
             let known: Vec<&str> = allow_list::listed().chain(between(text, "Did you mean '", "'")).collect();
             let meant = closest(name, &known).map(|meant| format!("; did you mean {meant}?"));
@@ -116,14 +131,16 @@ impl StatementFault {
 }
 
 /// The message for a subquery that DataFusion cannot turn into a join.
-const SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or correlate it by \
-    equalities only and use it in WHERE";
+const SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
+    correlate it by equalities only";
 
 /// The message for a conflict between names that DataFusion has generated.
 const NAME_CONFLICT: &str = "columns of the same name conflict here; give tables and computed columns distinct aliases";
 
 /// Parts of DataFusion's messages, each with the message that replaces the whole. The first match counts.
-const REPLACEMENTS: [(&[&str], &str); 12] = [
+const REPLACEMENTS: [(&[&str], &str); 14] = [
+    (&["Unnest should be rewritten"], "generate_series and unnest are not supported in this clause; use them in FROM"),
+    (&["for type interval"], "invalid interval; write '3 days', '1 year 2 months' or '3 days 02:00:00'"),
     (
         &["logical expression WindowFunction"],
         "a window function is not supported in WHERE, GROUP BY or another function; use QUALIFY or compute it in a subquery",
@@ -309,7 +326,10 @@ mod tests {
             "Expected Int64(1)",
         ] {
             let message = planner_message(&DataFusionError::Plan(text.to_owned()));
-            assert!(message.ends_with(REFERENCE) && !message.contains(['(', '{', '_', '\n']), "{message}");
+            assert!(
+                message.strip_suffix(REFERENCE).is_some_and(|start| !start.contains(['(', '{', '_', '\n'])),
+                "{message}"
+            );
         }
         let readable = "Cannot compare Timestamp(s, \"UTC\") with max(aqi)";
         assert_eq!(without_internals(readable), readable);

@@ -269,7 +269,7 @@ fn costly(expr: &Expr) -> Option<SqlRefusal> {
                 name if name.starts_with("regexp_") && !function.args.get(1).is_some_and(is_constant) => {
                     Some(SqlRefusal::RegexNotConstant)
                 }
-                "to_char" => {
+                "to_char" | "to_date" | "to_timestamp" => {
                     text.filter(|format| !format.contains('%')).map(|format| SqlRefusal::TimeFormat(format.to_owned()))
                 }
                 _ => None,

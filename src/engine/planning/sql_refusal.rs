@@ -66,7 +66,7 @@ pub enum SqlRefusal {
     RegexNotConstant,
     #[error("types of a fixed size are not available here: a value takes all of it, also where there is none")]
     FixedSize,
-    #[error("to_char writes parts of a time as %Y-%m-%d %H:%M:%S, and {0:?} as it stands there")]
+    #[error("the time format {0:?} is not supported; write its fields as in %Y-%m-%d %H:%M:%S")]
     TimeFormat(String),
     #[error("there is no window {0:?}")]
     NoSuchWindow(String),

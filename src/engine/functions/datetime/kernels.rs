@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, ListArray, StringArray};
+use arrow::array::{
+    Array, ArrayRef, AsArray, Float64Array, Int64Array, IntervalMonthDayNanoArray, ListArray, StringArray,
+};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
@@ -12,7 +14,7 @@ use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_d
 
 use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, in_range};
 use super::signatures::{INTERVAL, in_micros, is_instant};
-use super::text::{float_text, parse_timestamp, time_text, timestamp_text};
+use super::text::{float_text, parse_interval, parse_timestamp, time_text, timestamp_text};
 use super::zone_rules::ZoneRules;
 use crate::columnar::interval_text::interval_text;
 
@@ -24,7 +26,7 @@ const SERIES_BATCH_MAX: usize = 1_000_000;
 const BUCKET_ORIGIN: i64 = 10_959 * DAY;
 
 /// The values of one argument.
-type Values<T> = Vec<Option<T>>;
+type ArgumentValues<T> = Vec<Option<T>>;
 
 /// `timezone(zone, time)`.
 pub fn timezone(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
@@ -120,16 +122,26 @@ pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
 pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let texts = pairs(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
     let times = zip(texts, zones(args, 2)?, |(text, is_strict), zone| {
-        let time = parse_timestamp(text, is_instant(result).then_some(zone));
-        if is_strict { time.map(Some) } else { Ok(time.ok()) }
+        or_null(parse_timestamp(text, is_instant(result).then_some(zone)), is_strict)
     })?;
     to_array(times.into_iter().map(Option::flatten).collect(), result)
+}
+
+/// `parse_interval(string, is_strict)`.
+pub fn interval_from_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let (texts, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let intervals = zip(texts, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
+    Ok(Arc::new(intervals.into_iter().map(Option::flatten).collect::<IntervalMonthDayNanoArray>()))
+}
+
+fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
+    if is_strict { parsed.map(Some) } else { Ok(parsed.ok()) }
 }
 
 /// `to_text(value [, zone])`.
 pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let (values, data_type) = (&args[0], args[0].data_type());
-    let texts: Values<String> = match data_type {
+    let texts: ArgumentValues<String> = match data_type {
         DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(float_text)).collect(),
         DataType::Timestamp(..) => zip(micros(values)?, zones(args, 1)?, |time, zone| {
             timestamp_text(time, is_instant(data_type).then_some(zone))
@@ -185,7 +197,11 @@ fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Op
     Ok(values)
 }
 
-fn lists<T: Copy>(rows: Values<T>, result: &DataType, list: impl Fn(T) -> Result<Vec<i64>>) -> Result<ArrayRef> {
+fn lists<T: Copy>(
+    rows: ArgumentValues<T>,
+    result: &DataType,
+    list: impl Fn(T) -> Result<Vec<i64>>,
+) -> Result<ArrayRef> {
     let DataType::List(field) = result else { return internal_err!("a series is a list, not {result}") };
     let (mut values, mut lengths) = (Vec::new(), Vec::new());
     for row in &rows {
@@ -205,11 +221,15 @@ fn lists<T: Copy>(rows: Values<T>, result: &DataType, list: impl Fn(T) -> Result
 }
 
 /// Applies a function to the rows in which neither value is NULL.
-fn zip<A, B, R>(left: Values<A>, right: Values<B>, function: impl Fn(A, B) -> Result<R>) -> Result<Values<R>> {
+fn zip<A, B, R>(
+    left: ArgumentValues<A>,
+    right: ArgumentValues<B>,
+    function: impl Fn(A, B) -> Result<R>,
+) -> Result<ArgumentValues<R>> {
     left.into_iter().zip(right).map(|(a, b)| a.zip(b).map(|(a, b)| function(a, b)).transpose()).collect()
 }
 
-fn pairs<A, B>(left: Values<A>, right: Values<B>) -> Values<(A, B)> {
+fn pairs<A, B>(left: ArgumentValues<A>, right: ArgumentValues<B>) -> ArgumentValues<(A, B)> {
     left.into_iter().zip(right).map(|(a, b)| a.zip(b)).collect()
 }
 
@@ -217,24 +237,24 @@ fn checked_cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
 
-fn micros_or_integers(values: &ArrayRef) -> Result<Values<i64>> {
+fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
     match values.as_primitive_opt::<Int64Type>() {
         Some(integers) => Ok(integers.iter().collect()),
         None => micros(values),
     }
 }
 
-fn micros(times: &ArrayRef) -> Result<Values<i64>> {
+fn micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
     let micros = checked_cast(&checked_cast(times, &in_micros(times.data_type()))?, &DataType::Int64)?;
     micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| in_range(Some(time))).transpose()).collect()
 }
 
-fn to_array(micros: Values<i64>, data_type: &DataType) -> Result<ArrayRef> {
+fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRef> {
     checked_cast(&checked_cast(&Int64Array::from(micros), &in_micros(data_type))?, data_type)
 }
 
 /// Reads intervals, differences of times, or times of day.
-fn intervals(values: &ArrayRef) -> Result<Values<CalendarInterval>> {
+fn intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
     if !matches!(values.data_type(), DataType::Interval(_)) {
         return Ok(micros(values)?.iter().map(|micros| micros.map(CalendarInterval::of_difference)).collect());
     }
@@ -246,7 +266,7 @@ fn intervals(values: &ArrayRef) -> Result<Values<CalendarInterval>> {
 }
 
 /// Reads an optional argument of zone names or offsets; UTC if it is absent.
-fn zones(args: &[ArrayRef], index: usize) -> Result<Values<ZoneRules>> {
+fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
     let fixed = |offset: CalendarInterval| match offset {
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
             Ok(ZoneRules::Fixed(micros / SECOND * SECOND))
@@ -261,7 +281,7 @@ fn zones(args: &[ArrayRef], index: usize) -> Result<Values<ZoneRules>> {
 }
 
 /// Parses each distinct string once.
-fn parsed<T: FromStr + Copy>(names: &ArrayRef, to_error: fn(T::Err) -> DataFusionError) -> Result<Values<T>> {
+fn parsed<T: FromStr + Copy>(names: &ArrayRef, to_error: fn(T::Err) -> DataFusionError) -> Result<ArgumentValues<T>> {
     let (mut known, mut last) = (HashMap::new(), None);
     let mut parse = |name| {
         let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *known.get(name)?))) {

@@ -26,7 +26,7 @@ use datafusion::logical_expr::{
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
 /// Functions that only the planner writes.
-pub const INTERNAL: [&str; 4] = ["add_interval", "in_microseconds", "parse_timestamp", "to_text"];
+pub const INTERNAL: [&str; 5] = ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text"];
 
 /// DuckDB's functions that extract the field of their name.
 pub const FIELD_FUNCTIONS: [&str; 14] = [
@@ -67,18 +67,19 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("add_interval", "", s::add_interval, Some(k::add_interval)),
             ("in_microseconds", "", s::in_microseconds, Some(k::in_microseconds)),
             ("parse_timestamp", "", s::from_text, Some(k::from_text)),
+            ("parse_interval", "", s::interval_from_text, Some(k::interval_from_text)),
             ("to_text", "", s::to_text, Some(k::to_text)),
-            ("second", "utc", s::named_field, None),
-            ("dayname", "utc", s::name_of, None),
-            ("monthname", "utc", s::name_of, None),
+            ("second", "time", s::named_field, None),
+            ("dayname", "time", s::name_of, None),
+            ("monthname", "time", s::name_of, None),
             ("strftime", "utc, '%Y-%m-%d'", s::strftime, None),
-            ("date", "utc", s::date, None),
+            ("date", "time", s::date, None),
             ("now", "", |types| nullary(types, timestamptz()), None),
             ("localtimestamp", "", |types| nullary(types, TIMESTAMP), None),
             ("current_date", "", |types| nullary(types, DataType::Date32), None),
             ("current_time", "", |types| nullary(types, DataType::Time64(TimeUnit::Nanosecond)), None),
         ];
-        let fields = FIELD_FUNCTIONS.map(|name| (name, "utc", s::named_field as TypeRule, None));
+        let fields = FIELD_FUNCTIONS.map(|name| (name, "time", s::named_field as TypeRule, None));
         table.into_iter().chain(fields).map(DateTimeFunction::udf).collect()
     });
     FUNCTIONS.iter().cloned()
@@ -170,7 +171,7 @@ impl ScalarUDFImpl for DateTimeFunction {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
         let field = super::null_where_an_argument_is(self, &args, args.arg_fields)?;
-        let is_nullable = field.is_nullable() || self.name == "parse_timestamp";
+        let is_nullable = field.is_nullable() || self.name.starts_with("parse_");
         Ok(Arc::new(Field::clone(&field).with_nullable(is_nullable)))
     }
 

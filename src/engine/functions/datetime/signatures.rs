@@ -173,6 +173,10 @@ pub fn from_text(types: &[DataType]) -> CallTypes {
     }
 }
 
+pub fn interval_from_text(types: &[DataType]) -> CallTypes {
+    (types.len() == 2).then(|| (vec![Utf8, Boolean], INTERVAL))
+}
+
 pub fn to_text(types: &[DataType]) -> CallTypes {
     match types {
         [Float64] => Some((vec![Float64], Utf8)),

@@ -1,5 +1,7 @@
-//! PostgreSQL's input and output formats for timestamps and floats.
+//! PostgreSQL's input and output formats for timestamps, intervals and floats.
 
+use arrow::compute::kernels::cast_utils::{IntervalParseConfig, IntervalUnit, parse_interval_month_day_nano_config};
+use arrow::datatypes::IntervalMonthDayNano;
 use chrono::NaiveDate;
 use datafusion::common::{Result, plan_datafusion_err};
 
@@ -55,6 +57,28 @@ fn parse_time(text: &str) -> Option<i64> {
     let fraction = (second.min(61.0) * SECOND as f64).round_ties_even() as i64;
     let time = i64::from(hour) * HOUR + i64::from(minute) * MINUTE + fraction;
     (minute < 60 && second <= 60.0 && time <= DAY).then_some(time)
+}
+
+/// Parses `1 year 2 months 3 days 04:05:06`. A number without a unit is seconds; Arrow's cast takes it for months.
+pub fn parse_interval(text: &str) -> Result<IntervalMonthDayNano> {
+    let config = IntervalParseConfig::new(IntervalUnit::Second);
+    parse_interval_month_day_nano_config(&spell_out_interval(text), config).map_err(|_| {
+        let shown: String = text.chars().take(64).collect();
+        plan_datafusion_err!("invalid interval {shown:?}; write '3 days', '1 year 2 months' or '3 days 02:00:00'")
+    })
+}
+
+/// Replaces `[-]H:MM[:SS]` in an interval by hours, minutes and seconds, which Arrow can parse.
+pub fn spell_out_interval(text: &str) -> String {
+    let spell_out = |word: &str| {
+        if !word.contains(':') || word.matches(':').count() > 2 {
+            return word.to_owned();
+        }
+        let sign = if word.starts_with('-') { "-" } else { "" };
+        let parts = word.trim_start_matches(['+', '-']).split(':').zip(["hours", "minutes", "seconds"]);
+        parts.map(|(count, unit)| format!("{sign}{count} {unit}")).collect::<Vec<_>>().join(" ")
+    };
+    text.split_whitespace().map(spell_out).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a wall-clock time, or with `zone` an instant: `2020-09-10 01:00:00.5-07`.

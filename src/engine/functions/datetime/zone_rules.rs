@@ -99,7 +99,8 @@ pub fn parse_offset(text: &str) -> Option<i64> {
     };
     let mut units = [(HOUR, 24), (MINUTE, 60), (SECOND, 60)].into_iter();
     let parts = digits.split(':').map(|part| {
-        let ((unit, limit), is_digits) = (units.next()?, part.bytes().all(|byte| byte.is_ascii_digit()));
+        let ((unit, limit), is_digits) =
+            (units.next()?, part.len() <= 2 && part.bytes().all(|byte| byte.is_ascii_digit()));
         part.parse::<i64>().ok().filter(|count| is_digits && *count < limit).map(|count| count * unit)
     });
     parts.sum::<Option<i64>>().map(|offset| sign * offset)

@@ -18,9 +18,9 @@ use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
 use super::volatile_calls::VolatileCalls;
 use super::{
-    aggregate_filters, aggregate_macros, aggregate_order, common_types, constants, copies, decimals, in_lists,
-    in_subqueries, integers, intervals, joined_using, limits, moving_windows, nowcasts, outer_types, range_frames,
-    rounded_casts, running, session_time, texts, times, totals, truths, windows, zeros,
+    aggregate_filters, aggregate_macros, aggregate_order, common_types, constants, copies, correlated_keys, decimals,
+    in_lists, in_subqueries, integers, intervals, joined_using, limits, moving_windows, nowcasts, outer_types,
+    range_frames, rounded_casts, running, session_time, texts, times, totals, truths, windows, zeros,
 };
 use crate::engine::functions::text_sizes;
 use crate::time_zone::TimeZone;
@@ -48,7 +48,7 @@ const BEFORE_TYPES: RewritePass = RewritePass {
     outer_first: &[common_types::rewrite_list, in_lists::rewrite, truths::rewrite],
     inner_first: &[
         common_types::rewrite,
-        range_frames::check_units,
+        range_frames::rewrite,
         intervals::rewrite_windows,
         aggregate_filters::rewrite,
         aggregate_macros::rewrite,
@@ -92,7 +92,7 @@ const AFTER_TYPES: RewritePass = RewritePass {
         in_subqueries::name_value,
         aggregate_order::match_distinct_key,
     ],
-    nodes_last: &[intervals::rewrite_keys, windows::regroup],
+    nodes_last: &[intervals::rewrite_keys, windows::regroup, correlated_keys::rewrite],
     changes_types: false,
     applies_time_zone: true,
 };

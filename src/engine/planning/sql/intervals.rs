@@ -1,8 +1,8 @@
 //! Intervals compared by their length.
 //!
 //! DataFusion 55 compares months, then days, then time (datafusion#8468): to it 48 hours are less than a day. So
-//! wherever intervals are compared, sorted or grouped, their length in time stands in their place:
-//! [`Canonical::Length`]. Where they are added to a time they stay as they are, because a day is not always 24 hours
+//! wherever intervals are compared, sorted or grouped, their length in days and time stands in their place:
+//! [`Canonical::Days`]. Where they are added to a time they stay as they are, because a day is not always 24 hours
 //! there.
 
 use std::sync::Arc;
@@ -139,11 +139,11 @@ struct LengthRewriter<'a> {
 impl LengthRewriter<'_> {
     fn one(&mut self, expr: Expr) -> Expr {
         let is_interval = expr.get_type(self.columns).is_ok_and(|data_type| matches!(data_type, DataType::Interval(_)));
-        if !is_interval || Canonical::Length.is_form_of(&expr) {
+        if !is_interval || Canonical::Days.is_form_of(&expr) {
             return expr;
         }
         self.is_changed = true;
-        Canonical::Length.of(expr)
+        Canonical::Days.of(expr)
     }
 
     fn boxed(&mut self, expr: Expr) -> Box<Expr> {

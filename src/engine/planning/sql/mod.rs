@@ -1,4 +1,4 @@
-//! SQL as the standard, PostgreSQL and DuckDB mean it, where DataFusion 55 or its parser answer otherwise.
+//! Rewrites that give SQL PostgreSQL's semantics where DataFusion 55 or its parser differ; see `docs/sql_dialect.md`.
 //!
 //! A statement passes the gate ([`super::sql_policy`]), is written out ([`statement`]), planned by DataFusion, and its
 //! plan is written out while it is typed ([`analysis`]). Every file here is about one fault, says which, and can go
@@ -21,11 +21,12 @@
 //! On the plan:
 //! - [`integers`] computes exactly, with [`exact`] and [`exact_sum`];
 //! - [`times`] and [`common_types`] choose PostgreSQL's types, [`session_time`] applies the session time zone,
-//!   [`range_frames`] checks distances between times, and [`interval_times`] multiplies intervals;
+//!   [`range_frames`] reads distances between times, and [`interval_times`] multiplies intervals;
 //! - [`texts`] spells out what must not be a dictionary;
 //! - [`in_lists`], [`zeros`] and [`intervals`] make equal what is equal, with [`canonical`];
 //! - [`in_subqueries`] and [`truths`] see to NULL, [`totals`] to subqueries that always have a row;
 //! - [`constants`], [`limits`] and [`running`] keep conclusions back that do not hold, with [`opaque`];
+//! - [`correlated_keys`] lets a subquery be correlated by an expression;
 //! - [`outer_types`] tells subqueries of types that changed;
 //! - [`windows`] puts together those that are sorted alike;
 //! - [`nowcasts`] tells a window function what its window names;
@@ -55,6 +56,7 @@ pub mod clauses;
 pub mod common_types;
 pub mod constants;
 pub mod copies;
+pub mod correlated_keys;
 pub mod decimal_literals;
 pub mod decimals;
 pub mod distinct_on;

@@ -187,7 +187,7 @@ fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetCo
 
 /// Rewrites `x IN (values)` with a correlated scalar subquery, which DataFusion turns into a hash join.
 fn look_up(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema) -> Result<Expr> {
-    let outcome = if subquery.subquery.max_rows().is_some_and(|rows| rows <= 1) {
+    let outcome = if is_total(&subquery.subquery) {
         // DataFusion cannot correlate a condition on a total.
         (*expr).eq(total(values(&subquery)?, max(value()))?)
     } else {
@@ -202,6 +202,19 @@ fn look_up(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema)
     };
     let is_in = any(outcome, &subquery)?;
     Ok(if negated { !is_in } else { is_in })
+}
+
+/// Returns whether the plan aggregates without groups. `LogicalPlan::max_rows` cannot tell: it counts a `SELECT`
+/// without `FROM` as no row.
+fn is_total(plan: &LogicalPlan) -> bool {
+    use LogicalPlan::{Aggregate, Distinct, Filter, Limit, Projection, Sort, SubqueryAlias};
+    match plan {
+        Aggregate(aggregate) => aggregate.group_expr.is_empty(),
+        Projection(_) | SubqueryAlias(_) | Filter(_) | Sort(_) | Limit(_) | Distinct(_) => {
+            plan.inputs().into_iter().all(is_total)
+        }
+        _ => false,
+    }
 }
 
 /// Extends the outcome of ANY over the values that are not NULL to subqueries that are empty or contain a NULL.

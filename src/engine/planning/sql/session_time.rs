@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::compute::kernels::cast_utils::{IntervalParseConfig, IntervalUnit, parse_interval_month_day_nano_config};
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
 use datafusion::common::tree_node::Transformed;
@@ -18,10 +17,10 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF, TryCast, cast, lit};
 
 use super::range_frames;
-use super::time_syntax::spell_out_interval;
+use crate::engine::functions::canonical::Canonical;
 use crate::engine::functions::datetime::calendar::{SECOND, TimeField};
 use crate::engine::functions::datetime::signatures::{TIMESTAMP, in_micros, is_instant, is_string, timestamptz};
-use crate::engine::functions::datetime::text::parse_timestamp;
+use crate::engine::functions::datetime::text::{parse_interval, parse_timestamp};
 use crate::engine::functions::datetime::zone_rules::ZoneRules;
 use crate::engine::functions::datetime::{FIELD_FUNCTIONS, call};
 use crate::engine::functions::text_sizes;
@@ -79,9 +78,10 @@ impl SessionTime<'_> {
                 );
             }
             (string, Timestamp(..) | Date32) if is_string(string) => self.parse(value, is_instant(to), is_strict)?,
-            (_, Interval(_)) if is_strict => match literal_str(value) {
-                Some(text) => parse_interval(text)?,
-                None => return Ok(None),
+            (Duration(_), Interval(_)) => Canonical::Days.of(value.clone()),
+            (string, Interval(_)) if is_string(string) => match literal_str(value).filter(|_| is_strict) {
+                Some(text) => lit(ScalarValue::IntervalMonthDayNano(Some(parse_interval(text)?))),
+                None => call("parse_interval", vec![cast(value.clone(), DataType::Utf8), lit(is_strict)])?,
             },
             (Timestamp(_, Some(_)), string) if is_string(string) => call("to_text", vec![value.clone(), self.name()])?,
             (Timestamp(..) | Time32(_) | Time64(_) | Duration(_) | Interval(_) | DataType::Float64, string)
@@ -197,12 +197,18 @@ impl SessionTime<'_> {
             ("to_date" | "to_time" | "to_local_time", [time]) if has_instant(time) => {
                 with_args(vec![self.wall_clock(time.clone())?])
             }
+            ("to_date", [text]) if has_string(text) => cast(self.parse(text, false, true)?, Date32),
             ("to_date", [number]) if number.get_type(self.columns)?.is_numeric() => {
                 return plan_err!("to_date takes a string, as in to_date('20200821', '%Y%m%d')");
             }
             ("to_timestamp", [time]) if has_instant(time) => time.clone(),
             (name, [text]) if name.starts_with("to_timestamp") && has_string(text) => {
                 with_args(vec![self.parse(text, true, true)?])
+            }
+            (name, [time])
+                if name.starts_with("to_timestamp") && matches!(time.get_type(self.columns)?, Timestamp(_, None)) =>
+            {
+                with_args(vec![self.instant(time.clone())?])
             }
             (name, args @ [_, formats @ ..]) if name.starts_with("to_timestamp") && !formats.is_empty() => {
                 let parsed = match name {
@@ -251,23 +257,19 @@ impl SessionTime<'_> {
 
     /// Corrects an instant that DataFusion parsed as UTC because the format has no offset.
     fn parsed_with(&self, parsed: Expr, formats: &[Expr]) -> Result<Expr> {
-        let has_offset =
-            |format| literal_str(format).map(|format| ["z", "%+", "%s"].iter().any(|part| format.contains(part)));
+        let has_offset = |format| {
+            literal_str(format).map(|format| ["%z", ":z", "%#z", "%+", "%s"].iter().any(|part| format.contains(part)))
+        };
         let offsets: Option<Vec<bool>> = formats.iter().map(has_offset).collect();
         match offsets.filter(|offsets| offsets.iter().all(|has_offset| *has_offset == offsets[0])) {
             _ if self.zone == TimeZone::UTC => Ok(parsed),
             Some(offsets) if offsets[0] => Ok(parsed),
-            Some(_) => self.instant(call("timezone", vec![lit("UTC"), parsed])?),
-            None => plan_err!("outside UTC, to_timestamp needs one constant format"),
+            Some(_) if !formats.iter().filter_map(literal_str).any(|format| format.contains("%Z")) => {
+                self.instant(call("timezone", vec![lit("UTC"), parsed])?)
+            }
+            _ => plan_err!("outside UTC, to_timestamp needs one constant format without %Z"),
         }
     }
-}
-
-fn parse_interval(text: &str) -> Result<Expr> {
-    let config = IntervalParseConfig::new(IntervalUnit::Second);
-    let interval = parse_interval_month_day_nano_config(&spell_out_interval(text), config)
-        .map_err(|_| plan_datafusion_err!("invalid interval {text:?}; write '3 days' or '3 days 02:00:00'"))?;
-    Ok(lit(ScalarValue::IntervalMonthDayNano(Some(interval))))
 }
 
 /// Translates a format of DuckDB's `strftime` to one of chrono, which `to_char` takes.

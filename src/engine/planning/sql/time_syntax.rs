@@ -2,6 +2,7 @@
 //!
 //! - DataFusion 55 plans `AT TIME ZONE` as a change of label (datafusion#12218). It becomes `timezone(zone, time)`.
 //! - Its interval literals take neither `02:00:00` nor, in a window frame, an unquoted number.
+//! - It applies a minus sign before an interval literal to the first field only.
 //! - DuckDB's `INTERVAL (n) HOUR` is a product.
 //! - `make_date(year(t), month(t), 1)` needs integers, and our fields are floats.
 
@@ -11,23 +12,28 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::function_call::call;
+use crate::engine::functions::datetime::text::spell_out_interval;
 
 /// Rewrites one expression.
 pub fn rewrite(expr: &mut Expr) {
     let take = |expr: &mut Expr| std::mem::replace(expr, Expr::value(Value::Null));
     match expr {
         Expr::AtTimeZone { timestamp, time_zone } => *expr = call("timezone", vec![take(time_zone), take(timestamp)]),
-        Expr::Function(Function { name, args: FunctionArguments::List(list), .. })
-            if matches!(&*name.to_string().to_lowercase(), "make_date" | "make_time") =>
-        {
-            for arg in &mut list.args {
-                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field @ (Expr::Function(_) | Expr::Extract { .. }))) =
-                    arg
-                {
+        Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) => {
+            let integers = match &*name.to_string().to_lowercase() {
+                "make_date" => 3,
+                "make_time" => 2,
+                _ => 0,
+            };
+            for arg in list.args.iter_mut().take(integers) {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field)) = arg {
                     let (expr, data_type) = (Box::new(take(field)), DataType::Int(None));
                     *field = Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
                 }
             }
+        }
+        Expr::UnaryOp { expr: operand, .. } if matches!(**operand, Expr::Interval(_)) => {
+            **operand = Expr::Nested(Box::new(take(operand)));
         }
         Expr::Interval(Interval { value, leading_field, .. }) => match value.as_mut() {
             Expr::Value(ValueWithSpan { value, .. }) => {
@@ -44,17 +50,4 @@ pub fn rewrite(expr: &mut Expr) {
         },
         _ => {}
     }
-}
-
-/// Replaces `[-]H:MM[:SS]` in an interval by hours, minutes and seconds, which Arrow can parse.
-pub fn spell_out_interval(text: &str) -> String {
-    let spell_out = |word: &str| {
-        if !word.contains(':') || word.matches(':').count() > 2 {
-            return word.to_owned();
-        }
-        let sign = if word.starts_with('-') { "-" } else { "" };
-        let parts = word.trim_start_matches(['+', '-']).split(':').zip(["hours", "minutes", "seconds"]);
-        parts.map(|(count, unit)| format!("{sign}{count} {unit}")).collect::<Vec<_>>().join(" ")
-    };
-    text.split_whitespace().map(spell_out).collect::<Vec<_>>().join(" ")
 }

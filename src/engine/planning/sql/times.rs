@@ -71,6 +71,8 @@ impl ExprPlanner for TimePlanner {
                     right = cast(right, INTERVAL);
                 }
                 (Minus, DataType::Timestamp(..)) => right = cast(right, in_micros(&left_type)),
+                // What looks like a date now may become an instant, and the time of day must not be dropped.
+                (Minus, DataType::Date32) if literal_str(&right).is_some_and(|text| text.contains(':')) => {}
                 (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => right = cast(right, left_type),
                 _ => {}
             }
