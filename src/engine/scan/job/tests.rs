@@ -199,7 +199,7 @@ fn a_few_zones_need_no_turn() {
     let schema = overlay_ingest::schema::observations();
     let filter = RangeFilter { min: Some(5.0), ..RangeFilter::default() };
     let pinned = [PinnedPartition { id: days[0].id, stats: None }];
-    let expr = filter.to_expr(&pinned).unwrap();
+    let expr = filter.to_expr(&pinned, Default::default()).unwrap().unwrap();
     let predicate =
         SessionContext::new().create_physical_expr(expr, &Arc::clone(&schema).to_dfschema().unwrap()).unwrap();
     let scanned = |count: usize| {
