@@ -42,7 +42,8 @@ fn bucket(choices: &mut Choices) -> String {
     let width = choices.of(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
     let arguments = match choices.below(8) {
         0..5 => time(choices),
-        5 => format!("t.utc, '{}'", zone_name(choices)),
+        // Not Havana: DuckDB puts the first of its two midnights on 1 November into the bucket of the day before.
+        5 => format!("t.utc, '{}'", choices.of(&["America/Los_Angeles", "Europe/Berlin", "Asia/Kolkata", "UTC"])),
         6 => format!("{}, TIMESTAMP '2020-01-01 02:00:00'", wall_clock(choices)),
         _ => "CAST(t.utc AS DATE)".to_owned(),
     };

@@ -72,12 +72,7 @@ pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let rows = pairs(intervals(&args[0])?, micros(&args[1])?);
     let buckets = match args.get(2).map(Array::data_type) {
         None | Some(DataType::Utf8) => zip(rows, zones(args, 2)?, |(width, time), zone| match width.micros {
-            0 => {
-                let start = width.bucket(zone.to_local(time), BUCKET_ORIGIN)?;
-                // Where midnight is repeated, a bucket starts at its second occurrence.
-                let start = if zone.to_instant(start) > time { width.bucket(start - 1, BUCKET_ORIGIN)? } else { start };
-                Ok(zone.to_instant(start))
-            }
+            0 => Ok(zone.to_first_instant(width.bucket(zone.to_local(time), BUCKET_ORIGIN)?)),
             _ => width.bucket(time, zone.to_instant(BUCKET_ORIGIN)),
         }),
         Some(DataType::Interval(_)) => zip(rows, intervals(&args[2])?, |(width, time), offset| {

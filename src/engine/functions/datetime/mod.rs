@@ -26,7 +26,8 @@ use datafusion::logical_expr::{
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
 /// Functions that only the planner writes.
-pub const INTERNAL: [&str; 5] = ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text"];
+pub const INTERNAL: [&str; 6] =
+    ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text", "untyped"];
 
 /// DuckDB's functions that extract the field of their name.
 pub const FIELD_FUNCTIONS: [&str; 14] = [
@@ -69,6 +70,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("parse_timestamp", "", s::from_text, Some(k::from_text)),
             ("parse_interval", "", s::interval_from_text, Some(k::interval_from_text)),
             ("to_text", "", s::to_text, Some(k::to_text)),
+            ("untyped", "", |types| (types.len() == 1).then(|| (types.to_vec(), DataType::Null)), None),
             ("second", "time", s::named_field, None),
             ("dayname", "time", s::name_of, None),
             ("monthname", "time", s::name_of, None),

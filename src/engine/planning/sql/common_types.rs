@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
 };
 
-use crate::engine::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_instant, is_string};
+use crate::engine::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
 use crate::engine::functions::wrapped_function::with_prepared_types;
 
 /// Functions whose arguments have one type.
@@ -37,8 +37,10 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         {
             unify([left.as_mut(), right.as_mut()], columns)?
         }
-        // Each bound is a comparison of its own. A skipped hour sorts differently as an instant.
-        Expr::Between(between) if is_instant(&type_of(&between.low)) != is_instant(&type_of(&between.high)) => {
+        // Each bound is a comparison of its own, with its own common type.
+        Expr::Between(between)
+            if (is_time(&between.low) || is_time(&between.high)) && type_of(&between.low) != type_of(&between.high) =>
+        {
             let (value, negated) = (between.expr.as_ref().clone(), between.negated);
             let low = rewrite(value.clone().gt_eq(between.low.as_ref().clone()), columns)?.data;
             let high = rewrite(value.lt_eq(between.high.as_ref().clone()), columns)?.data;
@@ -46,6 +48,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             true
         }
         Expr::Between(between) => unify([&mut *between.expr, &mut *between.low, &mut *between.high], columns)?,
+        Expr::InList(list) => unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?,
         Expr::InSubquery(test) => {
             let listed = test.subquery.subquery.schema().fields().first().map(|field| field.data_type());
             if let Some(listed) = listed.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
@@ -54,10 +57,12 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             false
         }
         Expr::Case(case) => {
+            let is_unwrapped = case.when_then_expr.iter_mut().fold(false, |any, (_, then)| any | unwrap_untyped(then));
             let (tests, results): (Vec<_>, Vec<_>) =
                 case.when_then_expr.iter_mut().map(|(when, then)| (when.as_mut(), then.as_mut())).unzip();
             let tested = case.expr.as_deref_mut().map(|value| unify(tests.into_iter().chain([value]), columns));
-            tested.transpose()?.unwrap_or(false)
+            is_unwrapped
+                | tested.transpose()?.unwrap_or(false)
                 | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
         }
         // The result has the type of the first argument.
@@ -86,23 +91,38 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
-/// Casts the operands of `IN` to their common type. Runs before [`super::in_lists`] splits the list.
+/// Casts the constants of an `IN` list to their common type with the value. Runs before [`super::in_lists`] splits the
+/// list. PostgreSQL compares the other elements one by one.
 pub fn rewrite_list(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    if !matches!(expr, Expr::InList(_)) {
+    let Expr::InList(list) = &mut expr else { return Ok(Transformed::no(expr)) };
+    let constants: Vec<&mut Expr> = list.list.iter_mut().filter(|element| !element.any_column_refs()).collect();
+    if !constants.iter().any(|constant| constant.get_type(columns).is_ok_and(|data_type| data_type.is_temporal())) {
         return Ok(Transformed::no(expr));
     }
-    // The operands have not been visited yet, and the type of a `CASE` depends on that.
-    expr = expr.transform_up(|operand| rewrite(operand, columns))?.data;
-    if let Expr::InList(list) = &mut expr {
-        unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?;
-    }
-    Ok(Transformed::yes(expr))
+    // The value has not been visited yet, and the type of a `CASE` depends on that.
+    let mut value = list.expr.as_ref().clone().transform_up(|operand| rewrite(operand, columns))?.data;
+    let is_changed = unify(constants.into_iter().chain([&mut value]), columns)?;
+    Ok(Transformed::new_transformed(expr, is_changed))
 }
 
 /// Gives the columns of a set operation their common type, and checks those that a join with `USING` matches.
 pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_changed = match &mut plan {
-        LogicalPlan::Union(union) => unify_columns(union.inputs.iter_mut().collect())?,
+        LogicalPlan::Union(union) => {
+            let is_cast = unify_columns(union.inputs.iter_mut().collect())?;
+            // DataFusion keeps the schema that a union was planned with, and a union above this one would read it.
+            let first = union.inputs.iter().take(1).flat_map(|input| input.schema().fields().iter());
+            let fields = union.schema.iter().zip(first).map(|((table, field), input)| {
+                let data_type = common_type([input.data_type()]).unwrap_or_else(|| field.data_type().clone());
+                (table.cloned(), Arc::new(Field::clone(field).with_data_type(data_type)))
+            });
+            let schema = DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?;
+            let is_retyped = schema.fields() != union.schema.fields();
+            if is_retyped {
+                union.schema = Arc::new(schema);
+            }
+            is_cast || is_retyped
+        }
         // `INTERSECT` and `EXCEPT`.
         LogicalPlan::Join(join)
             if matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
@@ -119,6 +139,13 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         _ => false,
     };
     Ok(Transformed::new_transformed(plan, is_changed))
+}
+
+/// Restores a literal whose type [`super::time_syntax`] hid, and returns whether there was one.
+fn unwrap_untyped(expr: &mut Expr) -> bool {
+    let Expr::ScalarFunction(call) = expr else { return false };
+    let literal = if call.name() == "untyped" { call.args.pop() } else { None };
+    literal.map(|literal| *expr = literal).is_some()
 }
 
 /// Returns whether a column was cast.

@@ -1,8 +1,10 @@
-//! `AT TIME ZONE` and `INTERVAL` in the parsed statement.
+//! Date and time expressions in the parsed statement.
 //!
 //! - DataFusion 55 plans `AT TIME ZONE` as a change of label (datafusion#12218). It becomes `timezone(zone, time)`.
 //! - Its interval literals take neither `02:00:00` nor, in a window frame, an unquoted number.
 //! - It applies a minus sign before an interval literal to the first field only.
+//! - It takes the type of a `CASE` from the first branch. A string that may be a time is hidden until
+//!   [`super::common_types`] has seen the other branches.
 //! - DuckDB's `INTERVAL (n) HOUR` is a product.
 //! - `make_date(year(t), month(t), 1)` needs integers, and our fields are floats.
 
@@ -12,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::function_call::call;
-use crate::engine::functions::datetime::text::spell_out_interval;
+use crate::engine::functions::datetime::text::{parse_timestamp, spell_out_interval};
 
 /// Rewrites one expression.
 pub fn rewrite(expr: &mut Expr) {
@@ -29,6 +31,14 @@ pub fn rewrite(expr: &mut Expr) {
                 if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field)) = arg {
                     let (expr, data_type) = (Box::new(take(field)), DataType::Int(None));
                     *field = Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
+                }
+            }
+        }
+        Expr::Case { conditions, else_result, .. } => {
+            let is_literal = |expr: &Expr| matches!(expr, Expr::Value(_));
+            if !conditions.iter().map(|branch| &branch.result).chain(else_result.as_deref()).all(is_literal) {
+                for branch in conditions.iter_mut().filter(|branch| is_time_literal(&branch.result)) {
+                    branch.result = call("untyped", vec![take(&mut branch.result)]);
                 }
             }
         }
@@ -50,4 +60,9 @@ pub fn rewrite(expr: &mut Expr) {
         },
         _ => {}
     }
+}
+
+fn is_time_literal(expr: &Expr) -> bool {
+    matches!(expr, Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. })
+        if parse_timestamp(text, None).is_ok())
 }
