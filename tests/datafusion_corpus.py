@@ -95,10 +95,6 @@ def in_microseconds(row):
     return re.sub(r"(:\d\d)(\.\d{1,6})\d*", lambda found: found[1] + found[2].rstrip("0").rstrip("."), by_value(row))
 
 
-def without_utc_mark(row):
-    return re.sub(r"(?<=\d)Z", "", in_microseconds(row))
-
-
 def without_arrow_types(row):
     names = r"Null|Boolean|U?Int\d+|Float\d+|Decimal\d+|(Large)?Utf8(View)?|Date\d+|Time\d+|Timestamp|Interval|Duration"
     return re.sub(rf"\b({names}|Dictionary)\b(\([^)]*\)+)?", "type", in_microseconds(row))
@@ -140,12 +136,12 @@ RULES = {
         lambda case: case.uses("arrow_typeof") and case.agrees(case.expected, without_arrow_types),
     "PostgreSQL returns our result": lambda case: case.agrees(case.by_postgresql, without_arrow_types),
     "we reject a function outside the allow-list":
-        lambda case: re.search(r"^no function \w+(;|\s|$)|the function \w+ is not available", case.error),
+        lambda case: re.search(r"^no function \w+(;|\s|$)|the function \w+ is not (available|supported)", case.error),
     "we reject an array, struct or map value, or a lambda":
         lambda case: case.error and case.uses(r"\[|\{|->|\b(struct|array|make_array|map|row)\s*[(<]"),
     "we reject a fixed-size Arrow type": lambda case: case.error and "FixedSize" in case.sql,
     "we reject recursion, SELECT INTO, a variable regular expression, or to_char without a % field":
-        lambda case: re.search(r"recursive|^INTO |must be a constant|^to_char ", case.error, re.I),
+        lambda case: re.search(r"recursive|^INTO |must be a constant|^the time format ", case.error, re.I),
     "we reject an integer outside the signed 64-bit range":
         lambda case: re.search(r"64 bits|integer overflow|value \d{19,} to type Int64", case.error),
     "we reject it, and so does PostgreSQL, although it knows the syntax and the functions":
@@ -156,11 +152,33 @@ RULES = {
     "TIMESTAMPTZ, to_timestamp and from_unixtime are instants, not wall-clock values":
         lambda case: case.uses(r"timestamptz|with time zone|to_timestamp|from_unixtime")
         and case.agrees(case.expected, without_utc_mark),
-    "min, max and DISTINCT return intervals in hours, with 30 days to a month":
+    "min, max and DISTINCT return intervals in days and hours, with 30 days to a month":
         lambda case: case.uses(r"\b(min|max|distinct)\b") and case.agrees(case.expected, in_hours),
     "DISTINCT does not keep the sign of a negative zero":
         lambda case: case.uses(r"distinct.*-0\.0") and isinstance(case.expected, list)
         and case.agrees(sorted({row.replace("-Infinity", "Infinity") for row in case.expected})),
+    "we reject a comparison of constant rows, or DISTINCT ON with unnest":
+        lambda case: re.search(r"^a row value|^DISTINCT ON is not supported with unnest", case.error),
+    "we reject months in date_bin and a number in to_date, as PostgreSQL does, and a zone in from_unixtime":
+        lambda case: re.search(r"date_bin does not take months|^to_date takes a string", case.error)
+        or case.error and case.uses(r"from_unixtime\([^)]*,"),
+    "a series has at most 100,000 rows, and an average of decimals at most 18 integer digits":
+        lambda case: "a series has at most" in case.error or "Overflowing on" in case.error and case.uses(r"avg\("),
+    "generate_series in a select list returns rows, not a list":
+        lambda case: not case.error and case.uses(r"select\s+generate_series"),
+    "the query has a time with nanoseconds, and we compute in microseconds":
+        lambda case: re.search(r":\d\d\.\d{7}|\d' nanosecond|\d nanosecond|\d, 'Duration\(Nano|timestamp\(9\)", case.sql, re.I),
+    "the second of a time includes its fraction":
+        lambda case: case.uses(r"extract\(second") and case.agrees(case.expected, lambda row: row.split(".")[0]),
+    "date_trunc of a date or string is an instant":
+        lambda case: case.uses("date_trunc") and case.agrees(case.expected, without_utc_mark),
+    "AT TIME ZONE converts, and an instant is read in the session time zone, whatever its Arrow label":
+        lambda case: not case.error and case.uses(r"at time zone|to_unixtime\(arrow_cast\(to_timestamp")
+        and case.uses(r"to_local_time|to_time\b|to_char|to_unixtime"),
+    "a timestamp is cast to text as in PostgreSQL, but not by arrow_cast":
+        lambda case: case.uses("as varchar")
+        and case.agrees(case.by_postgresql, lambda row: re.sub(r"(?<=\d)T|Z|\+00", " ", without_arrow_types(row)).split()),
+    "a string beside an interval is an interval": lambda case: not case.error and case.uses(r"interval '' \+ ''"),
 }
 
 

@@ -1,5 +1,7 @@
 //! Answers that two systems can be compared by, whatever types they gave them.
 
+use std::cmp::Ordering;
+
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit};
@@ -90,7 +92,10 @@ impl Answer {
         let text = |row: &Vec<Cell>| row.iter().map(Cell::text).collect::<Vec<_>>().join("|");
         let mut rows: Vec<(String, &[Cell])> = self.rows.iter().map(|row| (text(row), row.as_slice())).collect();
         if !in_order {
-            rows.sort_by(|one, other| one.0.cmp(&other.0));
+            // Large floats may differ only beyond the digits of the text.
+            let numbers = |row: &[Cell]| row.iter().map(Cell::number).collect::<Vec<_>>();
+            let by_numbers = |one, other| numbers(one).partial_cmp(&numbers(other)).unwrap_or(Ordering::Equal);
+            rows.sort_by(|one, other| one.0.cmp(&other.0).then_with(|| by_numbers(one.1, other.1)));
         }
         rows
     }

@@ -53,7 +53,9 @@ impl FromStr for TimeField {
     type Err = DataFusionError;
 
     fn from_str(name: &str) -> Result<TimeField> {
-        Ok(match name.trim_matches(['\'', '"']).to_ascii_lowercase().as_str() {
+        // `EXTRACT('hour' FROM ...)` passes its quotes on.
+        let unquoted = ['\'', '"'].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote));
+        Ok(match unquoted.unwrap_or(name).to_ascii_lowercase().as_str() {
             "microsecond" | "microseconds" | "us" => TimeField::Clock(1),
             "millisecond" | "milliseconds" | "ms" => TimeField::Clock(1000),
             "second" | "seconds" | "sec" | "s" => TimeField::Clock(SECOND),

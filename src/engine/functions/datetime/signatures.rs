@@ -117,6 +117,9 @@ pub fn named_field(types: &[DataType]) -> CallTypes {
 
 pub fn date_trunc(types: &[DataType]) -> CallTypes {
     match types {
+        [unit, value @ (DataType::Time32(_) | DataType::Time64(_))] => {
+            Some((vec![string(unit)?, value.clone()], value.clone()))
+        }
         [unit, value] => Some((vec![string(unit)?, time(value)?], time(value)?)),
         [unit, value, zone] => Some((vec![string(unit)?, instant(value)?, string(zone)?], instant(value)?)),
         _ => None,

@@ -5,7 +5,7 @@
 //! [`lower`] separates the two lists again once they are resolved, checks them and builds the plan.
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, Result, internal_err, plan_datafusion_err, plan_err};
+use datafusion::common::{Column, Result, plan_datafusion_err, plan_err};
 use datafusion::functions_aggregate::first_last::first_value;
 use datafusion::logical_expr::{Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, SortExpr};
 use datafusion::sql::sqlparser::ast;
@@ -74,7 +74,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let directions = directions.as_ref().and_then(string);
     let Some((directions, key_count)) = directions.and_then(|all| Some((all, on_expr.len().checked_sub(all.len())?)))
     else {
-        return internal_err!("DISTINCT ON was not encoded");
+        return plan_err!("DISTINCT ON is not supported with unnest or generate_series; call them in a subquery");
     };
 
     // Each distinct expression is computed once, below the aggregate, and is known by its index from here on.
