@@ -28,6 +28,8 @@
 //! | [`cli`] | the program: a file for each command, output, `demo`, `doctor`, and what `overlay bench` sends | figures of loads: package `bench` |
 //! | [`config`] | the configuration: read, checked, compared by fingerprint | |
 //!
+//! [`time_zone`] names a session's time zone; `engine::planning::sql::session_time` applies it to a plan.
+//!
 //! All of them tell time in [`moment`]s. No two of them import each other; a test holds the whole table of who sees
 //! whom (`tests/it/imports.rs`), and that no more than three files use each other in a circle.
 //!

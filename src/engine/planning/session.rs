@@ -56,6 +56,7 @@ use crate::engine::message::ScanPath;
 use crate::engine::planning::sql::bounded_rules::{bounded_rules, while_wanted};
 use crate::engine::planning::sql::decimals::DecimalOperators;
 use crate::engine::planning::sql::fewer_claims::FewerClaims;
+use crate::engine::planning::sql::joined_using::SharedColumns;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
 use crate::engine::planning::sql::signed_results::SignedResults;
 use crate::engine::planning::sql::times::TimePlanner;
@@ -506,6 +507,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     let mut functions = text_sizes::bounded(state.scalar_functions().take().unwrap_or_default());
     // The first planner that knows what to do does it.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
+        Arc::new(SharedColumns),
         Arc::new(ParameterOperands),
         Arc::new(IntervalProducts),
         Arc::new(TimePlanner),

@@ -10,9 +10,11 @@
 
 use std::ops::ControlFlow;
 
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{JoinConstraint as Planned, Result as PlanResult};
-use datafusion::logical_expr::{Join, LogicalPlan};
+use datafusion::common::{DFSchema, JoinConstraint as Planned, Result as PlanResult};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{ExprSchemable, Join, LogicalPlan, cast};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator, ObjectName, OrderByKind, Query,
     ReplaceSelectElement, ReplaceSelectItem, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableFactor,
@@ -21,6 +23,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::function_call::call;
 use super::names::{ASOF_MARKER, NamedQueries, normalized, table_name};
+use crate::engine::functions::datetime::signatures::common_type;
 use crate::engine::planning::sql_refusal::SqlRefusal;
 
 /// What a column that several tables share stands for.
@@ -231,9 +234,9 @@ fn shared_columns(from: &mut TableWithJoins, has_all: bool) -> Result<Vec<UsingC
             let (own, other) = (Box::new(left.clone()), Box::new(right.clone()));
             conditions.push(Expr::BinaryOp { left: own, op: BinaryOperator::Eq, right: other });
             let value = match (is_right, is_full) {
-                (true, _) => right,
+                (true, _) => in_common_type(right, left),
                 (_, true) => call("coalesce", vec![left, right]),
-                _ => left,
+                _ => in_common_type(left, right),
             };
             shared.push(UsingColumn { name, value, is_other: was_other || is_right || is_full });
         }
@@ -248,6 +251,31 @@ fn shared_columns(from: &mut TableWithJoins, has_all: bool) -> Result<Vec<UsingC
         }
     }
     Ok(shared)
+}
+
+/// An operator that no statement can spell. Its result is the left operand, in the common type of both.
+const SHARED_WITH: &str = "shared with";
+
+fn in_common_type(value: Expr, partner: Expr) -> Expr {
+    let op = BinaryOperator::Custom(SHARED_WITH.to_owned());
+    Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(value), op, right: Box::new(partner) }))
+}
+
+/// Plans a shared column. A date that is matched with a timestamp, or either with an instant, gets that type.
+#[derive(Debug)]
+pub struct SharedColumns;
+
+impl ExprPlanner for SharedColumns {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, columns: &DFSchema) -> PlanResult<PlannerResult<RawBinaryExpr>> {
+        if !matches!(&expr.op, BinaryOperator::Custom(name) if name == SHARED_WITH) {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let types = [&expr.left, &expr.right].map(|side| side.get_type(columns).unwrap_or(DataType::Null));
+        Ok(PlannerResult::Planned(match (common_type(&types[..1]), common_type(&types)) {
+            (Some(own), Some(common)) if own != common => cast(expr.left, common),
+            _ => expr.left,
+        }))
+    }
 }
 
 fn constraint(join: &mut JoinOperator) -> Option<&mut JoinConstraint> {
