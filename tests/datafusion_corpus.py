@@ -172,6 +172,8 @@ RULES = {
         lambda case: case.uses(r"extract\(second") and case.agrees(case.expected, lambda row: row.split(".")[0]),
     "date_trunc of a date or string is an instant":
         lambda case: case.uses("date_trunc") and case.agrees(case.expected, without_utc_mark),
+    "date_trunc of a time to a day or more is midnight":
+        lambda case: case.uses(r"date_trunc\('', time ") and case.ours == ["00:00:00"],
     "AT TIME ZONE converts, and an instant is read in the session time zone, whatever its Arrow label":
         lambda case: not case.error and case.uses(r"at time zone|to_unixtime\(arrow_cast\(to_timestamp")
         and case.uses(r"to_local_time|to_time\b|to_char|to_unixtime"),
