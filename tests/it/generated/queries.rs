@@ -12,7 +12,7 @@ pub struct Statement {
     pub in_order: bool,
     /// The session time zone.
     pub zone: &'static str,
-    /// What it tests. Failures are grouped by this.
+    /// The feature under test, by which the report groups failures.
     pub topic: &'static str,
     /// The relative error that is allowed in floats.
     pub tolerance: f64,

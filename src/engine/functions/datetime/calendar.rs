@@ -25,7 +25,7 @@ pub struct CalendarInterval {
     pub micros: i64,
 }
 
-/// What `extract` returns or `date_trunc` truncates to.
+/// A field name of `extract`, or a unit of `date_trunc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeField {
     /// A unit of this many microseconds, at most an hour.

@@ -1,7 +1,7 @@
 //! Argument and result types of the date and time functions.
 //!
-//! Each function here takes the types that a call has, and returns the types to which the arguments are cast and the type
-//! of the result; `None` if the call is invalid.
+//! Each type rule maps the argument types of a call to the coerced argument types and the result type. It returns `None`
+//! for an invalid call.
 
 use arrow::datatypes::DataType::{self, Boolean, Date32, Duration, Float64, Int64, Interval, Null, Timestamp, Utf8};
 use arrow::datatypes::{IntervalUnit, TimeUnit};

@@ -14,8 +14,8 @@ use crate::engine::planning::sql_refusal::SqlRefusal;
 const FOR_UNPIVOT: &str = "use UNION ALL with one SELECT per column";
 const FOR_ARRAYS: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
 
-/// Sequences of tokens that the parser rejects or misreads, each with the feature and an alternative. `^` is the start
-/// of the statement, and `_` is any token.
+/// Token sequences that the parser rejects or misreads, each with the feature's name and an alternative. In a sequence,
+/// `^` matches the start of the statement and `_` matches any token.
 const PHRASES: [(&str, &str, &str); 15] = [
     ("MATCH_CONDITION (", "Snowflake's form of ASOF JOIN", "write a ASOF JOIN b ON a.k = b.k AND a.utc >= b.utc"),
     ("POSITIONAL JOIN", "POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
