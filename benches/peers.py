@@ -2,7 +2,7 @@
 """Overlay beside the engines that one would take instead, on the same files in the same run.
 
     python3 -m pip install -r benches/requirements.txt
-    cargo build --profile dist
+    cargo build --profile dist --workspace
     python3 benches/peers.py datasets/2020-fire --overlay target/dist/overlay --rounds 7
 
 How it is made fair:
@@ -12,7 +12,7 @@ How it is made fair:
   a machine that slows down slows down everybody. Round 0 warms up and is not counted.
 - An engine's time counts only if its answer equals that of DuckDB on the same round: rows, and for rows that are handed
   out also the sum of the concentrations in tenths.
-- Ours is `overlay bench engine`, a new process each round; what it measures is said in its source, src/cli/bench/.
+- Ours is `overlay-devbench engine`, a new process each round; what it measures is said in its source, crates/devbench/.
 
 Printed: medians in milliseconds, the spread (least to greatest), and ratio = best peer / ours.
 """
@@ -300,7 +300,8 @@ class Times:
 
 
 def ours(binary, dataset, question, point, statements, literal):
-    command = [binary, "bench", "engine", "--dataset", dataset, "--json"]
+    program = pathlib.Path(binary)
+    command = [os.fspath(program.with_stem("overlay-devbench").absolute()), "engine", "--dataset", dataset, "--json"]
     command += ["--range", ",".join(map(str, question)), "--point", ",".join(point)]
     command += [f"--literal={literal}"] + ["--sql=" + statement for statement in statements.values()]
     environment = {**os.environ, "RAYON_NUM_THREADS": str(THREADS)}
@@ -334,7 +335,7 @@ def main():
     global THREADS
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dataset")
-    parser.add_argument("--overlay", default="target/dist/overlay", help="our program (default: %(default)s)")
+    parser.add_argument("--overlay", default="target/dist/overlay", help="the overlay program; overlay-devbench must be in the same directory (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--threads", type=int, default=2)

@@ -171,12 +171,12 @@
 //! | missing data | `engine/exchange/coverage.rs` for partitions that nobody could send (a gap), `leader/left_out.rs` for days that no team has |
 //! | SQL written out | `engine/planning/sql/mod.rs` lists its files by their step: on the parsed statement, on the plan, on how that is carried out |
 //! | connections that harm | `transport/listener.rs` wants their first words in time, `connection_limiter.rs` says how many there are, `request_bodies.rs` and `unread_answers.rs` what they hold, `bounds.rs` which numbers they may send |
-//! | measuring | `cli/bench` has the commands and their loads, package `bench` their figures and arrivals, `benches/` what `cargo bench` runs |
+//! | measuring | `cli/bench` has the load generator, `crates/devbench` the developer benchmarks, package `bench` their figures and arrivals, `benches/` what `cargo bench` runs |
 //! | threads | `node/threads.rs` for scans, `node/sql_threads.rs` for SQL; whose turn it is: `scheduling/cpu_scheduler` |
 //! | air quality | ingest's `air_quality.rs` has the rules, by which data are generated too; `engine/functions/air_quality.rs` gives them columns, `nowcast.rs` windows |
 //! | forms of rows | `columnar/text`, `columnar/parquet_rows.rs` and `growing_dictionaries.rs` write them; `cli/output/form.rs` decides by a file's name, `front/http/rows.rs` by what was asked |
 //! | broken on purpose | `cli/lessons.rs` are the commands, `node/lessons.rs` what they leave for nodes to read, `transport/disturbed.rs` connections that are cut or slow |
-//! | output for people | [`cli`]; `overlay-ingest` prints its own receipt from ingest's `receipt.rs`; a fairness bench without nodes is `cli/bench/fairness/simulated.rs` |
+//! | output for people | [`cli`]; `overlay-ingest` prints its own receipt from ingest's `receipt.rs` |
 //!
 //! # What always holds
 //!

@@ -81,39 +81,10 @@ pub fn figures<'a>(records: impl Iterator<Item = &'a Record>) -> Figures {
     }
 }
 
-/// Jain's index: 1 if all are equal, 1/n if one has everything. 1 of nothing, and of none but zeros.
-pub fn jain(shares: &[f64]) -> f64 {
-    let sum: f64 = shares.iter().sum();
-    let squares: f64 = shares.iter().map(|share| share * share).sum();
-    if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) }
-}
-
-/// The least by the greatest; 1 of nothing, and of none but zeros.
-pub fn min_max(shares: &[f64]) -> f64 {
-    let most = shares.iter().copied().fold(0.0, f64::max);
-    let least = shares.iter().copied().fold(f64::INFINITY, f64::min);
-    if most == 0.0 { 1.0 } else { least / most }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::record::tests::ended;
-
-    #[test]
-    fn shares_are_compared() {
-        let close = |a: f64, b: f64| assert!((a - b).abs() < 1e-12, "{a} is not {b}");
-        close(jain(&[3.0, 3.0, 3.0]), 1.0);
-        close(jain(&[1.0, 0.0, 0.0, 0.0]), 0.25);
-        close(jain(&[1.0, 2.0]), 0.9);
-        close(jain(&[]), 1.0);
-        close(jain(&[0.0, 0.0]), 1.0);
-        close(min_max(&[0.5, 1.0, 2.0]), 0.25);
-        close(min_max(&[0.0, 1.0]), 0.0);
-        close(min_max(&[4.0]), 1.0);
-        close(min_max(&[]), 1.0);
-        close(min_max(&[0.0]), 1.0);
-    }
 
     #[test]
     fn a_run_is_summed_up_without_its_warm_up() {

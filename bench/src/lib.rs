@@ -2,10 +2,8 @@
 //!
 //! - [`schedule`] says when which request is due, before anything is sent.
 //! - [`record`] is a request as it was measured, and a file of them; [`board`] what is known while a run goes on.
-//! - [`latency`] and [`figures`] sum records up: percentiles, throughput, Jain's index; [`breakdown`] does so by team
+//! - [`latency`] and [`figures`] sum records up: percentiles and throughput; [`breakdown`] does so by team
 //!   and query.
-//! - [`shares`] compares what teams received with max-min fairness, [`measures`] and [`goals`] say what the scenarios
-//!   of `overlay bench fairness` come to.
 //!
 //! Nothing here sends, waits or reads a clock: `overlay bench` does, and a file of its records gives every figure
 //! again.
@@ -13,9 +11,6 @@
 pub mod board;
 pub mod breakdown;
 pub mod figures;
-pub mod goals;
 pub mod latency;
-pub mod measures;
 pub mod record;
 pub mod schedule;
-pub mod shares;

@@ -121,14 +121,13 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Put a load on the Leader and measure it: latency, throughput, refusals; `fairness` and `compare` below
+    /// Put a load on the Leader and measure it: latency, throughput, refusals
     ///
     /// Examples:
     ///   overlay bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
     ///   overlay bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
     ///   overlay bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
     ///   overlay bench compare logs/bench-1.json logs/bench-2.json
-    ///   overlay bench fairness
     ///
     /// Every answer is read to its last chunk, and its rows are counted. Exit 1 if an answer was wrong or failed;
     /// refusals are counted apart. Ctrl-C ends it with a report of what was sent until then.

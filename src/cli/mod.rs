@@ -36,6 +36,7 @@ mod place;
 mod query;
 mod spawn;
 mod status;
+pub mod support;
 mod system_test;
 mod table;
 mod target;

@@ -241,19 +241,6 @@ fn group_limits(groups: &str) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-/// The processor time that the threads of a process have taken which run now, to the microsecond, where the system
-/// tells: on Linux. For what takes less than [`cpu_time`] can see.
-pub fn threads_cpu_time(pid: u32) -> Option<Duration> {
-    let of_thread = |thread: io::Result<std::fs::DirEntry>| -> Option<u64> {
-        let told = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-        told.split_whitespace().next()?.parse().ok()
-    };
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-    // One that ended since it was listed tells nothing any more.
-    let nanoseconds: Vec<u64> = threads.filter_map(of_thread).collect();
-    (!nanoseconds.is_empty()).then(|| Duration::from_nanos(nanoseconds.iter().sum()))
-}
-
 /// The processor time that a process has taken, all its threads together, where the system tells: on Linux, in steps
 /// of 10 ms.
 pub fn cpu_time(pid: u32) -> Option<Duration> {

@@ -11,7 +11,6 @@
 //!   [`cluster_key`] and the browser checks of `cross_site`.
 //! - [`peer`] talks to a neighbour and implements [`crate::engine::exchange::scan_relay::RemoteScan`]; [`leader`] talks
 //!   to a Leader, [`datasets`] has the calls about those that are added, [`members`] those of nodes that join.
-//! - [`foreign_calls`] are what a bench sends to services that no client of ours speaks.
 //! - `codec` puts messages into buffers, `chunk_batch` the one that carries rows without another copy of them.
 //! - the `convert_*` modules turn our words into messages and back; nothing from the wire is trusted, and `bounds` says
 //!   what its numbers can be.
@@ -37,7 +36,6 @@ mod cross_site;
 pub mod datagrams;
 pub mod datasets;
 pub mod disturbed;
-pub mod foreign_calls;
 pub mod leader;
 pub mod listener;
 pub mod members;
@@ -68,9 +66,9 @@ pub const CLIENT_MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 10;
 
 /// Flow-control window of one stream. A half-read stream may hold this much and no more.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// Flow-control window of a connection: that of all its streams together, so that half-read ones stall nobody.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
+pub const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
 /// A frame carries up to this much: a message of a megabyte in the customary 16 KiB is many hand-overs. Larger frames
 /// would let small calls on the same connection wait longer behind one.
 pub(crate) const FRAME_BYTES_MAX: u32 = 256 << 10;

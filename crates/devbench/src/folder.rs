@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::cli::error::{CliError, Exit};
-use crate::node::os;
+use overlay::cli::{CliError, Exit};
+use overlay::node::os;
 
 const PREFIX: &str = "overlay-bench-";
 /// The reader of an earlier run has looked by now.

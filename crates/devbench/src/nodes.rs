@@ -1,23 +1,22 @@
-//! The nodes of a bench: child processes of this program on loopback, on ports that the system picks.
+//! Starts the nodes of a benchmark as `overlay node` processes on loopback, with ports chosen by the operating system.
 //!
 //! What they are configured with is each bench's own decision; which processes there are is said here, once, as the
 //! shipped configurations have them.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use overlay::cli::support;
+use overlay::cli::support::machine;
+use overlay::cli::support::wait_until_ready;
+use overlay::cli::support::{Lifetime, tie};
+use overlay::cli::{CliError, Exit};
+use overlay::client::Client;
+use overlay::config::Config;
+use overlay::node::{THREADS_VARIABLE, dial_address, os};
 use serde_json::{Value, json};
-
-use super::load::machine;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::spawn::{Lifetime, tie};
-use crate::cli::status::wait_until_ready;
-use crate::cli::target;
-use crate::client::Client;
-use crate::config::Config;
-use crate::node::{THREADS_VARIABLE, dial_address, os};
 
 /// How long the nodes may take until every partition is held.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -46,6 +45,34 @@ fn process(id: &str, role: &str, team: &str, neighbors: &[&str]) -> Value {
     json!({ "id": id, "role": role, "team": team, "host": "127.0.0.1", "port": 0, "neighbors": neighbors })
 }
 
+/// Returns the path of the `overlay` program in the directory of this executable.
+///
+/// `PATH` is not searched, because it could find a build of another version or profile.
+pub fn overlay_program() -> Result<PathBuf, CliError> {
+    let executable = std::env::current_exe()
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot determine the path of overlay-devbench", &error))?;
+    let program = executable.with_file_name(format!("overlay{}", std::env::consts::EXE_SUFFIX));
+    if !program.is_file() {
+        return Err(CliError::new(Exit::FAILED, format!("cannot find the overlay program at {}", program.display()))
+            .hint("build both programs with the same profile, for example `cargo build --release --workspace`"));
+    }
+    Ok(program)
+}
+
+/// Returns the CPU time of the live threads of a process, or `None` on systems other than Linux.
+///
+/// Unlike [`os::cpu_time`], which advances in steps of 10 ms, this is precise enough for a single query.
+pub fn threads_cpu_time(pid: u32) -> Option<Duration> {
+    let of_thread = |thread: std::io::Result<fs::DirEntry>| -> Option<u64> {
+        let schedstat = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+        schedstat.split_whitespace().next()?.parse().ok()
+    };
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
+    // A thread may exit between the listing and the read.
+    let nanoseconds: Vec<u64> = threads.filter_map(of_thread).collect();
+    (!nanoseconds.is_empty()).then(|| Duration::from_nanos(nanoseconds.iter().sum()))
+}
+
 /// Processes that end with this value.
 pub struct Nodes {
     children: Vec<Child>,
@@ -66,7 +93,7 @@ impl Nodes {
         fs::create_dir_all(folder).map_err(|error| failed(&error))?;
         let file = folder.join("cluster.json");
         fs::write(&file, &text).map_err(|error| failed(&error))?;
-        let program = std::env::current_exe().map_err(|error| failed(&error))?;
+        let program = overlay_program()?;
         let threads = (machine::cores() / config.processes.len()).max(1).to_string();
         let mut nodes =
             Nodes { children: Vec::new(), leader: String::new(), clients: Vec::new(), config: config.clone() };
@@ -102,7 +129,7 @@ impl Nodes {
 
     /// A new client of the Leader, connected as `overlay query` would be. To be called within its runtime.
     pub fn client(&self) -> Client {
-        Client::over(target::connector(&self.config), &self.leader)
+        Client::over(support::connector(&self.config), &self.leader)
     }
 
     /// The process ids.
@@ -117,7 +144,7 @@ impl Nodes {
 
     /// Processor time of all together, where the system tells.
     pub fn threads_cpu_time(&self) -> Option<Duration> {
-        self.pids().into_iter().map(os::threads_cpu_time).sum()
+        self.pids().into_iter().map(threads_cpu_time).sum()
     }
 
     fn has_lost_one(&mut self) -> bool {

@@ -38,7 +38,7 @@ use crate::transport::CLIENT_MESSAGE_BYTES_MAX;
 const BATCH_BYTES: usize = 2 << 20;
 
 /// What a byte is billed as, of one that goes over HTTP. Drivers take no frames of more than 16 KiB, and the thread that sends
-/// needs a third more for those (`overlay bench fairness --only protocols` shows what teams get by it).
+/// needs a third more for those (`overlay-devbench fairness --only protocols` shows what teams get by it).
 const BILLED_PERCENT: usize = 133;
 
 /// By which a client reads the rows of a query, or a part of them.

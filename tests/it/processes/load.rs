@@ -102,10 +102,14 @@ fn a_load_that_makes_no_sense_is_refused_before_it_begins() {
     place.check(&["bench", "--rate", "2000000"], 2, &["more than 1,000,000 requests"]);
     place.check(&["bench", "--query", "PM2.5 35 5", "--leader", "127.0.0.1:1"], 2, &["the range is empty"]);
     place.check(&["bench", "--leader", "127.0.0.1:1"], 4, &["no node can be reached"]);
-    place.check(&["bench", "fairness", "--strategy", "fairest"], 2, &["fairest", "strict"]);
-    place.check(&["bench", "fairness", "--from", "none.csv"], 2, &["none.csv cannot be read"]);
-    std::fs::write(place.path("raw.csv"), "a,b\n1,2\n").unwrap();
-    place.check(&["bench", "fairness", "--from", "raw.csv"], 2, &["raw.csv: line 1"]);
+}
+
+#[test]
+fn developer_benchmarks_point_to_overlay_devbench() {
+    let place = Place::new("embedded.json");
+    place.check(&["bench", "engine", "--dataset", "data", "--json"], 2, &["`overlay-devbench engine`"]);
+    place.check(&["bench", "host", "--help"], 2, &["`overlay-devbench host`"]);
+    place.check(&["bench", "fairness"], 2, &["`overlay-devbench fairness`"]);
 }
 
 #[test]
@@ -142,36 +146,4 @@ fn a_refused_query_comes_back_while_it_has_time() {
     let ended = patient.end();
     ended.check(0, &["1 row in"]);
     assert_eq!(ended.text().lines().count(), 2, "{ended}");
-}
-
-/// What first come, first served misses by far on any machine. Ours is not judged here: that takes a quiet machine and
-/// the release profile.
-const MISSED_BY_FIFO: [(&str, &str, f64); 2] = [("equal_10x", "jain_1s", 0.98), ("equal_10x", "min_max_share", 0.95)];
-
-/// The figures can be had again from every request, and they tell a fair node from one that serves who came first.
-#[test]
-#[ignore = "measures for a minute on all cores"]
-fn fairness_is_measured_and_can_be_computed_again_from_every_request() {
-    let place = Place::new("embedded.json");
-    let smaller = ["--quick", "--sites", "100"];
-    let measure = [&["bench", "fairness", "--json", "--raw", "raw.csv"], &smaller[..]].concat();
-    let measured = place.check(&measure, 0, &[]);
-    let again = place.check(&["bench", "fairness", "--json", "--from", "raw.csv"], 0, &[]);
-    let [mut measured, again]: [Value; 2] = [measured, again].map(|text| serde_json::from_str(&text).unwrap());
-    // No request tells of memory.
-    for part in [&["slow_reader"][..], &["fifo", "slow_reader"]] {
-        let object = part.iter().fold(&mut measured, |value, key| &mut value[key]).as_object_mut().unwrap();
-        assert!(object.remove("rss_bytes_max").is_some() && object.remove("rss_bytes_budget").is_some());
-    }
-    for scenario in
-        ["equal_10x", "equal_100x", "weights", "overload", "slow_reader", "costly_sql", "conservation", "cancel"]
-    {
-        assert!(measured[scenario].is_object(), "{scenario} was not measured");
-        assert_eq!(measured[scenario], again[scenario], "{scenario}");
-        assert_eq!(measured["fifo"][scenario], again["fifo"][scenario], "{scenario} first come first served");
-    }
-    for (scenario, key, bound) in MISSED_BY_FIFO {
-        let [ours, fifo] = [&again, &again["fifo"]].map(|column| column[scenario][key].as_f64().unwrap());
-        assert!(fifo < bound && fifo < ours, "{scenario} {key}: {fifo} first come first served, {ours} by shares");
-    }
 }

@@ -4,7 +4,6 @@
 mod adding;
 mod answers;
 mod appends;
-mod bench;
 mod caches;
 mod crowded;
 mod demo;

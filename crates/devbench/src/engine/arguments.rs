@@ -1,10 +1,9 @@
-//! What can be typed after `overlay bench engine`.
+//! What can be typed after `overlay-devbench engine`.
 
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::api::request::RangeFilter;
+use overlay::api::request::RangeFilter;
 
 #[derive(Debug, Args)]
 pub struct BenchEngineArgs {

@@ -7,18 +7,19 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use overlay::cli::{CliError, Exit};
+use overlay::engine::scan::cache_count::count_in_cache;
+
 use super::arguments::{BenchRange, ColdCountArgs};
 use super::ingest::{data_error, millis};
 use super::report::WorkloadFigures;
-use crate::cli::error::{CliError, Exit};
-use crate::engine::scan::cache_count::count_in_cache;
 
 /// Starts the child and takes over what it measured.
 pub fn count(cache: &Path, range: &BenchRange) -> Result<WorkloadFigures, CliError> {
     let failed = |error: &std::io::Error| CliError::caused(Exit::FAILED, "the process of cold_count", error);
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
     let mut command = Command::new(program);
-    command.args(["bench", "cold-count", "--cache"]).arg(cache).arg("--range").arg(range.to_string());
+    command.args(["cold-count", "--cache"]).arg(cache).arg("--range").arg(range.to_string());
     let output = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().map_err(|error| failed(&error))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let mut words = text.split_whitespace();

@@ -4,8 +4,8 @@ use overlay_ingest::Date;
 use serde_json::{Value, json};
 
 use super::ingest::Days;
-use crate::cli::bench::folder::Folder;
-use crate::cli::bench::nodes;
+use crate::folder::Folder;
+use crate::nodes;
 
 /// Which nodes there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! `overlay bench host`: what Unix sockets and the host's cache gain, each beside the same without it.
+//! `overlay-devbench host`: what Unix sockets and the host's cache gain, each beside the same without it.
 //!
 //! Three overlays of six processes run side by side and are asked in turn, so that a machine that slows down slows down
 //! all. Each round asks for another range, and every answer is compared with the one that came over TCP.
@@ -9,6 +9,12 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use clap::Args;
 use futures::future::try_join_all;
+use overlay::api::request::{Ask, QuerySpec};
+use overlay::cli::support;
+use overlay::cli::support::{TextTable, bytes, grouped};
+use overlay::cli::{CliError, Exit};
+use overlay::client::Client;
+use overlay::node::host_cache;
 use overlay_host::CacheReader;
 use serde_json::{Value, json};
 
@@ -16,14 +22,8 @@ use super::arguments::BenchRange;
 use super::configuration::{EngineNodes, configuration};
 use super::ingest::{self, Days, millis, tenths};
 use super::remote::fetch;
-use crate::api::request::{Ask, QuerySpec};
-use crate::cli::bench::folder::Folder;
-use crate::cli::bench::nodes::Nodes;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::table::{TextTable, bytes, grouped};
-use crate::cli::target;
-use crate::client::Client;
-use crate::node::host_cache;
+use crate::folder::Folder;
+use crate::nodes::Nodes;
 
 /// Small enough for the load to evict all the time.
 const CACHE_BYTES: u64 = 64 << 20;
@@ -70,7 +70,7 @@ pub fn run(arguments: &BenchHostArgs) -> Result<Exit, CliError> {
         text[key] = value;
         Nodes::start(&text, &folder.path().join(name)).await
     };
-    target::runtime()?.block_on(async {
+    support::runtime()?.block_on(async {
         let tcp = start("tcp", "unix_sockets", json!(false)).await?;
         let sockets = start("sockets", "unix_sockets", json!(true)).await?;
         let cached = start("cached", "host_cache", json!({ "bytes_max": CACHE_BYTES })).await?;

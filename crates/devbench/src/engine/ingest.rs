@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Float64Type;
+use overlay::cli::{CliError, Exit};
+use overlay::engine::storage::store::{HeldPartition, Store};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Dataset, Date, DateRange, parse_date, progress};
 use rayon::prelude::*;
 
 use super::report::WorkloadFigures;
-use crate::cli::error::{CliError, Exit};
-use crate::engine::storage::store::{HeldPartition, Store};
 
 /// The data set of a run.
 pub struct Days {

@@ -1,16 +1,18 @@
 //! Resident bytes per row: what the operating system counts for a node that holds the data set, less what it counts
 //! for the same node without data, by the rows held. `None` where the system does not tell.
 
+use std::time::Duration;
+
+use overlay::api::status::NodeStatus;
+use overlay::cli::CliError;
+use overlay::cli::support;
+use overlay::client::Client;
+use overlay::node::os;
+
 use super::configuration::{EngineNodes, configuration};
 use super::ingest::Days;
-use crate::api::status::NodeStatus;
-use crate::cli::bench::folder::Folder;
-use crate::cli::bench::nodes::Nodes;
-use crate::cli::error::CliError;
-use crate::cli::target;
-use crate::client::Client;
-use crate::node::os;
-use std::time::Duration;
+use crate::folder::Folder;
+use crate::nodes::Nodes;
 
 /// Starts both nodes, one after the other, and compares.
 pub fn bytes_per_row(days: &Days, folder: &Folder) -> Result<Option<f64>, CliError> {
@@ -21,7 +23,7 @@ pub fn bytes_per_row(days: &Days, folder: &Folder) -> Result<Option<f64>, CliErr
 
 /// Resident bytes and rows of a node that is ready.
 fn look(days: &Days, folder: &Folder, holds_data: bool) -> Result<Option<(u64, u64)>, CliError> {
-    let runtime = target::runtime()?;
+    let runtime = support::runtime()?;
     runtime.block_on(async {
         let nodes =
             Nodes::start(&configuration(days, folder, EngineNodes::Alone { holds_data }), folder.path()).await?;

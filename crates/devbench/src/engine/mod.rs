@@ -1,4 +1,4 @@
-//! `overlay bench engine`: measures this program on this machine.
+//! `overlay-devbench engine`: measures this program on this machine.
 //!
 //! It runs each workload once, on the data set, range, point and statements that it is given, and tells milliseconds
 //! and what was answered, so that a script can check the answers and put other engines beside it (see
@@ -18,9 +18,10 @@ mod remote;
 mod report;
 mod warm;
 
+use overlay::cli::{CliError, Exit};
+use overlay::config::Config;
+
 use super::folder::Folder;
-use crate::cli::error::{CliError, Exit};
-use crate::config::Config;
 use configuration::{EngineNodes, configuration};
 use ingest::Days;
 use report::EngineReport;

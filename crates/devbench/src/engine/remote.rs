@@ -8,6 +8,15 @@
 use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
+use overlay::api::request::Ask;
+use overlay::api::request::QuerySpec;
+use overlay::api::request::RangeFilter;
+use overlay::cli::support;
+use overlay::cli::support::cells;
+use overlay::cli::{CliError, Exit};
+use overlay::client::Client;
+use overlay::config::Config;
+use overlay::node::local::LocalOverlay;
 use tokio::runtime::Runtime;
 
 use super::arguments::BenchPoint;
@@ -15,18 +24,8 @@ use super::configuration::{EngineNodes, configuration};
 use super::ingest::{Days, millis, tenths};
 use super::report::WorkloadFigures;
 use super::warm::{others, statements};
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
-use crate::api::request::RangeFilter;
-use crate::cli::bench::folder::Folder;
-use crate::cli::bench::nodes::Nodes;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::output::cells;
-use crate::cli::target;
-use crate::client::Client;
-use crate::config::Config;
-use crate::node::local::LocalOverlay;
-use crate::node::os;
+use crate::folder::Folder;
+use crate::nodes::{Nodes, threads_cpu_time};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -39,7 +38,7 @@ pub struct Remote {
 
 impl Remote {
     pub fn start(days: &Days, folder: &Folder) -> Result<Remote, CliError> {
-        let runtime = target::runtime()?;
+        let runtime = support::runtime()?;
         let configuration = configuration(days, folder, EngineNodes::OneHost);
         let nodes = runtime.block_on(Nodes::start(&configuration, folder.path()))?;
         // It connects on the runtime that it is made in.
@@ -82,7 +81,7 @@ impl Remote {
 
     /// What asking took, in time and on the cores, and what came.
     fn measure(&self, ask: Ask) -> Result<(WorkloadFigures, Vec<RecordBatch>), CliError> {
-        let cpu = || (self.nodes.threads_cpu_time(), os::threads_cpu_time(std::process::id()));
+        let cpu = || (self.nodes.threads_cpu_time(), threads_cpu_time(std::process::id()));
         let (nodes_before, client_before) = cpu();
         let start = Instant::now();
         let batches = self.ask(ask)?;
@@ -137,7 +136,7 @@ pub fn some_point(config: &Config) -> Result<BenchPoint, CliError> {
         found = found.take().or(batch);
         Ok(())
     });
-    target::runtime()?.block_on(answered).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
+    support::runtime()?.block_on(answered).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
     let none = || CliError::new(Exit::FAILED, "the data set has no row");
     let batch = found.filter(|batch| batch.num_rows() > 0).ok_or_else(none)?;
     let shown = |error| CliError::caused(Exit::FAILED, "a point cannot be named", &error);

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use overlay::cli::support::{TextTable, grouped};
+use overlay::cli::{CliError, Exit};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::arguments::BenchEngineArgs;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::table::{TextTable, grouped};
 
 /// Every workload, in the order in which they run.
 pub const WORKLOADS: [&str; 11] = [

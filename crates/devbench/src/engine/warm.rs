@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
+use overlay::api::failure::Failure;
+use overlay::api::request::Ask;
+use overlay::api::request::RangeFilter;
+use overlay::cli::support;
+use overlay::cli::{CliError, Exit};
+use overlay::config::Config;
+use overlay::engine::message::ScanPath;
+use overlay::engine::planning::plan_cache::RowSelection;
+use overlay::node::local::{LocalOverlay, Way};
 use tokio::runtime::Runtime;
 
 use super::ingest::{millis, tenths};
 use super::report::WorkloadFigures;
-use crate::api::failure::Failure;
-use crate::api::request::Ask;
-use crate::api::request::RangeFilter;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::target;
-use crate::config::Config;
-use crate::engine::message::ScanPath;
-use crate::engine::planning::plan_cache::RowSelection;
-use crate::node::local::{LocalOverlay, Way};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -34,7 +34,7 @@ pub struct WarmData {
 impl WarmData {
     pub fn open(config: &Config) -> Result<WarmData, CliError> {
         let local = LocalOverlay::open(config).map_err(|error| CliError::of(Exit::FAILED, &error))?;
-        Ok(WarmData { local, table: config.dataset().table.clone(), runtime: target::computing_runtime()? })
+        Ok(WarmData { local, table: config.dataset().table.clone(), runtime: support::computing_runtime()? })
     }
 
     /// SQL to a number; without `index`, every zone that its zone map does not rule out is scanned.

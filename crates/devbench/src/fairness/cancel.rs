@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures::future::join_all;
-use overlay_bench::measures::MODEST;
+use overlay::api::metrics::Metrics;
+use overlay::api::query_id::QueryId;
+use overlay::cli::support::request::Manner;
+use overlay::client::Client;
+use overlay::columnar::encoding;
+use overlay::routing::Team;
 use overlay_bench::record::{Record, Status};
 use overlay_ingest::lengths::in_32_bits;
 
+use super::measures::MODEST;
 use super::scenarios::Scenarios;
-use crate::api::metrics::Metrics;
-use crate::api::query_id::QueryId;
-use crate::cli::bench::load::request::Manner;
-use crate::cli::bench::nodes::Nodes;
-use crate::client::Client;
-use crate::columnar::encoding;
-use crate::routing::Team;
+use crate::nodes::Nodes;
 
 /// Longer than this nothing is waited for.
 const FREED_MAX: Duration = Duration::from_secs(3);
@@ -77,7 +77,7 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Dur
 }
 
 /// Reads the answers, as their clients would, until the moment comes.
-async fn read_for(answers: &mut [crate::client::Answer], moment: Duration) {
+async fn read_for(answers: &mut [overlay::client::Answer], moment: Duration) {
     let reading = join_all(answers.iter_mut().map(async |answer| while let Some(Ok(_)) = answer.count_next().await {}));
     // Those that ended before are part of it: their results are freed as well.
     let _ = tokio::time::timeout(moment, reading).await;

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use overlay_bench::measures::{GREEDY, MODEST, WEIGHTED};
+use overlay::cli::{CliError, Exit};
+use overlay::scheduling::fairness;
 use serde_json::{Value, json};
 
 use super::data::GeneratedData;
-use crate::cli::bench::nodes;
-use crate::cli::error::{CliError, Exit};
-use crate::scheduling::fairness;
+use super::measures::{GREEDY, MODEST, WEIGHTED};
+use crate::nodes;
 
 /// Which nodes there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

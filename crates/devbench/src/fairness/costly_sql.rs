@@ -4,15 +4,15 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use overlay_bench::measures::GREEDY;
+use overlay::cli::support::request::{Manner, send};
+use overlay::client::Client;
+use overlay::columnar::encoding;
+use overlay::routing::Team;
 use overlay_bench::record::Status;
 
 use super::data::costly;
-use crate::cli::bench::load::request::{Manner, send};
-use crate::cli::bench::nodes::Nodes;
-use crate::client::Client;
-use crate::columnar::encoding;
-use crate::routing::Team;
+use super::measures::GREEDY;
+use crate::nodes::Nodes;
 
 /// Statements under way at any time: more than a node has threads for SQL.
 const AT_ONCE: usize = 8;

@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use overlay_bench::measures::{GROUPING, SCAN, SMALL};
+use overlay::api::request::Ask;
+use overlay::api::request::RangeFilter;
+use overlay::cli::support::request::MixQuery;
+use overlay::cli::{CliError, Exit};
+use overlay::time_zone::TimeZone;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, DateRange, Layout};
 
-use crate::api::request::Ask;
-use crate::api::request::RangeFilter;
-use crate::cli::bench::folder::Folder;
-use crate::cli::bench::load::request::MixQuery;
-use crate::cli::error::{CliError, Exit};
-use crate::time_zone::TimeZone;
+use super::measures::{GROUPING, SCAN, SMALL};
+use crate::folder::Folder;
 
 /// The first day and the number of days: those of the shipped configurations.
 const FIRST_DAY: &str = "20200810";

@@ -2,14 +2,18 @@
 
 use std::io;
 
+use arrow_flight::FlightDescriptor;
+use arrow_flight::flight_service_client::FlightServiceClient;
+use arrow_flight::sql::{Any, CommandStatementQuery, ProstMessageExt, TicketStatementQuery};
+use overlay::api::query_id::QueryId;
+use overlay::transport::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use prost::Message;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
-
-use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
-use crate::api::query_id::QueryId;
 
 /// A connection for them.
 pub struct ForeignCalls(Channel);
@@ -24,14 +28,7 @@ impl ForeignCalls {
 
     /// Asks by Flight SQL in the name of a team, and reads the answer to its end. Gives its query and its bytes, of which
     /// nothing is decoded.
-    #[cfg(feature = "flight-sql")]
     pub async fn read_statement(&self, query: String, team: &'static str) -> io::Result<(QueryId, u64)> {
-        use arrow_flight::FlightDescriptor;
-        use arrow_flight::flight_service_client::FlightServiceClient;
-        use arrow_flight::sql::{Any, CommandStatementQuery, ProstMessageExt, TicketStatementQuery};
-        use prost::Message;
-        use tonic::metadata::MetadataValue;
-
         let mut flight = FlightServiceClient::new(self.0.clone());
         let command = CommandStatementQuery { query, transaction_id: None }.as_any().encode_to_vec();
         let mut request = Request::new(FlightDescriptor::new_cmd(command));
@@ -50,12 +47,6 @@ impl ForeignCalls {
             }
         }
         Ok((id.ok_or_else(|| io::Error::other("no ticket names a query"))?, bytes))
-    }
-
-    /// This build cannot.
-    #[cfg(not(feature = "flight-sql"))]
-    pub async fn read_statement(&self, _: String, _: &'static str) -> io::Result<(QueryId, u64)> {
-        std::future::ready(Err(io::ErrorKind::Unsupported.into())).await
     }
 
     /// Calls the method at this path with an empty message. Fails unless it is refused as the caller's fault.

@@ -1,8 +1,8 @@
 //! The goals as a table. One that is missed is printed like one that is met.
 
-use overlay_bench::goals::Goal;
+use overlay::cli::support::TextTable;
 
-use crate::cli::table::TextTable;
+use super::goals::Goal;
 
 /// The goals of each strategy side by side; those of the first decide which lines there are.
 pub fn table(columns: &[(&str, Vec<Goal>)]) -> String {
@@ -42,7 +42,7 @@ fn shown(key: &str, value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use overlay_bench::goals::StrategyFigures;
+    use crate::fairness::goals::StrategyFigures;
 
     use super::*;
 

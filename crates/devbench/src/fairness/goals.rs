@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::measures::{
+use super::measures::{
     Costs, Equal, Grouping, NoisyNeighbor, Overload, Protocol, ProtocolShares, Runs, Strangers, Weights,
 };
 

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use overlay_bench::latency::Latencies;
+use overlay_bench::record::{Record, Status};
 use serde::Serialize;
 
-use crate::latency::Latencies;
-use crate::record::{Record, Status};
-use crate::shares::{PerWindow, evenness, ideal, received};
+use super::shares::{PerWindow, evenness, ideal, received};
 
 /// The time of every request of a scenario but those of the overload.
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -442,7 +442,7 @@ fn recovery_s(run: &[&Record], overload_end_us: i64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::ended;
+    use crate::fairness::test_records::ended;
 
     fn of(run: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
         Record { run: run.into(), ..ended(MODEST, kind, due_ms, end_ms) }

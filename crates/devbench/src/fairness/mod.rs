@@ -1,10 +1,10 @@
-//! `overlay bench fairness`: the promises of the Leader's control, measured from outside, and first come first served
+//! `overlay-devbench fairness`: the promises of the Leader's control, measured from outside, and first come first served
 //! beside them.
 //!
 //! It decides which nodes are measured with which strategy, in which order, and prints what came of it. Each strategy
 //! gets fresh nodes on the same generated data and its own peak, which the loads are multiples of; where much depends on it
 //! the peak is measured again right before. What a scenario is,
-//! [`scenarios`] says; what a figure means, [`overlay_bench::measures`]; what is to be reached, [`overlay_bench::goals`].
+//! [`scenarios`] says; what a figure means, [`measures`]; what is to be reached, [`goals`].
 //!
 //! Nothing is hidden: a scenario that could not be run has no figure, one that missed its goal prints it, and the load
 //! generator's own part of the machine stands below the table, because it runs on the same cores.
@@ -13,13 +13,19 @@ mod cancel;
 mod configuration;
 mod costly_sql;
 mod data;
+mod foreign_calls;
 mod goal_table;
+mod goals;
+mod measures;
 mod protocols;
 mod scenarios;
+mod shares;
 #[cfg(test)]
 mod simulated;
 mod slow_reader;
 mod strangers;
+#[cfg(test)]
+mod test_records;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -27,28 +33,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use overlay::api::request::Ask;
+use overlay::cli::support::generator::{self, LoadRun};
+use overlay::cli::support::key_in;
+use overlay::cli::support::machine::{self, CpuMeter};
+use overlay::cli::support::request::{Manner, MixQuery, send};
+use overlay::cli::support::{about, rows_as_text};
+use overlay::cli::{CliError, Exit};
+use overlay::client::Client;
+use overlay::columnar::encoding;
+use overlay::node::os;
 use overlay_bench::board::Board;
-use overlay_bench::goals::{Memory, StrategyFigures};
-use overlay_bench::measures::{
-    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
-    Runs,
-};
 use overlay_bench::record::{self, Record};
 use serde_json::{Map, Value, json};
 
-use super::load::generator::{self, LoadRun};
-use super::load::machine::{self, CpuMeter};
-use super::load::request::{Manner, MixQuery, send};
-use super::load::{about, rows_as_text};
 use super::nodes::Nodes;
-use crate::api::request::Ask;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::own_folder;
-use crate::client::Client;
-use crate::columnar::encoding;
-use crate::node::os;
 use configuration::{FairnessNodes, configuration, strategy};
 use data::GeneratedData;
+use goals::{Memory, StrategyFigures};
+use measures::{
+    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
+    Runs,
+};
 use scenarios::{PhaseTimes, Scenarios};
 
 /// How the run with six processes is told from that with one.
@@ -307,7 +313,7 @@ async fn one(
             Err(why) => eprintln!("  there was no slow reader, so nothing was measured beside it: {why}"),
         }
     }
-    if is_wanted("strangers") && cfg!(feature = "http") {
+    if is_wanted("strangers") {
         records.extend(strangers::run(&nodes, &scenarios, costs).await);
     }
     if is_wanted("costly_sql") {
@@ -348,7 +354,7 @@ async fn conservation(
     strategy: &str,
     costs: Costs,
 ) -> Result<Vec<Record>, CliError> {
-    let leader = Client::new(&nodes.leader).with_key(own_folder::key_in(&nodes.config.state_dir));
+    let leader = Client::new(&nodes.leader).with_key(key_in(&nodes.config.state_dir));
     let mut records = Vec::new();
     let order = CONSERVATION.iter().map(|(name, which)| (Some(*name), *which)).chain([(None, Conserving::Ours)]);
     for (name, which) in order {

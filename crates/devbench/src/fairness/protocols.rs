@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use overlay_bench::measures::{GREEDY, MODEST, PROTOCOL_ROUNDS, Protocol};
+use overlay::api::query_id::QueryId;
+use overlay::client::Client;
 use overlay_bench::record::{Record, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::foreign_calls::ForeignCalls;
+use super::measures::{GREEDY, MODEST, PROTOCOL_ROUNDS, Protocol};
 use super::scenarios::Scenarios;
 use super::{play, settle};
-use crate::api::query_id::QueryId;
-use crate::cli::bench::nodes::Nodes;
-use crate::client::Client;
-use crate::transport::foreign_calls::ForeignCalls;
+use crate::nodes::Nodes;
 
 /// What the last piece of a body ends with, unless it was broken off.
 const BODY_END: &[u8] = b"\r\n0\r\n\r\n";

@@ -10,13 +10,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_bench::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};
+use overlay::cli::support::generator::{LoadRun, RequestSource};
+use overlay::cli::support::request::{Manner, MixQuery};
+use overlay::columnar::encoding;
+use overlay::routing::Team;
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 
-use crate::cli::bench::load::generator::{LoadRun, RequestSource};
-use crate::cli::bench::load::request::{Manner, MixQuery};
-use crate::columnar::encoding;
-use crate::routing::Team;
+use super::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};
 
 /// Small queries of the modest team, a second.
 const SMALL_RATE: f64 = 60.0;

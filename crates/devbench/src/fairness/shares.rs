@@ -13,8 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::figures::{jain, min_max};
-use crate::record::{Record, Status};
+use overlay_bench::record::{Record, Status};
 
 const STEPS_PER_WINDOW: usize = 1000;
 const WINDOW_US: f64 = 1e6;
@@ -141,14 +140,43 @@ pub fn evenness(received: &PerWindow, ideal: &PerWindow) -> Evenness {
     }
 }
 
+/// Jain's index: 1 if all are equal, 1/n if one has everything. 1 of nothing, and of none but zeros.
+fn jain(shares: &[f64]) -> f64 {
+    let sum: f64 = shares.iter().sum();
+    let squares: f64 = shares.iter().map(|share| share * share).sum();
+    if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) }
+}
+
+/// The least by the greatest; 1 of nothing, and of none but zeros.
+fn min_max(shares: &[f64]) -> f64 {
+    let most = shares.iter().copied().fold(0.0, f64::max);
+    let least = shares.iter().copied().fold(f64::INFINITY, f64::min);
+    if most == 0.0 { 1.0 } else { least / most }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::ended;
+    use crate::fairness::test_records::ended;
 
     fn close(found: &[f64], expected: &[f64]) {
         let same = found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-6);
         assert!(same, "{found:?} is not {expected:?}");
+    }
+
+    #[test]
+    fn shares_are_compared() {
+        let close = |a: f64, b: f64| assert!((a - b).abs() < 1e-12, "{a} is not {b}");
+        close(jain(&[3.0, 3.0, 3.0]), 1.0);
+        close(jain(&[1.0, 0.0, 0.0, 0.0]), 0.25);
+        close(jain(&[1.0, 2.0]), 0.9);
+        close(jain(&[]), 1.0);
+        close(jain(&[0.0, 0.0]), 1.0);
+        close(min_max(&[0.5, 1.0, 2.0]), 0.25);
+        close(min_max(&[0.0, 1.0]), 0.0);
+        close(min_max(&[4.0]), 1.0);
+        close(min_max(&[]), 1.0);
+        close(min_max(&[0.0]), 1.0);
     }
 
     #[test]

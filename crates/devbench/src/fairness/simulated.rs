@@ -5,15 +5,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_bench::goals::Goal;
-use overlay_bench::measures::{CONSERVATION, Conserving, Costs, PEAK_SCAN, SMALL, WEIGHTED};
+use overlay::cli::support::generator::LoadRun;
+use overlay::cli::support::request::MixQuery;
+use overlay::routing::Team;
 use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing};
 
-use crate::cli::bench::load::generator::LoadRun;
-use crate::cli::bench::load::request::MixQuery;
-use crate::routing::Team;
-
+use super::goals::Goal;
+use super::measures::{CONSERVATION, Conserving, Costs, PEAK_SCAN, SMALL, WEIGHTED};
 use super::scenarios::{PhaseTimes, Scenarios};
 use super::{FIFO, columns, data, outcomes_of};
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use overlay_bench::goals::Memory;
-use overlay_bench::measures::GREEDY;
+use overlay::cli::support::request::Manner;
+use overlay::client::Client;
+use overlay::columnar::encoding;
+use overlay::routing::Team;
 
 use super::data::giant;
-use crate::cli::bench::load::request::Manner;
-use crate::cli::bench::nodes::Nodes;
-use crate::client::Client;
-use crate::columnar::encoding;
-use crate::routing::Team;
+use super::goals::Memory;
+use super::measures::GREEDY;
+use crate::nodes::Nodes;
 
 /// One message of the answer at a time, then nothing for so long.
 const READ_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,17 +5,17 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use overlay_bench::measures::{Costs, GREEDY, STRANGERS, STRANGERS_WITHOUT};
+use overlay::node::os;
 use overlay_bench::record::Record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
+use super::foreign_calls::ForeignCalls;
+use super::measures::{Costs, GREEDY, STRANGERS, STRANGERS_WITHOUT};
 use super::scenarios::Scenarios;
 use super::{play, settle};
-use crate::cli::bench::nodes::Nodes;
-use crate::node::os;
-use crate::transport::foreign_calls::ForeignCalls;
+use crate::nodes::Nodes;
 
 const IDLE: usize = 1_000;
 /// Each holds what the system and HTTP buffer for it.

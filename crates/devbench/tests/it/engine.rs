@@ -1,30 +1,19 @@
-//! `overlay bench engine`: every workload answers as the CSV text says, and nothing is left behind.
+//! Tests `overlay-devbench engine` against results computed from the CSV files.
 
 use std::fs;
-use std::path::PathBuf;
 
 use serde_json::Value;
 
 use crate::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, concentration, tenths};
-use crate::program::Place;
+use crate::{PROGRAM, Sandbox};
 
 /// The workloads that answer with the rows of the range.
 const OF_THE_RANGE: [&str; 5] = ["cold_count", "warm_count", "warm_count_scan", "warm_rows", "remote_rows"];
 
-/// Runs the bench with a folder for temporary files of its own; gives stdout and what it left there.
-fn bench(place: &Place, arguments: &[&str]) -> (String, Vec<PathBuf>) {
-    let temporary = place.path("temporary");
-    fs::create_dir_all(&temporary).unwrap();
-    let ended = place.command(&[&["bench", "engine"], arguments].concat()).env("TMPDIR", &temporary).output().unwrap();
-    assert!(ended.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&ended.stderr));
-    let left = fs::read_dir(&temporary).unwrap().map(|entry| entry.unwrap().path()).collect();
-    (String::from_utf8(ended.stdout).unwrap(), left)
-}
-
 #[test]
-fn every_workload_answers_right() {
-    let place = Place::with_data("one_host.json");
-    let data_set = place.data_set();
+fn every_workload_returns_the_expected_rows() {
+    let sandbox = Sandbox::with_dataset();
+    let data_set = sandbox.path("dataset");
     let days = csv_text::days(&data_set).into_iter();
     let all: Vec<Vec<String>> = days.flat_map(|day| csv_text::rows_of_day(&data_set, &day)).collect();
     let within = |row: &&Vec<String>| {
@@ -38,9 +27,8 @@ fn every_workload_answers_right() {
     let points = all.iter().filter(same).count();
     let point = format!("{},{},{}", row[FULL_AQS_ID], row[PARAMETER], row[UTC].trim_end_matches('Z'));
 
-    let data_set = data_set.display().to_string();
-    let arguments = ["--dataset", &data_set, "--range", "OZONE,20,41.5", "--point", &point, "--json"];
-    let (text, left) = bench(&place, &arguments);
+    let arguments = ["engine", "--dataset", "dataset", "--range", "OZONE,20,41.5", "--point", &point, "--json"];
+    let text = sandbox.check(&arguments, 0, &[]);
     let said: Value = serde_json::from_str(&text).unwrap();
     let check = |name: &str, rows: usize, tenths: Option<i64>| {
         let answer = &said[name];
@@ -59,23 +47,34 @@ fn every_workload_answers_right() {
     let cache = said["csv_to_parquet"]["path"].as_str().unwrap();
     let files = fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().path());
     assert!(files.filter(|path| path.extension().is_some_and(|end| end == "parquet")).count() > 1);
+    let left = sandbox.leftovers();
     assert_eq!(left.len(), 1, "{left:?}");
     assert_eq!(fs::read_dir(&left[0]).unwrap().count(), 1, "nothing but the cache");
 }
 
 #[test]
-fn a_table_leaves_nothing_and_nonsense_is_refused() {
-    let place = Place::with_data("one_host.json");
-    let data_set = place.data_set().display().to_string();
-    let (table, left) = bench(&place, &["--dataset", &data_set, "--only", "warm_count,csv_to_parquet"]);
+fn table_output_leaves_no_temporary_files() {
+    let sandbox = Sandbox::with_dataset();
+    let table = sandbox.check(&["engine", "--dataset", "dataset", "--only", "warm_count,csv_to_parquet"], 0, &[]);
     assert!(table.contains("warm_count") && table.contains("csv_to_parquet") && !table.contains("remote"), "{table}");
-    assert!(left.is_empty(), "{left:?}");
-    for (arguments, words) in [
-        (&["--dataset", &data_set, "--range", "OZONE,5"][..], &["PARAMETER,MIN,MAX"][..]),
-        (&["--dataset", &data_set, "--range", "OZONE,5,x"], &["not a number"]),
-        (&["--dataset", &data_set, "--only", "hot_count"], &["hot_count", "warm_count"]),
-    ] {
-        place.check(&[&["bench", "engine"], arguments].concat(), 2, words);
-    }
-    place.check(&["bench", "engine", "--dataset", "nowhere"], 1, &["nowhere"]);
+    assert!(sandbox.leftovers().is_empty(), "{:?}", sandbox.leftovers());
+}
+
+#[test]
+fn rejects_invalid_arguments() {
+    let sandbox = Sandbox::default();
+    sandbox.check(&["engine", "--dataset", "dataset", "--range", "OZONE,5"], 2, &["PARAMETER,MIN,MAX"]);
+    sandbox.check(&["engine", "--dataset", "dataset", "--range", "OZONE,5,x"], 2, &["not a number"]);
+    sandbox.check(&["engine", "--dataset", "dataset", "--only", "hot_count"], 2, &["hot_count", "warm_count"]);
+    sandbox.check(&["engine", "--dataset", "nowhere"], 1, &["nowhere"]);
+}
+
+#[test]
+fn reports_a_missing_overlay_program() {
+    // A hard link avoids copying a large executable, and must be on the same file system.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let program = directory.path().join(format!("overlay-devbench{}", std::env::consts::EXE_SUFFIX));
+    fs::hard_link(PROGRAM, &program).unwrap();
+    let arguments = ["engine", "--dataset", "dataset", "--only", "remote_rows"];
+    Sandbox::with_dataset().check_program(&program, &arguments, 1, &["cannot find the overlay program", "cargo build"]);
 }

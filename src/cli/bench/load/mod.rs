@@ -8,11 +8,11 @@
 
 mod arguments;
 mod compare;
-pub(crate) mod generator;
+pub mod generator;
 mod live;
-pub(crate) mod machine;
+pub mod machine;
 mod report;
-pub(crate) mod request;
+pub mod request;
 
 use std::fs;
 use std::path::Path;
