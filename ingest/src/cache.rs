@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::counts::Counts;
 use crate::error::Error;
 use crate::manifest::{Manifest, PartitionEntry, other_layout_version, path_in};
 use crate::parquet_file::decode;
@@ -32,18 +31,6 @@ impl Cache {
 
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
-    }
-
-    /// How often each concentration occurs; `None` if it was not kept. Checked like a partition.
-    pub fn counts(&self) -> Result<Option<Counts>, Error> {
-        let Some(named) = &self.manifest.counts else { return Ok(None) };
-        let path = self.folder.join(&named.file);
-        let corrupt = |reason: String| Error::CorruptPartition { path: path.clone(), reason };
-        let file = fs::read(&path).map_err(Error::io("read", &path))?;
-        if file.len() as u64 != named.bytes || blake3::hash(&file).to_hex().as_str() != named.digest {
-            return Err(corrupt("its digest is not the one in the manifest".into()));
-        }
-        Counts::read(file).map(Some).ok_or_else(|| corrupt("it is not of the form of counts".into()))
     }
 
     /// Reads a partition's file and checks that its bytes are those that were committed; nothing is decoded.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{CountsFile, FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
 use crate::partition_id::PartitionId;
@@ -73,14 +73,6 @@ impl CacheWriter {
         let file = format!("_rejects-{}.jsonl", &digest[..16]);
         self.write(&file, bytes)?.finish()?;
         Ok(Some(RejectsFile { file, rows, bytes: bytes.len() as u64, digest }))
-    }
-
-    /// Writes the counts of all days as one file.
-    pub(crate) fn write_counts(&self, bytes: &[u8]) -> Result<CountsFile, Error> {
-        let digest = blake3::hash(bytes).to_hex().to_string();
-        let file = format!("_counts-{}.bin", &digest[..16]);
-        self.write(&file, bytes)?.finish()?;
-        Ok(CountsFile { file, bytes: bytes.len() as u64, digest })
     }
 
     /// The point of commit. Everything the manifest names was written and finished, now or in an earlier run.
@@ -171,6 +163,7 @@ fn is_ours(name: &str) -> bool {
     let partition = name.strip_suffix(".parquet").and_then(|name| name.split_once('.'));
     let beside = name.strip_prefix('_').unwrap_or(name);
     let rejects = beside.strip_prefix("rejects-").and_then(|name| name.strip_suffix(".jsonl"));
+    // Earlier releases wrote an index of counts.
     let counts = beside.strip_prefix("counts-").and_then(|name| name.strip_suffix(".bin"));
     left_manifest
         || partition.is_some_and(|(id, digest)| id.parse::<PartitionId>().is_ok() && is_digest(digest))

@@ -9,7 +9,7 @@
 //! 4. `day_files` reads the files of one day, [`partition`] names the result by what it was made from; `sorted` puts
 //!    the rows into one total order. `other_content` says what a file is that has no row at all.
 //! 5. `parquet_file` writes it and reads it back, [`partition_file`] in pieces; [`rejects`] keeps every row that was
-//!    not taken. [`counts`] keeps how often each concentration occurs.
+//!    not taken.
 //! 6. [`manifest`] is the one point of commit; [`run`] decides what must be redone; [`cache`] loads what was committed;
 //!    [`copies`] are caches of one day each. All that they change on disk, [`disk`] lets through.
 //!
@@ -25,7 +25,6 @@ pub mod cache;
 mod cache_writer;
 pub mod commented_json;
 pub mod copies;
-pub mod counts;
 mod csv;
 pub mod csv_tree;
 pub mod dataset;

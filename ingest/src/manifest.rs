@@ -56,9 +56,6 @@ pub struct Manifest {
     pub refused: Vec<SourceEntry>,
     /// The rejected rows of all partitions, if there are any.
     pub rejects: Option<RejectsFile>,
-    /// How often each concentration occurs; absent in caches that were made before it was kept.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub counts: Option<CountsFile>,
 }
 
 /// One partition and what it was made from.
@@ -108,16 +105,6 @@ pub struct RejectsFile {
     /// Its name in the cache's folder.
     pub file: String,
     pub rows: u64,
-    pub bytes: u64,
-    /// blake3 of the file, in hexadecimal.
-    pub digest: String,
-}
-
-/// The file of [`crate::counts`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct CountsFile {
-    /// Its name in the cache's folder.
-    pub file: String,
     pub bytes: u64,
     /// blake3 of the file, in hexadecimal.
     pub digest: String,
@@ -211,7 +198,6 @@ impl Manifest {
             partitions: Vec::new(),
             refused: Vec::new(),
             rejects: None,
-            counts: None,
         }
     }
 
@@ -265,7 +251,6 @@ impl Manifest {
             return Err("its partitions are not sorted by date, each once".into());
         }
         let files = self.partitions.iter().map(|entry| &entry.file).chain(self.rejects.iter().map(|file| &file.file));
-        let files = files.chain(self.counts.iter().map(|counts| &counts.file));
         for file in files {
             let plain = file.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
             if !plain || file.starts_with('.') || file.is_empty() {
@@ -323,7 +308,7 @@ impl Manifest {
     pub(crate) fn file_names(&self) -> BTreeSet<&str> {
         let partitions = self.partitions.iter().map(|entry| entry.file.as_str());
         let rejects = self.rejects.iter().map(|rejects| rejects.file.as_str());
-        partitions.chain(rejects).chain(self.counts.iter().map(|counts| counts.file.as_str())).collect()
+        partitions.chain(rejects).collect()
     }
 
     /// Whether rows were rejected or files refused.

@@ -15,9 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
-use crate::cache::Cache;
 use crate::cache_writer::{CacheWriter, encoded};
-use crate::counts::{Counts, encode_day, encode_file};
 use crate::dataset::{Dataset, Refusal, SourceFile};
 use crate::date::{Date, DateRange};
 use crate::day_files::whole_file;
@@ -94,11 +92,6 @@ pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &d
     let mut days = kept.into_iter().map(|(date, entry)| (date, (entry, None))).collect::<BTreeMap<_, _>>();
     days.extend(built?.into_iter().map(|built| (built.entry.id.date, (built.entry.clone(), Some(built)))));
     let mut rejects = Vec::new();
-    let counts = days.values().filter_map(|(entry, redone)| match redone {
-        Some(redone) => redone.counts.as_deref(),
-        None => old.as_ref().and_then(|old| old.counts.as_ref()?.day_bytes(&entry.id)),
-    });
-    let counts = encode_file(counts);
     for (mut entry, redone) in days.into_values() {
         let lines = redone.map(|redone| redone.rejects);
         entry.rejects = entry.rejects.map(|span| {
@@ -117,11 +110,6 @@ pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &d
         Some(old) => old.manifest.rejects.clone(),
         None => writer.write_rejects(rows, &rejects)?,
     };
-    manifest.counts = match (counts, old.as_ref().and_then(|old| old.manifest.counts.as_ref())) {
-        (None, _) => None,
-        (Some(counts), Some(named)) if blake3::hash(&counts).to_hex().as_str() == named.digest => Some(named.clone()),
-        (Some(counts), _) => Some(writer.write_counts(&counts)?),
-    };
     // Files that were written again are committed again, even under the same names: the folder must be synced.
     let committed = !redo.is_empty() || old.is_none_or(|old| old.manifest != manifest);
     if committed {
@@ -135,8 +123,6 @@ pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &d
 struct OldCache {
     manifest: Manifest,
     rejects: Vec<u8>,
-    /// Absent too if the file is damaged: then the days that are kept go without.
-    counts: Option<Counts>,
 }
 
 impl OldCache {
@@ -211,9 +197,7 @@ fn read_old_cache(dataset: &Dataset, options: &RunOptions) -> Result<OldCache, E
         let reason = "it points beyond the end of its rejects file".to_owned();
         return Err(Error::BadManifest { path: path_in(&options.cache), reason });
     }
-    let cache = Cache::open(&options.cache).ok();
-    let counts = cache.and_then(|cache| cache.counts().ok().flatten());
-    Ok(OldCache { manifest, rejects, counts })
+    Ok(OldCache { manifest, rejects })
 }
 
 /// The entry, with the modification times of now, if the day need not be read again.
@@ -246,8 +230,6 @@ struct Built {
     entry: PartitionEntry,
     /// Its rejects as JSON Lines.
     rejects: Vec<u8>,
-    /// See [`crate::counts`].
-    counts: Option<Vec<u8>>,
 }
 
 fn build_all(
@@ -285,14 +267,13 @@ fn build(
     let parsed = parse_date_with(dataset, date, options.layout, &|bytes, rows| progress.file_done(bytes, rows))?;
     let partition = parsed.partition;
     let (entry, file) = encoded(&partition, parsed.sources)?;
-    let counts = encode_day(&partition);
     finish.send(writer.write(&entry.file, &file)?);
     let mut rejects = Vec::new();
     write_lines(&parsed.rejects, &mut rejects);
     let rows = parsed.rejects.iter().map(|reject| reject.rows).sum();
     let span = RejectsSpan { offset: 0, bytes: rejects.len() as u64, rows };
     let entry = PartitionEntry { rejects: (span.rows > 0).then_some(span), ..entry };
-    Ok(Built { entry, rejects, counts })
+    Ok(Built { entry, rejects })
 }
 
 fn undated(dataset: &Dataset, file: &SourceFile) -> Result<SourceEntry, Error> {

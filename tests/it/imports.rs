@@ -414,12 +414,11 @@ fn ingest_and_bench_stand_alone() {
 #[test]
 fn columns_of_observations_are_named_at_the_edge() {
     // What a range query and a NowCast ask for is about observations; `aqi` is a function too.
-    const EDGE: [&str; 6] = [
+    const EDGE: [&str; 5] = [
         "engine/functions/air_quality.rs",
         "engine/planning/filter.rs",
         "engine/planning/sql/nowcasts.rs",
         "engine/planning/sql/table_functions.rs",
-        "engine/scan/cache_count.rs",
         "front/http/parameters.rs",
     ];
     let columns: Vec<String> =

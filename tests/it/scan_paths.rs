@@ -20,7 +20,6 @@ use overlay::engine::message::{NodeInstance, ScanPath};
 use overlay::engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
 use overlay::engine::planning::query_plan::QueryPlan;
 use overlay::engine::planning::session::Engine;
-use overlay::engine::scan::cache_count::count_in_cache;
 use overlay::engine::storage::on_disk::PartitionOnDisk;
 use overlay::engine::storage::store::{HeldPartition, Store};
 use overlay::leader::coverage::judge;
@@ -484,42 +483,6 @@ async fn explain_names_the_way() {
     ] {
         let plan = alone.ask(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("planned").join("\n");
         assert!(plan.contains(path), "{sql}: {plan}");
-    }
-}
-
-#[tokio::test]
-async fn a_cache_is_counted_the_same_without_its_counts() {
-    let ingested = Ingested::new(12);
-    let alone = ingested.alone(3);
-    let cache = ingested.folder.path().join("cache");
-    let range = |parameter: Option<&str>, min, max| RangeFilter {
-        parameter: parameter.map(str::to_owned),
-        min,
-        max,
-        ..RangeFilter::default()
-    };
-    let cases = [
-        (range(Some("pm2.5"), Some(5.0), Some(35.0)), "parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35"),
-        (range(Some("OZONE"), None, Some(20.0)), "parameter = 'OZONE' AND concentration <= 20"),
-        (range(None, Some(8.1), None), "concentration >= 8.1"),
-        (range(Some("NO2"), None, None), "parameter = 'NO2'"),
-        (range(Some("XENON"), Some(0.0), None), "parameter = 'XENON' AND concentration >= 0"),
-        (range(None, None, None), "true"),
-    ];
-    for has_counts in [true, false] {
-        for (filter, condition) in &cases {
-            let sql = format!("SELECT count(*) FROM observations WHERE {condition}");
-            let expected = alone.ask(&sql, ScanPath::Reference).await.expect("answered");
-            let counted = count_in_cache(&cache, filter).expect("counted");
-            assert_eq!([counted.to_string()].as_slice(), expected, "{condition}, counts: {has_counts}");
-        }
-        let path = cache.join("_manifest.json");
-        let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).expect("readable")).expect("JSON");
-        // As an older version of this program left it.
-        for newer in ["counts", "digest"] {
-            manifest.as_object_mut().expect("an object").remove(newer);
-        }
-        std::fs::write(&path, manifest.to_string()).expect("written");
     }
 }
 

@@ -68,8 +68,6 @@ enum Command {
     ///   cancel                 freed_p99_ms.
     #[command(verbatim_doc_comment)]
     Fairness(fairness::FairnessArgs),
-    #[command(hide = true)]
-    ColdCount(engine::ColdCountArgs),
 }
 
 fn main() -> ExitCode {
@@ -78,7 +76,6 @@ fn main() -> ExitCode {
         Command::Engine(arguments) => engine::run(&arguments),
         Command::Host(arguments) => engine::host::run(&arguments),
         Command::Fairness(arguments) => fairness::run(&arguments),
-        Command::ColdCount(arguments) => engine::cold::child(&arguments),
     };
     let exit = result.unwrap_or_else(|error| {
         error.print();

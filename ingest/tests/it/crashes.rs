@@ -48,7 +48,6 @@ fn whole(cache: &Path, when: &str) -> Option<Manifest> {
             for entry in &cache.manifest().partitions {
                 cache.load(entry).unwrap_or_else(|error| panic!("{when}: {error}"));
             }
-            cache.counts().unwrap_or_else(|error| panic!("{when}: {error}"));
             Some(cache.manifest().clone())
         }
         Err(Error::NoCache(_)) => None,

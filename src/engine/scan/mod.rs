@@ -6,7 +6,6 @@
 //! Cancel is noticed between two zones. A zone that its bounds or its index decide is told without a job.
 
 mod by_run;
-pub mod cache_count;
 pub mod evaluation;
 mod from_file;
 pub mod group_merge;

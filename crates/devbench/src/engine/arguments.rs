@@ -30,26 +30,12 @@ pub struct BenchEngineArgs {
     pub only: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub struct ColdCountArgs {
-    #[arg(long)]
-    pub cache: PathBuf,
-    #[arg(long, value_parser = bench_range)]
-    pub range: BenchRange,
-}
-
 /// A parameter and the range of its concentration, both ends included.
 #[derive(Debug, Clone)]
 pub struct BenchRange {
     pub parameter: String,
     pub min: f64,
     pub max: f64,
-}
-
-impl std::fmt::Display for BenchRange {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{},{},{}", self.parameter, self.min, self.max)
-    }
 }
 
 impl BenchRange {

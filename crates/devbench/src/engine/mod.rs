@@ -9,7 +9,7 @@
 //! `--json`, whose reader wants to look at them: those the next run removes.
 
 mod arguments;
-pub mod cold;
+mod cold;
 mod configuration;
 pub mod host;
 mod ingest;
@@ -26,7 +26,7 @@ use configuration::{EngineNodes, configuration};
 use ingest::Days;
 use report::EngineReport;
 
-pub use arguments::{BenchEngineArgs, ColdCountArgs};
+pub use arguments::BenchEngineArgs;
 
 /// The workloads, in an order in which each finds what it needs.
 pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
@@ -38,6 +38,9 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
     let days = Days::open(&arguments.dataset)?;
     let folder = Folder::make(arguments.json)?;
     let range = arguments.range.filter();
+    let embedded = configuration(&days, &folder, EngineNodes::Alone { holds_data: true });
+    let config =
+        Config::parse(embedded.to_string(), "the bench").map_err(|error| CliError::of(Exit::FAILED, &error))?;
     let mut report = EngineReport::default();
 
     if wanted("csv_to_memory") {
@@ -47,11 +50,10 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
     let written = ingest::csv_to_parquet(&days, &folder.cache())?;
     report.add_if(wanted("csv_to_parquet"), "csv_to_parquet", written);
     if wanted("cold_count") {
-        report.add("cold_count", cold::count(&folder.cache(), &arguments.range)?);
+        let sql = warm::count_sql("*", &config.dataset().table, &range);
+        report.add("cold_count", cold::count(&embedded, &folder, &sql)?);
     }
 
-    let text = configuration(&days, &folder, EngineNodes::OneHost).to_string();
-    let config = Config::parse(&text, "the bench").map_err(|error| CliError::of(Exit::FAILED, &error))?;
     if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| wanted(name)) {
         let loaded = warm::WarmData::open(&config)?;
         for (name, index) in [("warm_count", true), ("warm_count_scan", false)] {

@@ -41,7 +41,7 @@ impl WarmData {
     pub fn count(&self, range: &RangeFilter, index: bool) -> Result<WorkloadFigures, CliError> {
         let scan_path = if index { ScanPath::Any } else { ScanPath::NoIndex };
         let way = Way { scan_path, ..Way::default() };
-        let ask = |range: &RangeFilter| Ask::Sql(count_sql(&self.table, range));
+        let ask = |range: &RangeFilter| Ask::Sql(count_sql("*", &self.table, range));
         let count = |ask: &Ask| -> Result<u64, CliError> {
             let batches = self.ask(ask, way)?;
             let counted = batches.first().and_then(|batch| batch.column(0).as_primitive_opt::<Int64Type>());
@@ -119,9 +119,11 @@ pub fn others(range: &RangeFilter) -> Vec<RangeFilter> {
     vec![moved(1.0), moved(0.5), moved(0.3)]
 }
 
-/// The statement that the other engines are asked as well.
-fn count_sql(table: &str, range: &RangeFilter) -> String {
+/// Returns the statement that computes `count(argument)` over the range.
+pub fn count_sql(argument: &str, table: &str, range: &RangeFilter) -> String {
     let parameter = range.parameter.as_deref().unwrap_or_default().replace('\'', "''");
     let (min, max) = (range.min.unwrap_or(f64::MIN), range.max.unwrap_or(f64::MAX));
-    format!("SELECT count(*) FROM {table} WHERE parameter = '{parameter}' AND concentration BETWEEN {min} AND {max}")
+    format!(
+        "SELECT count({argument}) FROM {table} WHERE parameter = '{parameter}' AND concentration BETWEEN {min} AND {max}"
+    )
 }
