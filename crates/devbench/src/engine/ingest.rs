@@ -1,18 +1,14 @@
 //! The workloads that read CSV: all files of the data set, on all cores.
 
-use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Float64Type;
 use overlay::cli::{CliError, Exit};
-use overlay::engine::storage::store::{HeldPartition, Store};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Dataset, Date, DateRange, parse_date, progress};
-use rayon::prelude::*;
+use overlay_ingest::{Dataset, Date, DateRange, progress};
 
 use super::report::WorkloadFigures;
 
@@ -42,33 +38,12 @@ fn open(root: &Path) -> Result<Dataset, CliError> {
 }
 
 /// An error of the data set, with its hint.
-pub fn data_error(error: &overlay_ingest::Error) -> CliError {
+fn data_error(error: &overlay_ingest::Error) -> CliError {
     let shown = CliError::of(Exit::FAILED, error);
     match error.hint() {
         Some(hint) => shown.hint(hint),
         None => shown,
     }
-}
-
-/// All CSV files to what a node without a cache would hold: typed columns in order, cut into zones, with zone maps.
-pub fn csv_to_memory(days: &Days) -> Result<WorkloadFigures, CliError> {
-    let start = Instant::now();
-    let dataset = open(&days.root)?;
-    let mut largest_first: Vec<Date> = dataset.dates(DateRange::ALL).collect();
-    largest_first.sort_by_key(|date| Reverse(dataset.csv_bytes(*date)));
-    // Each task takes the next day, so that no thread is left with a large one at the end.
-    let next = AtomicUsize::new(0);
-    let store = Store::default();
-    let parsed = largest_first.par_iter().with_max_len(1).try_for_each(|_| {
-        let date = largest_first[next.fetch_add(1, Ordering::Relaxed)];
-        store.insert(HeldPartition::new(&parse_date(&dataset, date, Layout::default())?.partition));
-        Ok(())
-    });
-    parsed.map_err(|error| data_error(&error))?;
-    let ms = millis(start);
-    let held = store.ids().into_iter().filter_map(|id| store.get(&id));
-    let tenths = held.flat_map(|held| held.zones.iter().map(|zone| tenths(&zone.batch())).collect::<Vec<_>>()).sum();
-    Ok(WorkloadFigures { ms, rows: store.rows(), tenths: Some(tenths), ..WorkloadFigures::default() })
 }
 
 /// All CSV files to the Parquet cache, every file and the folder synced, the manifest committed.

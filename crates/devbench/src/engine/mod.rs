@@ -44,7 +44,7 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
     let mut report = EngineReport::default();
 
     if wanted("csv_to_memory") {
-        report.add("csv_to_memory", ingest::csv_to_memory(&days)?);
+        report.add("csv_to_memory", warm::csv_to_memory(&config)?);
     }
     // The workloads below read what this one writes.
     let written = ingest::csv_to_parquet(&days, &folder.cache())?;
@@ -56,9 +56,10 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
 
     if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| wanted(name)) {
         let loaded = warm::WarmData::open(&config)?;
-        for (name, index) in [("warm_count", true), ("warm_count_scan", false)] {
+        // The zone index serves only `count(*)`. The range excludes nulls, so both counts are equal.
+        for (name, argument) in [("warm_count", "*"), ("warm_count_scan", "concentration")] {
             if wanted(name) {
-                report.add(name, loaded.count(&range, index)?);
+                report.add(name, loaded.count(&range, argument)?);
             }
         }
         if wanted("warm_rows") {

@@ -1,5 +1,7 @@
-//! The workloads over data in memory, in this process: SQL in, a count or its rows out; a range in, rows in plain types
-//! out.
+//! In-process workloads over loaded data.
+//!
+//! They time the part of `overlay sql --local` and `overlay query --local` between loading the data and formatting the
+//! result. A query through a node also pays for admission, encoding and transport; see [`super::remote`].
 //!
 //! Before each measured query one with other bounds runs, so that allocators and code are warm, as the other engines
 //! are after their first round. No answer is kept between queries, so nothing of it is found again, nor is a plan.
@@ -14,9 +16,7 @@ use overlay::api::request::RangeFilter;
 use overlay::cli::support;
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
-use overlay::engine::message::ScanPath;
-use overlay::engine::planning::plan_cache::RowSelection;
-use overlay::node::local::{LocalOverlay, Way};
+use overlay::node::local::LocalOverlay;
 use tokio::runtime::Runtime;
 
 use super::ingest::{millis, tenths};
@@ -31,19 +31,28 @@ pub struct WarmData {
     runtime: Runtime,
 }
 
+/// Runs the `csv_to_memory` workload: loads the dataset as `--local` does when there is no cache.
+///
+/// The cache of `config` must not exist yet.
+pub fn csv_to_memory(config: &Config) -> Result<WorkloadFigures, CliError> {
+    let start = Instant::now();
+    let data = WarmData::open(config)?;
+    let ms = millis(start);
+    let all = RangeFilter { columns: vec!["concentration".to_owned()], ..RangeFilter::default() };
+    Ok(figures_of(ms, &data.ask(&Ask::Range(all))?))
+}
+
 impl WarmData {
     pub fn open(config: &Config) -> Result<WarmData, CliError> {
         let local = LocalOverlay::open(config).map_err(|error| CliError::of(Exit::FAILED, &error))?;
         Ok(WarmData { local, table: config.dataset().table.clone(), runtime: support::computing_runtime()? })
     }
 
-    /// SQL to a number; without `index`, every zone that its zone map does not rule out is scanned.
-    pub fn count(&self, range: &RangeFilter, index: bool) -> Result<WorkloadFigures, CliError> {
-        let scan_path = if index { ScanPath::Any } else { ScanPath::NoIndex };
-        let way = Way { scan_path, ..Way::default() };
-        let ask = |range: &RangeFilter| Ask::Sql(count_sql("*", &self.table, range));
+    /// Computes `count(argument)` over the range.
+    pub fn count(&self, range: &RangeFilter, argument: &str) -> Result<WorkloadFigures, CliError> {
+        let ask = |range: &RangeFilter| Ask::Sql(count_sql(argument, &self.table, range));
         let count = |ask: &Ask| -> Result<u64, CliError> {
-            let batches = self.ask(ask, way)?;
+            let batches = self.ask(ask)?;
             let counted = batches.first().and_then(|batch| batch.column(0).as_primitive_opt::<Int64Type>());
             let counted = counted.filter(|counted| counted.len() == 1).map(|counted| counted.value(0));
             let counted = counted.and_then(|counted| u64::try_from(counted).ok());
@@ -58,40 +67,32 @@ impl WarmData {
         Ok(WorkloadFigures { ms: millis(start), rows, ..WorkloadFigures::default() })
     }
 
-    /// Every column of the matching rows, texts spelled out.
+    /// Fetches every column of the matching rows. Strings are dictionary-encoded.
     pub fn rows(&self, range: &RangeFilter) -> Result<WorkloadFigures, CliError> {
-        let rows = |range: &RangeFilter| -> Result<Vec<RecordBatch>, CliError> {
-            self.ask(&Ask::Range(range.clone()), Way { plain_texts: true, ..Way::default() })
-        };
+        let rows = |range: &RangeFilter| self.ask(&Ask::Range(range.clone()));
         for other in others(range) {
             rows(&other)?;
         }
         let start = Instant::now();
         let batches = rows(range)?;
-        let ms = millis(start);
-        Ok(WorkloadFigures {
-            ms,
-            rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
-            tenths: Some(batches.iter().map(tenths).sum()),
-            ..WorkloadFigures::default()
-        })
+        Ok(figures_of(millis(start), &batches))
     }
 
     /// A statement to its rows, with this number for `{literal}`, planning included.
     pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadFigures, CliError> {
         let [others @ .., ask] = statements(sql, literal);
         for other in others {
-            self.ask(&other, Way::default())?;
+            self.ask(&other)?;
         }
         let start = Instant::now();
-        let batches = self.ask(&ask, Way::default())?;
+        let batches = self.ask(&ask)?;
         let (ms, rows) = (millis(start), batches.iter().map(|batch| batch.num_rows() as u64).sum());
         Ok(WorkloadFigures { ms, rows, ..WorkloadFigures::default() })
     }
 
-    fn ask(&self, ask: &Ask, way: Way) -> Result<Vec<RecordBatch>, CliError> {
+    fn ask(&self, ask: &Ask) -> Result<Vec<RecordBatch>, CliError> {
         let mut batches = Vec::new();
-        let answered = self.local.answer_by(way, ask, RowSelection::default(), DEADLINE, |_, batch| {
+        let answered = self.local.answer(ask, None, DEADLINE, |_, batch| {
             batches.extend(batch);
             Ok::<(), Failure>(())
         });
@@ -99,6 +100,15 @@ impl WarmData {
             Ok(_) => Ok(batches),
             Err(failure) => Err(CliError::from_failure(&failure, "this process")),
         }
+    }
+}
+
+fn figures_of(ms: f64, batches: &[RecordBatch]) -> WorkloadFigures {
+    WorkloadFigures {
+        ms,
+        rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
+        tenths: Some(batches.iter().map(tenths).sum()),
+        ..WorkloadFigures::default()
     }
 }
 
