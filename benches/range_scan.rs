@@ -8,7 +8,7 @@ use overlay::api::request::Ask;
 use overlay::api::request::RangeFilter;
 use overlay::engine::message::ScanPath;
 use overlay::engine::planning::plan_cache::RowSelection;
-use overlay::node::local::{LocalOverlay, Way};
+use overlay::node::local::LocalOverlay;
 
 pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("threads can be started");
@@ -21,18 +21,13 @@ pub fn bench(criterion: &mut Criterion) {
     for data in super::data::all() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let local = LocalOverlay::open(&data.config(folder.path(), 0)).expect("the cache can be loaded");
-        let ask = |ask: &Ask, scan_path: ScanPath, plain_texts: bool| {
+        let ask = |ask: &Ask, scan_path: ScanPath| {
             let mut batches = Vec::new();
-            let answered = local.answer_by(
-                Way { scan_path, plain_texts },
-                ask,
-                RowSelection::default(),
-                Duration::from_secs(60),
-                |_, batch| {
+            let answered =
+                local.answer_by(scan_path, ask, RowSelection::default(), Duration::from_secs(60), |_, batch| {
                     batches.extend(batch);
                     Ok(())
-                },
-            );
+                });
             runtime.block_on(answered).expect("it is answered");
             batches
         };
@@ -41,15 +36,12 @@ pub fn bench(criterion: &mut Criterion) {
             [("index", ScanPath::Any), ("compare", ScanPath::NoIndex), ("datafusion", ScanPath::Reference)]
         {
             let id = BenchmarkId::new(format!("count by {name}"), data.name);
-            group.bench_function(id, |bencher| bencher.iter(|| ask(&count, path, false)));
+            group.bench_function(id, |bencher| bencher.iter(|| ask(&count, path)));
         }
         for (name, path) in [("compare", ScanPath::Any), ("datafusion", ScanPath::Reference)] {
             let id = BenchmarkId::new(format!("rows by {name}"), data.name);
-            group.bench_function(id, |bencher| bencher.iter(|| ask(&rows, path, false)));
+            group.bench_function(id, |bencher| bencher.iter(|| ask(&rows, path)));
         }
-        group.bench_function(BenchmarkId::new("rows in plain types", data.name), |bencher| {
-            bencher.iter(|| ask(&rows, ScanPath::Any, true));
-        });
     }
     group.finish();
 }

@@ -17,9 +17,10 @@ use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::client::Client;
+use crate::engine::message::ScanPath;
 use crate::engine::planning::compared_texts::texts_compared_with;
 use crate::engine::planning::plan_cache::RowSelection;
-use crate::node::local::{LocalOverlay, Way};
+use crate::node::local::LocalOverlay;
 use crate::suggestion::suggestion;
 use crate::time_zone::TimeZone;
 
@@ -203,7 +204,7 @@ impl AnswerSource<'_> {
                     Ok(())
                 };
                 let wanted = RowSelection { limit: Some(limit), time_zone, ..RowSelection::default() };
-                local.answer_by(Way::default(), &ask, wanted, LOOK_MAX, each).await.ok()?;
+                local.answer_by(ScanPath::Any, &ask, wanted, LOOK_MAX, each).await.ok()?;
             }
         }
         Some(rows)

@@ -27,10 +27,11 @@ use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::client::{Client, is_leader_lost};
 use crate::delivery::cached_answer::CachedAnswer;
+use crate::engine::message::ScanPath;
 use crate::engine::planning::plan_cache::RowSelection;
 use crate::engine::planning::sql_refusal::SQL_BYTES_MAX;
 use crate::node::host_cache;
-use crate::node::local::{LocalOverlay, Way};
+use crate::node::local::LocalOverlay;
 use crate::routing::Team;
 
 /// How long an interrupted query may take to end in order: to tell the Leader, and to write what is there.
@@ -433,7 +434,7 @@ async fn ask_local(
     let mut printer = Printer { answer, interrupt, writer: None };
     let mut closed = false;
     let wanted = RowSelection { limit: answer.limit, time_zone: answer.time_zone, ..RowSelection::default() };
-    let answering = local.answer_by(Way::default(), ask, wanted, deadline, |schema, batch| {
+    let answering = local.answer_by(ScanPath::Any, ask, wanted, deadline, |schema, batch| {
         let written = printer.open(schema).and_then(|writer| match &batch {
             Some(batch) => writer.write(batch),
             None => Ok(()),

@@ -21,7 +21,6 @@ use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::FailureKind;
 use crate::api::request::Ask;
-use crate::columnar::plain::{plain_schema, spell_out};
 use crate::config::Config;
 use crate::engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTable, QueryContext};
 use crate::engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
@@ -40,14 +39,6 @@ use crate::routing::{Load, NodeId, Role};
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::executor::Clock;
 use crate::scheduling::stop::Stop;
-
-/// How a query is to be answered; the answer is the same.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Way {
-    pub scan_path: ScanPath,
-    /// Texts spelled out, for readers that know no dictionaries.
-    pub plain_texts: bool,
-}
 
 /// The data of all configured teams, in this process.
 pub struct LocalOverlay {
@@ -122,13 +113,13 @@ impl LocalOverlay {
         deadline: Duration,
         each: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
-        self.answer_by(Way::default(), ask, RowSelection { limit, ..RowSelection::default() }, deadline, each).await
+        self.answer_by(ScanPath::Any, ask, RowSelection { limit, ..RowSelection::default() }, deadline, each).await
     }
 
     /// Like [`LocalOverlay::answer`], with a given scan path and session time zone.
     pub async fn answer_by(
         &self,
-        way: Way,
+        scan_path: ScanPath,
         ask: &Ask,
         wanted: RowSelection,
         deadline: Duration,
@@ -152,23 +143,18 @@ impl LocalOverlay {
             stop: Stop::default(),
             deadline: start + deadline,
             sink: Arc::default(),
-            scan_path: way.scan_path,
-            plain_texts: way.plain_texts,
+            scan_path,
             meter: Arc::default(),
         });
         let plan = self.engine.plan(&context, ask, wanted).await.map_err(|error| plan_failure(error, me))?;
         let planned = (self.relay.clock)().since(start);
-        // A plan that was not made for it still gives dictionaries.
-        let schema = if way.plain_texts { plain_schema(&plan.schema()) } else { plan.schema() };
+        let schema = plan.schema();
         each(&schema, None)?;
         let mut rows = 0;
         let mut batches = plan.execute(false).map_err(|error| read_failure(&error, me))?;
         while let Some(arrived) = batches.next().await {
             let batch = arrived.and_then(|arrived| Ok(arrived.to_batch()?));
-            let mut batch = batch.map_err(|error| read_failure(&error, me))?;
-            if way.plain_texts {
-                batch = spell_out(&batch).map_err(|error| read_failure(&error.into(), me))?;
-            }
+            let batch = batch.map_err(|error| read_failure(&error, me))?;
             rows += batch.num_rows() as u64;
             each(&schema, Some(batch))?;
         }

@@ -436,7 +436,6 @@ impl QueryRunner {
             deadline,
             sink: Arc::default(),
             scan_path: ScanPath::Any,
-            plain_texts: false,
             meter: Arc::default(),
         })
     }

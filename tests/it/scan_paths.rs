@@ -217,7 +217,6 @@ impl Alone {
             deadline: Moment::after(HOUR),
             sink: Arc::new(CoverageSink::default()),
             scan_path,
-            plain_texts: false,
             meter: Arc::default(),
         });
         let wanted = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };

@@ -319,7 +319,6 @@ impl World {
             deadline: Moment::after(HOUR),
             sink,
             scan_path: ScanPath::Any,
-            plain_texts: false,
             meter: Arc::default(),
         })
     }

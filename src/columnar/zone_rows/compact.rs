@@ -1,7 +1,6 @@
 //! How a batch is kept: what by run, what in codes, what as it is.
 
 use std::cell::OnceCell;
-use std::sync::OnceLock;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array, downcast_dictionary_array};
 use arrow::compute::take;
@@ -32,7 +31,7 @@ pub(crate) fn compact(batch: &RecordBatch) -> Result<SharedRows, ArrowError> {
     let every_row = || every_row.get_or_init(|| UInt32Array::from_iter_values(0..in_32_bits(batch.num_rows())));
     let columns = batch.columns().iter().enumerate().map(|(place, column)| {
         if places.contains(&place) {
-            return Ok(HeldColumn::ByRun { values: copied(column, &run_starts)?, plain: OnceLock::new() });
+            return Ok(HeldColumn::ByRun(copied(column, &run_starts)?));
         }
         Ok(match DictionaryColumn::of(column) {
             Some(coded) => HeldColumn::Coded(coded),

@@ -13,7 +13,7 @@ mod compact;
 mod picked;
 
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::buffer::BooleanBuffer;
@@ -22,7 +22,6 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::dictionary_column::DictionaryColumn;
-use super::plain::plain_schema;
 use crate::columnar::encoding::EncodeError;
 use crate::columnar::encoding::row_block;
 use crate::columnar::encoding::row_block::{RowBlock, RowsByRun};
@@ -54,11 +53,7 @@ enum HeldColumn {
     NotRead,
     ByRow(ArrayRef),
     Coded(DictionaryColumn),
-    ByRun {
-        values: ArrayRef,
-        /// The same spelled out, once somebody asked for it.
-        plain: OnceLock<ArrayRef>,
-    },
+    ByRun(ArrayRef),
 }
 
 /// One column of a zone, as a condition looks at it.
@@ -122,7 +117,7 @@ impl ZoneRows {
     /// each.
     pub fn memory_bytes(&self) -> usize {
         let columns = self.kept.columns.iter().map(|column| match column {
-            HeldColumn::ByRow(values) | HeldColumn::ByRun { values, .. } => values.get_buffer_memory_size(),
+            HeldColumn::ByRow(values) | HeldColumn::ByRun(values) => values.get_buffer_memory_size(),
             HeldColumn::Coded(coded) => coded.memory_bytes(),
             HeldColumn::NotRead => 0,
         });
@@ -153,21 +148,15 @@ impl ZoneRows {
     /// Every row and column, in the schema's types.
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
         let all: Vec<usize> = (0..self.kept.columns.len()).collect();
-        self.select(&all, None, false)
+        self.select(&all, None)
     }
 
-    /// These columns of the rows that are `kept` (`None`: of all), texts spelled out if `plain`.
-    pub fn select(
-        &self,
-        projection: &[usize],
-        kept: Option<&BooleanBuffer>,
-        plain: bool,
-    ) -> Result<RecordBatch, ArrowError> {
+    /// These columns of the rows that are `kept` (`None`: of all).
+    pub fn select(&self, projection: &[usize], kept: Option<&BooleanBuffer>) -> Result<RecordBatch, ArrowError> {
         let picked = Selection::new(self, kept);
-        let columns = projection.iter().map(|column| picked.column(&self.kept.columns[*column], plain));
+        let columns = projection.iter().map(|column| picked.column(&self.kept.columns[*column]));
         let columns = columns.collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
         let schema = Arc::new(self.kept.schema.project(projection)?);
-        let schema = if plain { plain_schema(&schema) } else { schema };
         let options = RecordBatchOptions::new().with_row_count(Some(picked.count));
         RecordBatch::try_new_with_options(schema, columns, &options)
     }
@@ -183,16 +172,16 @@ impl ZoneRows {
     /// What was kept by run stays by run, and what was kept in codes stays so.
     fn select_by_run(&self, projection: &[usize], kept: Option<&BooleanBuffer>) -> Result<RowsByRun, ArrowError> {
         let picked = Selection::new(self, kept);
-        let is_by_run = |column: &usize| matches!(self.kept.columns[*column], HeldColumn::ByRun { .. });
+        let is_by_run = |column: &usize| matches!(self.kept.columns[*column], HeldColumn::ByRun(_));
         let (places, runs) = match projection.iter().any(is_by_run) {
             true => picked.runs_left(),
             false => (Vec::new(), Vec::new()),
         };
         let places = UInt32Array::from(places);
         let columns = projection.iter().map(|column| match &self.kept.columns[*column] {
-            HeldColumn::ByRun { values, .. } => Ok(row_block::BlockColumn::Runs(take(values, &places, None)?)),
+            HeldColumn::ByRun(values) => Ok(row_block::BlockColumn::Runs(take(values, &places, None)?)),
             HeldColumn::Coded(coded) => Ok(row_block::BlockColumn::Codes(picked.placed(coded))),
-            by_row => Ok(row_block::BlockColumn::Rows(picked.column(by_row, false)?)),
+            by_row => Ok(row_block::BlockColumn::Rows(picked.column(by_row)?)),
         });
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
         Ok(RowsByRun { schema: Arc::new(self.kept.schema.project(projection)?), rows: picked.count, runs, columns })
@@ -204,7 +193,7 @@ impl ZoneRows {
             HeldColumn::NotRead => ColumnOfZone::Nothing,
             HeldColumn::ByRow(values) => ColumnOfZone::Rows(values.slice(self.start, self.rows)),
             HeldColumn::Coded(coded) => ColumnOfZone::Coded(coded, self.start..self.start + self.rows),
-            HeldColumn::ByRun { values, .. } => {
+            HeldColumn::ByRun(values) => {
                 let runs = self.runs();
                 ColumnOfZone::Runs(values.slice(runs.start, runs.len()))
             }
@@ -239,7 +228,6 @@ mod tests {
 
     use super::*;
     use crate::columnar::encoding::row_block::RowBlock;
-    use crate::columnar::plain::spell_out;
 
     /// A generated day, in an order in which a site's rows stand together.
     fn day() -> RecordBatch {
@@ -274,9 +262,8 @@ mod tests {
             let share = random.u8(0..5);
             let mask = BooleanBuffer::collect_bool(rows, |_| random.u8(0..4) < share);
             for kept in [None, Some(&mask)] {
-                let expected = other.select(&projection, kept, false).unwrap();
-                assert_eq!(zone.select(&projection, kept, false).unwrap(), expected, "{start} {rows}");
-                assert_eq!(zone.select(&projection, kept, true).unwrap(), spell_out(&expected).unwrap());
+                let expected = other.select(&projection, kept).unwrap();
+                assert_eq!(zone.select(&projection, kept).unwrap(), expected, "{start} {rows}");
                 let block = zone.pack(&projection, kept).unwrap();
                 let block = RowBlock::open(block.bytes().clone(), &expected.schema()).unwrap();
                 assert_eq!(block.to_batch().unwrap(), expected, "{start} {rows}");

@@ -11,7 +11,6 @@ use overlay_ingest::lengths::in_32_bits;
 use super::{HeldColumn, ZoneRows};
 use crate::columnar::dictionary_column::DictionaryColumn;
 use crate::columnar::encoding::row_block::DictionaryCodes;
-use crate::columnar::plain::plain_column;
 
 /// The rows of a zone that leave it, and what several columns need to know of them.
 pub(super) struct Selection<'a> {
@@ -31,35 +30,19 @@ impl<'a> Selection<'a> {
         Selection { zone, count, mask, places: OnceCell::new(), runs: OnceCell::new() }
     }
 
-    pub fn column(&self, column: &HeldColumn, plain: bool) -> Result<ArrayRef, ArrowError> {
+    pub fn column(&self, column: &HeldColumn) -> Result<ArrayRef, ArrowError> {
         let zone = self.zone;
         match column {
             HeldColumn::NotRead => Err(ArrowError::ComputeError("a column that was not read".to_owned())),
-            HeldColumn::ByRow(values) => {
-                let rows = match self.mask {
-                    Some(mask) => take(values, self.places(mask), None)?,
-                    None => values.slice(zone.start, zone.rows),
-                };
-                if plain { plain_column(&rows) } else { Ok(rows) }
-            }
+            HeldColumn::ByRow(values) => match self.mask {
+                Some(mask) => take(values, self.places(mask), None),
+                None => Ok(values.slice(zone.start, zone.rows)),
+            },
             HeldColumn::Coded(coded) => Ok(match self.mask {
                 Some(mask) => coded.take(self.places(mask).values()),
                 None => coded.slice(zone.start..zone.start + zone.rows),
             }),
-            HeldColumn::ByRun { values, plain: spelled_out } => {
-                let runs = self.runs.get_or_init(|| self.run_of_row());
-                if !plain {
-                    return take(values, runs, None);
-                }
-                let spelled_out = match spelled_out.get() {
-                    Some(known) => known,
-                    None => {
-                        let made = plain_column(values)?;
-                        spelled_out.get_or_init(|| made)
-                    }
-                };
-                take(spelled_out, runs, None)
-            }
+            HeldColumn::ByRun(values) => take(values, self.runs.get_or_init(|| self.run_of_row()), None),
         }
     }
 

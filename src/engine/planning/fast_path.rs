@@ -34,7 +34,6 @@ use super::row_count::RowCountExec;
 use super::sql_policy;
 use super::time_ranges::as_ranges;
 use crate::api::request::RangeFilter;
-use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext};
 use crate::engine::message::ZoneScan;
 use crate::engine::planning::sql::analysis;
@@ -197,10 +196,7 @@ impl ShortPlanner {
         let table = ask.dataset.of(&context.tables)?;
         let (keep, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
-        let mut schema = Arc::new(self.schema.project(&projection).ok()?);
-        if context.plain_texts {
-            schema = plain_schema(&schema);
-        }
+        let schema = Arc::new(self.schema.project(&projection).ok()?);
         let scan = ZoneScan {
             leaf: 0,
             projection: projection.clone(),

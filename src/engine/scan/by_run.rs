@@ -58,7 +58,7 @@ impl RunPredicate {
         }
         let mask = mask.finish();
         match self.of_rows.as_ref().filter(|_| met.count_set_bits() > 0) {
-            Some(of_rows) => Some(&mask & &of_rows.hold_for(&zone.select(&of_rows.columns, None, false).ok()?)?),
+            Some(of_rows) => Some(&mask & &of_rows.hold_for(&zone.select(&of_rows.columns, None).ok()?)?),
             None => Some(mask),
         }
     }

@@ -92,8 +92,6 @@ impl Remaining {
 pub enum Output {
     /// The reader is in this process.
     Batches,
-    /// The reader is in this process and knows no dictionaries.
-    Plain,
     /// The rows go on to a client and are not looked at here.
     Packed,
     /// The reader is another node: packed, with checksums.
@@ -368,8 +366,7 @@ impl ScanJobs {
         if rows == 0 || self.filter.counts_only() {
             return Ok(Some(vec![answer]));
         }
-        let plain = self.output == Output::Plain;
-        let batch = self.filter.take(zone_rows, matches, rows as usize, plain)?;
+        let batch = self.filter.take(zone_rows, matches, rows as usize)?;
         if !self.output.is_packed() {
             answer.payload = ZonePayload::Batch(batch);
             return Ok(Some(vec![answer]));

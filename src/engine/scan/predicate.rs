@@ -152,7 +152,7 @@ impl ZoneFilter {
         if let Some(mask) = self.by_run.as_ref().and_then(|predicate| predicate.mask(zone)) {
             return Ok(Matches::of(mask));
         }
-        let batch = zone.select(columns, None, false)?;
+        let batch = zone.select(columns, None)?;
         let mask = guarded::evaluate(predicate, &batch);
         let mask = mask.map_err(|error| EvaluationError::of(predicate, &batch, error))?;
         let mask = if mask.null_count() > 0 { prep_null_mask_filter(&mask) } else { mask };
@@ -173,9 +173,9 @@ impl ZoneFilter {
         }
     }
 
-    /// The first `count` matching rows, projected; texts spelled out if `plain`.
-    pub fn take(&self, zone: &ZoneRows, matches: &Matches, count: usize, plain: bool) -> Result<RecordBatch> {
-        let all = zone.select(&self.projection, matches.kept.as_ref(), plain)?;
+    /// The first `count` matching rows, projected.
+    pub fn take(&self, zone: &ZoneRows, matches: &Matches, count: usize) -> Result<RecordBatch> {
+        let all = zone.select(&self.projection, matches.kept.as_ref())?;
         Ok(if count < all.num_rows() { all.slice(0, count) } else { all })
     }
 

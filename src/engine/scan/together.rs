@@ -89,7 +89,7 @@ impl ScanJobs {
             }
             return Ok(answers);
         }
-        let all = self.filter.take(&rows, &matches, matches.rows, false)?;
+        let all = self.filter.take(&rows, &matches, matches.rows)?;
         let mut at = 0;
         let mut parts = Vec::new();
         for answer in answers {

@@ -82,7 +82,7 @@ pub(super) fn top_matches(top: &TopRows, zone: &ZoneRows, matches: Matches) -> R
     }
     let matches = candidates(top, zone, matches);
     let columns: Vec<usize> = top.order.iter().map(|order| order.column).collect();
-    let values = zone.select(&columns, matches.kept(), false)?;
+    let values = zone.select(&columns, matches.kept())?;
     let by = values.columns().iter().zip(&top.order).map(|(values, order)| SortColumn {
         values: values.clone(),
         options: Some(SortOptions { descending: order.descending, nulls_first: order.nulls_first }),

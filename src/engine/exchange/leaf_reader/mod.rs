@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
-use arrow::datatypes::{Schema, SchemaRef};
 use futures::StreamExt;
 use overlay_ingest::PartitionId;
 
@@ -24,7 +23,6 @@ use crate::api::reason::FailureKind;
 use crate::columnar::RowSlice;
 use crate::columnar::encoding::checksum;
 use crate::columnar::encoding::row_block::RowBlock;
-use crate::columnar::plain::{plain_schema, spell_out};
 use crate::engine::message::{BranchFailure, How, PartialStage, ScanMessage, ScanRequest, ZoneAnswer, ZonePayload};
 use crate::engine::scan::Output;
 use crate::routing::NodeId;
@@ -44,12 +42,8 @@ const RETURN_PAUSE: Duration = Duration::from_millis(100);
 pub struct Reader {
     context: Arc<QueryContext>,
     spec: LeafSpec,
-    /// Whether the leaf's schema promises plain texts.
-    is_plain: bool,
     /// Whether rows of this node are wanted in blocks as well.
     is_packing: bool,
-    /// Of the rows as they come from other nodes.
-    packed_schema: SchemaRef,
     acceptance: Acceptance,
     tried: FailedPaths,
     attempt: u32,
@@ -84,18 +78,11 @@ impl Reader {
     /// Nothing is sent before the first call of [`Reader::next`].
     pub fn new(context: Arc<QueryContext>, spec: LeafSpec) -> Reader {
         let expected = spec.partitions.iter().map(|partition| (partition.id, partition.stats.as_ref().map(|s| s.rows)));
-        let is_plain = spec.scan.stage.is_none() && context.plain_texts && plain_schema(&spec.schema) == spec.schema;
-        let packed_schema = match is_plain {
-            true => Arc::new(context.relay.schema.project(&spec.scan.projection).unwrap_or_else(|_| Schema::empty())),
-            false => Arc::clone(&spec.schema),
-        };
         Reader {
             acceptance: Acceptance::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
             context,
             spec,
-            is_plain,
             is_packing: false,
-            packed_schema,
             tried: FailedPaths::default(),
             attempt: 0,
             zones_before: 0,
@@ -237,11 +224,7 @@ impl Reader {
             limit: self.acceptance.rows_left(),
         };
         // A flag of its own: dropping this attempt's stream ends this attempt's jobs, not the query.
-        let output = match (self.is_plain, self.is_packing) {
-            (true, _) => Output::Plain,
-            (false, true) => Output::Packed,
-            (false, false) => Output::Batches,
-        };
+        let output = if self.is_packing { Output::Packed } else { Output::Batches };
         self.running = Some(self.context.relay.run(request, Stop::default(), output));
         Ok(Start::Done)
     }
@@ -348,7 +331,7 @@ impl Reader {
     }
 
     /// The rows of answers that share a payload, after its checksum; never more or fewer than their headers say. Packed
-    /// ones stay so where their types are those that are wanted.
+    /// rows stay packed.
     fn open(&self, answers: &[ZoneAnswer]) -> Result<Option<RowSlice>, String> {
         let [answer, others @ ..] = answers else { return Ok(None) };
         let wrong = |error: String| format!("zone {}: {error}", answer.zone);
@@ -365,11 +348,7 @@ impl Reader {
                 if Some(block.rows() as u64) != rows {
                     return Err(other_rows());
                 }
-                if !self.is_plain {
-                    return Ok(Some(block.into()));
-                }
-                let batch = block.to_batch().map_err(|error| wrong(error.to_string()))?;
-                spell_out(&batch).map_err(|error| wrong(error.to_string()))?
+                return Ok(Some(block.into()));
             }
             ZonePayload::None if answer.rows == 0 => return Ok(None),
             ZonePayload::None if self.spec.schema.fields().is_empty() => {
@@ -399,9 +378,9 @@ impl Reader {
                 return Err("the checksum does not fit".into());
             }
             ZonePayload::Packed { bytes, .. } => {
-                Some(RowBlock::open(bytes.clone(), &self.packed_schema).map_err(|error| error.to_string())?)
+                Some(RowBlock::open(bytes.clone(), &self.spec.schema).map_err(|error| error.to_string())?)
             }
-            ZonePayload::Block { block, .. } => block.clone().in_schema(&self.packed_schema),
+            ZonePayload::Block { block, .. } => block.clone().in_schema(&self.spec.schema),
             ZonePayload::None | ZonePayload::Batch(_) => None,
         };
         block.ok_or_else(|| "its columns are others".into())

@@ -104,8 +104,6 @@ pub struct QueryContext {
     pub deadline: Moment,
     pub sink: Arc<CoverageSink>,
     pub scan_path: ScanPath,
-    /// Whether leaves give texts spelled out, where their plan was made for it, instead of as dictionaries.
-    pub plain_texts: bool,
     /// Told what the nodes spend.
     pub meter: Arc<Meter>,
 }

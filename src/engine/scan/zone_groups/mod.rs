@@ -126,7 +126,7 @@ impl ZoneGroups {
             let mut columns: Vec<usize> = self.operands().flat_map(|operand| &operand.columns).copied().collect();
             columns.sort_unstable();
             columns.dedup();
-            self.of_batch(&zone.select(&columns, matches.kept(), false)?, &columns)
+            self.of_batch(&zone.select(&columns, matches.kept())?, &columns)
         })
     }
 
@@ -283,7 +283,7 @@ impl Operand {
                 };
                 let (places, batch) = match several.iter().map(by_run).collect::<Option<Vec<_>>>() {
                     Some(runs) => (Places::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
-                    None => (Places::Rows, zone.select(several, None, false)?),
+                    None => (Places::Rows, zone.select(several, None)?),
                 };
                 return Ok(Values { places, values: self.computed(&batch)? });
             }
