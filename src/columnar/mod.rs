@@ -1,7 +1,7 @@
 //! Rows as columns: how they are encoded in memory, between nodes and to clients.
 //!
 //! - [`dictionary_column`] is a dictionary column in order of its values, [`zone_rows`] what a zone is held as:
-//!   dictionary codes and run-end encoded texts. [`plain`] decodes them.
+//!   dictionary codes and run-end encoded texts. [`plain`] maps their types to string views.
 //! - [`encoding`] turns rows into bytes and back: `packed` is the block that nodes send each other (dictionary, run-end
 //!   and frame-of-reference encoded), Arrow IPC and JSON are for everybody else.
 //! - [`RowSlice`] are rows as they came, read or not; a [`Chunk`] has some of them.

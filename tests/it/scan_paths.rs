@@ -12,7 +12,6 @@ use fastrand::Rng;
 use futures::StreamExt;
 use overlay::api::query_id::QueryId;
 use overlay::api::request::Ask;
-use overlay::api::request::RangeFilter;
 use overlay::engine::exchange::coverage::{CoverageSink, LeafReport};
 use overlay::engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTable, QueryContext};
 use overlay::engine::exchange::scan_relay::{RemoteScan, ScanRelay};
@@ -34,7 +33,6 @@ use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Cache, Dataset, DateRange, Partition, PartitionStats, observations, parse_date, progress};
-use serde_json::Value;
 
 use crate::world::Fixed;
 

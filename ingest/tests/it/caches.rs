@@ -3,9 +3,7 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use arrow::array::AsArray;
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use arrow::datatypes::{DataType, TimeUnit};
 use overlay_ingest::manifest::PartitionEntry;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
