@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use chrono::{Datelike, NaiveDate};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const SECONDS_PER_DAY: i64 = 86_400;
@@ -20,26 +21,14 @@ pub struct BadDate(pub String);
 impl Date {
     /// The date of a year (0 to 9999), month (from 1) and day (from 1); `None` if the calendar has no such day.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Date> {
-        if year > 9999 || !(1..=12).contains(&month) || day < 1 || day > days_in_month(year, month) {
-            return None;
-        }
-        // Days from civil date in the proleptic Gregorian calendar, with the year starting in March so that the
-        // leap day comes last; after H. Hinnant, "chrono-Compatible Low-Level Date Algorithms".
-        let shifted_year = i32::from(year) - i32::from(month <= 2);
-        let era = shifted_year.div_euclid(400);
-        let year_of_era = shifted_year.rem_euclid(400);
-        let month_from_march = (i32::from(month) + 9) % 12;
-        let day_of_year = (153 * month_from_march + 2) / 5 + i32::from(day) - 1;
-        let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-        Some(Date(era * 146_097 + day_of_era - 719_468))
+        let date = NaiveDate::from_ymd_opt(year.into(), month.into(), day.into())?;
+        (year <= 9999).then(|| Date(date.to_epoch_days()))
     }
 
     /// The day that holds this Unix time in seconds; `None` beyond the years that four digits can write.
     pub fn of_unix_seconds(seconds: i64) -> Option<Date> {
-        let days = i32::try_from(seconds.div_euclid(SECONDS_PER_DAY)).ok()?;
-        let first = Date::new(0, 1, 1)?;
-        let last = Date::new(9999, 12, 31)?;
-        (first.0..=last.0).contains(&days).then_some(Date(days))
+        let date = Date(i32::try_from(seconds.div_euclid(SECONDS_PER_DAY)).ok()?);
+        DateRange::ALL.contains(date).then_some(date)
     }
 
     /// Unix time in seconds of the day's first instant.
@@ -59,25 +48,8 @@ impl Date {
 
     /// Year, month from 1, day from 1.
     pub fn ymd(self) -> (u16, u8, u8) {
-        let shifted = self.0 + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let day_of_era = shifted.rem_euclid(146_097);
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-        let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-        let year = year_of_era + era * 400 + i32::from(month <= 2);
-        (year as u16, month as u8, day as u8)
-    }
-}
-
-fn days_in_month(year: u16, month: u8) -> u8 {
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    match month {
-        4 | 6 | 9 | 11 => 30,
-        2 => 28 + u8::from(leap),
-        _ => 31,
+        let date = NaiveDate::from_epoch_days(self.0).expect("chrono's range exceeds four-digit years");
+        (date.year() as u16, date.month() as u8, date.day() as u8)
     }
 }
 
@@ -159,7 +131,7 @@ mod tests {
         let mut count = 0;
         for year in 2000..=2100u16 {
             for month in 1..=12 {
-                for day in 1..=days_in_month(year, month) {
+                for day in (1..=31).filter(|day| Date::new(year, month, *day).is_some()) {
                     date = date.next();
                     count += 1;
                     assert_eq!(date.ymd(), (year, month, day));
