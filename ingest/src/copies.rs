@@ -20,6 +20,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use parking_lot::RwLock;
 
+use crate::batch_stats::batch_stats;
 use crate::cache::{Cache, check_file};
 use crate::cache_writer::{CacheWriter, create_folder, encoded, partition_file_name, sync_folder};
 use crate::dataset::Dataset;
@@ -31,7 +32,6 @@ use crate::parquet_file::{decode, encode};
 use crate::partition::parse_date;
 use crate::partition_id::PartitionId;
 use crate::schema::{LAYOUT_VERSION, Layout};
-use crate::stats::PartitionStats;
 
 /// What the name of a damaged copy ends with.
 const DAMAGED: &str = ".damaged";
@@ -92,7 +92,7 @@ impl PartitionCopy {
         let mut hasher = blake3::Hasher::new();
         hasher.update(file_hash.as_bytes()).update(&(zone_rows as u64).to_le_bytes()).finalize_xof().fill(&mut digest);
         let (id, file_digest) = (PartitionId { date, digest: u128::from_be_bytes(digest) }, file_hash.to_hex());
-        let stats = PartitionStats::of(&batch);
+        let stats = batch_stats(&batch);
         let entry = PartitionEntry {
             id,
             file: partition_file_name(id, &file_digest),
@@ -117,7 +117,7 @@ impl PartitionCopy {
     /// The same with statistics of its rows, whatever the manifest says that came with it: answers rely on them.
     pub fn recounted(mut self) -> Result<PartitionCopy, Error> {
         let (batch, entry) = (self.rows()?, &mut self.manifest.partitions[0]);
-        (entry.rows, entry.stats) = (batch.num_rows() as u64, PartitionStats::of(&batch));
+        (entry.rows, entry.stats) = (batch.num_rows() as u64, batch_stats(&batch));
         Ok(self)
     }
 

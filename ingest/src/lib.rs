@@ -21,6 +21,7 @@
 //! neither; and a day has one row for each site, parameter and time. Nothing here knows of networks, nodes or queries.
 
 pub mod air_quality;
+mod batch_stats;
 pub mod cache;
 mod cache_writer;
 pub mod commented_json;
@@ -59,6 +60,7 @@ mod series;
 mod sorted;
 pub mod stats;
 
+pub use batch_stats::batch_stats;
 pub use cache::Cache;
 pub use copies::{CopiedCache, Copies, CopyHead, PartitionCopy};
 pub use csv_tree::CsvTree;

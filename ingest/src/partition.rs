@@ -5,6 +5,7 @@
 
 use arrow::array::RecordBatch;
 
+use crate::batch_stats::batch_stats;
 use crate::dataset::{Dataset, Refusal};
 use crate::date::Date;
 use crate::day_files::{DayFiles, whole_file};
@@ -81,7 +82,7 @@ pub(crate) fn parse_date_with(
     let id = partition_id(&dataset.name, date, layout, &sources);
     let is_read = |source: &&SourceEntry| source.refused.is_none_or(Refusal::is_of_text);
     let csv_bytes = sources.iter().filter(is_read).map(|source| source.bytes).sum();
-    let stats = PartitionStats::of(&batch);
+    let stats = batch_stats(&batch);
     Ok(Parsed { partition: Partition { id, batch, zone_rows: layout.zone_rows, csv_bytes, stats }, sources, rejects })
 }
 

@@ -34,7 +34,7 @@ use overlay::transport::peer::PeerLinks;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, DateRange, Partition, PartitionStats, observations, parse_date, progress};
+use overlay_ingest::{Cache, Dataset, DateRange, Partition, batch_stats, observations, parse_date, progress};
 use serde_json::Value;
 
 use crate::world::Fixed;
@@ -94,7 +94,7 @@ fn with_odd_values(partition: Partition, many: bool, random: &mut Rng) -> Partit
     let mut columns = partition.batch.columns().to_vec();
     columns[column] = Arc::new(after);
     let batch = RecordBatch::try_new(schema, columns).expect("the same types");
-    Partition { stats: PartitionStats::of(&batch), batch, ..partition }
+    Partition { stats: batch_stats(&batch), batch, ..partition }
 }
 
 pub(super) fn engine() -> Engine {

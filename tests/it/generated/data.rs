@@ -12,7 +12,7 @@ use arrow::array::{
 use arrow::datatypes::Int32Type;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
-use overlay_ingest::{Date, Partition, PartitionId, PartitionStats, observations};
+use overlay_ingest::{Date, Partition, PartitionId, batch_stats, observations};
 
 const SEED: u64 = 2020;
 const ZONE_ROWS: usize = 64;
@@ -58,7 +58,7 @@ fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: Ro
     let partition = |(&(month, day), digest)| {
         let id = PartitionId { date: Date::new(2020, month, day).expect("a date"), digest };
         let batch = batch(&rows(&mut random, id.date, minutes, is_kept));
-        Partition { id, zone_rows, csv_bytes: 0, stats: PartitionStats::of(&batch), batch }
+        Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&batch), batch }
     };
     dates.iter().zip(0..).map(partition).collect()
 }
