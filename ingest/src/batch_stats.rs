@@ -81,6 +81,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn manifest_keys_match_the_schema() {
+        let schema = crate::observations();
+        let marker = |index: usize| Some(ColumnStats::Integers(Bounds { min: 0, max: index as i64 }));
+        let stats = PartitionStats::new(0, (0..schema.fields().len()).map(marker).collect());
+        for (index, field) in schema.fields().iter().enumerate() {
+            let key = match field.data_type() {
+                _ if field.name() == "parameter" => "parameters",
+                DataType::Dictionary(..) => continue,
+                _ => field.name(),
+            };
+            assert_eq!(stats.get(key), marker(index).as_ref(), "{key}");
+        }
+    }
+
+    #[test]
     fn bounds_are_those_of_a_plain_loop() {
         let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1_048_576);
         let mut random = fastrand::Rng::with_seed(seed);

@@ -1,14 +1,28 @@
 //! What is known of a partition without reading it. Unknown is `None`, and unknown never prunes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::date::Date;
-use crate::schema::{COLUMN_COUNT, observations};
 
 /// More distinct parameters than this are not listed.
 pub const PARAMETERS_MAX: usize = 64;
+
+/// The columns of `observations` that have statistics, in the order in which manifests store them: the key in manifests
+/// and messages, and the index in the schema.
+const KEYS: [(&str, usize); 8] = [
+    ("parameters", 3),
+    ("latitude", 0),
+    ("longitude", 1),
+    ("utc", 2),
+    ("concentration", 4),
+    ("raw_concentration", 6),
+    ("aqi", 7),
+    ("category", 8),
+];
 
 /// The least and the greatest value that is not null, both included.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -18,19 +32,19 @@ pub struct Bounds<T> {
 }
 
 /// What is known of the values of a column.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
 pub enum ColumnStats {
-    /// Of 64-bit floats.
-    Floats(Bounds<f64>),
-    /// Of smaller whole numbers, and of times as Unix seconds.
+    /// Bounds of integers, or of times as Unix seconds. Must precede `Floats`, which would also deserialize integers.
     Integers(Bounds<i64>),
+    /// Bounds of 64-bit floats. JSON stores them with a fraction or an exponent.
+    Floats(Bounds<f64>),
     /// The distinct spellings, sorted; at most [`PARAMETERS_MAX`].
     Texts(Arc<[String]>),
 }
 
 /// Rows of a partition, and what is known of its columns.
-#[derive(Default, Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(from = "ObservationStats", into = "ObservationStats")]
+#[derive(Default, Debug, Clone, PartialEq)]
 pub struct PartitionStats {
     pub rows: u64,
     /// By their places in the schema; none at all if nothing is known. Shared, because every query takes the statistics
@@ -40,9 +54,23 @@ pub struct PartitionStats {
 
 impl PartitionStats {
     /// With what is known of each column, in the order of the schema.
-    pub fn new(rows: u64, columns: Vec<Option<ColumnStats>>) -> PartitionStats {
-        let is_known = columns.iter().any(Option::is_some);
-        PartitionStats { rows, columns: if is_known { columns.into() } else { Arc::default() } }
+    pub fn new(rows: u64, mut columns: Vec<Option<ColumnStats>>) -> PartitionStats {
+        // Trailing unknown columns are dropped so that they do not affect equality.
+        columns.truncate(columns.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
+        PartitionStats { rows, columns: columns.into() }
+    }
+
+    /// Creates statistics of `observations` from their keys in manifests. Unknown keys are ignored.
+    pub fn from_keys<K: AsRef<str>>(
+        rows: u64,
+        entries: impl IntoIterator<Item = (K, Option<ColumnStats>)>,
+    ) -> PartitionStats {
+        let mut columns = Vec::new();
+        for (index, stats) in entries.into_iter().filter_map(|(key, stats)| Some((index_of(key.as_ref())?, stats))) {
+            columns.resize(columns.len().max(index + 1), None);
+            columns[index] = stats;
+        }
+        PartitionStats::new(rows, columns)
     }
 
     /// Of rows that were counted and not looked at.
@@ -53,7 +81,7 @@ impl PartitionStats {
     /// Of a day of observations of which nothing is known but its times.
     pub fn of_day(date: Date) -> PartitionStats {
         let utc = Bounds { min: date.unix_seconds(), max: date.next().unix_seconds() - 1 };
-        ObservationStats { rows: 1, utc: Some(utc), ..ObservationStats::default() }.into()
+        PartitionStats::from_keys(1, [("utc", Some(ColumnStats::Integers(utc)))])
     }
 
     /// What is known of the column at this place of the schema.
@@ -61,79 +89,42 @@ impl PartitionStats {
         self.columns.get(place)?.as_ref()
     }
 
+    /// Returns the statistics that manifests store under `key`.
+    pub fn get(&self, key: &str) -> Option<&ColumnStats> {
+        self.column(index_of(key)?)
+    }
+
     /// The spellings of `parameter` that occur.
     pub fn parameters(&self) -> Option<&Arc<[String]>> {
-        match self.column(place("parameter")) {
+        match self.get("parameters") {
             Some(ColumnStats::Texts(names)) => Some(names),
             _ => None,
         }
     }
 }
 
-/// Where a column of `observations` stands.
-fn place(name: &str) -> usize {
-    observations().index_of(name).expect("a column of observations")
+fn index_of(key: &str) -> Option<usize> {
+    KEYS.iter().find(|(name, _)| *name == key).map(|(_, index)| *index)
 }
 
-/// The same by the names of the columns of `observations`: how it is written in manifests and sent to other nodes.
-#[derive(Default, Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ObservationStats {
-    pub rows: u64,
-    pub parameters: Option<Arc<[String]>>,
-    /// Degrees north.
-    pub latitude: Option<Bounds<f64>>,
-    /// Degrees east.
-    pub longitude: Option<Bounds<f64>>,
-    /// Unix seconds.
-    pub utc: Option<Bounds<i64>>,
-    pub concentration: Option<Bounds<f64>>,
-    pub raw_concentration: Option<Bounds<f64>>,
-    pub aqi: Option<Bounds<i64>>,
-    pub category: Option<Bounds<i64>>,
-}
-
-impl From<ObservationStats> for PartitionStats {
-    fn from(named: ObservationStats) -> PartitionStats {
-        let mut columns = vec![None; COLUMN_COUNT];
-        let floats = |bounds: Option<Bounds<f64>>| bounds.map(ColumnStats::Floats);
-        let integers = |bounds: Option<Bounds<i64>>| bounds.map(ColumnStats::Integers);
-        for (name, known) in [
-            ("parameter", named.parameters.map(ColumnStats::Texts)),
-            ("latitude", floats(named.latitude)),
-            ("longitude", floats(named.longitude)),
-            ("utc", integers(named.utc)),
-            ("concentration", floats(named.concentration)),
-            ("raw_concentration", floats(named.raw_concentration)),
-            ("aqi", integers(named.aqi)),
-            ("category", integers(named.category)),
-        ] {
-            columns[place(name)] = known;
-        }
-        PartitionStats::new(named.rows, columns)
+impl Serialize for PartitionStats {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(1 + KEYS.len()))?;
+        map.serialize_entry("rows", &self.rows)?;
+        KEYS.iter().try_for_each(|(key, index)| map.serialize_entry(key, &self.column(*index)))?;
+        map.end()
     }
 }
 
-impl From<PartitionStats> for ObservationStats {
-    fn from(stats: PartitionStats) -> ObservationStats {
-        let floats = |name| match stats.column(place(name)) {
-            Some(ColumnStats::Floats(bounds)) => Some(*bounds),
-            _ => None,
-        };
-        let integers = |name| match stats.column(place(name)) {
-            Some(ColumnStats::Integers(bounds)) => Some(*bounds),
-            _ => None,
-        };
-        ObservationStats {
-            rows: stats.rows,
-            parameters: stats.parameters().cloned(),
-            latitude: floats("latitude"),
-            longitude: floats("longitude"),
-            utc: integers("utc"),
-            concentration: floats("concentration"),
-            raw_concentration: floats("raw_concentration"),
-            aqi: integers("aqi"),
-            category: integers("category"),
+impl<'de> Deserialize<'de> for PartitionStats {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PartitionStats, D::Error> {
+        #[derive(Deserialize)]
+        struct Stored {
+            rows: u64,
+            #[serde(flatten)]
+            columns: BTreeMap<String, Option<ColumnStats>>,
         }
+        Stored::deserialize(deserializer).map(|stored| PartitionStats::from_keys(stored.rows, stored.columns))
     }
 }
 
@@ -143,18 +134,25 @@ mod tests {
 
     #[test]
     fn statistics_are_written_by_the_names_of_columns() {
-        let stats: PartitionStats = ObservationStats {
-            rows: 7,
-            parameters: Some(["CO", "PM2.5"].map(str::to_owned).into_iter().collect()),
-            aqi: Some(Bounds { min: 0, max: 500 }),
-            latitude: Some(Bounds { min: -1.5, max: 50.25 }),
-            ..ObservationStats::default()
-        }
-        .into();
+        let stats = PartitionStats::from_keys(
+            7,
+            [
+                ("parameters", Some(ColumnStats::Texts(["CO", "PM2.5"].map(str::to_owned).into()))),
+                ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
+                ("latitude", Some(ColumnStats::Floats(Bounds { min: -1.5, max: 50.25 }))),
+            ],
+        );
         let text = r#"{"rows":7,"parameters":["CO","PM2.5"],"latitude":{"min":-1.5,"max":50.25},"longitude":null,"utc":null,"concentration":null,"raw_concentration":null,"aqi":{"min":0,"max":500},"category":null}"#;
         assert_eq!(serde_json::to_string(&stats).unwrap(), text);
         assert_eq!(serde_json::from_str::<PartitionStats>(text).unwrap(), stats);
-        let unknown: PartitionStats = ObservationStats { rows: 3, ..ObservationStats::default() }.into();
-        assert_eq!(unknown, PartitionStats::of_rows(3));
+        assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::of_rows(3));
+    }
+
+    #[test]
+    fn integral_floats_are_read_back_as_floats() {
+        for (min, max) in [(0.0, 500.0), (-0.0, 1e15), (-1e16, 1e18), (f64::MIN, f64::MAX)] {
+            let stats = PartitionStats::from_keys(1, [("latitude", Some(ColumnStats::Floats(Bounds { min, max })))]);
+            assert_eq!(serde_json::from_str::<PartitionStats>(&serde_json::to_string(&stats).unwrap()).unwrap(), stats);
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use overlay_ingest::lengths::in_32_bits;
-use overlay_ingest::stats::{Bounds, ObservationStats};
+use overlay_ingest::stats::{Bounds, ColumnStats};
 use overlay_ingest::{Date, PartitionId, PartitionStats};
 
 use super::bounds::{columns, core_time, cores, each_once, of_a_scan, of_a_zone, within_a_day};
@@ -497,19 +497,24 @@ fn placement_from_wire(placement: wire::Placement) -> Result<Placement, Failure>
 }
 
 fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {
-    let stats = ObservationStats::from(stats.clone());
-    let floats = |bounds: Option<Bounds<f64>>| bounds.map(|Bounds { min, max }| wire::FloatBounds { min, max });
-    let integers = |bounds: Option<Bounds<i64>>| bounds.map(|Bounds { min, max }| wire::IntBounds { min, max });
+    let floats = |key| match stats.get(key) {
+        Some(&ColumnStats::Floats(Bounds { min, max })) => Some(wire::FloatBounds { min, max }),
+        _ => None,
+    };
+    let integers = |key| match stats.get(key) {
+        Some(&ColumnStats::Integers(Bounds { min, max })) => Some(wire::IntBounds { min, max }),
+        _ => None,
+    };
     wire::Stats {
         rows: stats.rows,
-        parameters: stats.parameters.as_ref().map(|names| wire::Names { names: names.to_vec() }),
-        utc: integers(stats.utc),
-        latitude: floats(stats.latitude),
-        longitude: floats(stats.longitude),
-        concentration: floats(stats.concentration),
-        raw_concentration: floats(stats.raw_concentration),
-        aqi: integers(stats.aqi),
-        category: integers(stats.category),
+        parameters: stats.parameters().map(|names| wire::Names { names: names.to_vec() }),
+        utc: integers("utc"),
+        latitude: floats("latitude"),
+        longitude: floats("longitude"),
+        concentration: floats("concentration"),
+        raw_concentration: floats("raw_concentration"),
+        aqi: integers("aqi"),
+        category: integers("category"),
     }
 }
 
@@ -519,25 +524,24 @@ fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
         malformed(format!("the statistics of a partition go from {min} to {max}"))
     };
     let floats = |bounds: Option<wire::FloatBounds>| match bounds {
-        Some(wire::FloatBounds { min, max }) if min <= max => Ok(Some(Bounds { min, max })),
+        Some(wire::FloatBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Floats(Bounds { min, max }))),
         Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
         None => Ok(None),
     };
     let integers = |bounds: Option<wire::IntBounds>| match bounds {
-        Some(wire::IntBounds { min, max }) if min <= max => Ok(Some(Bounds { min, max })),
+        Some(wire::IntBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Integers(Bounds { min, max }))),
         Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
         None => Ok(None),
     };
-    let known = ObservationStats {
-        rows: within_a_day(stats.rows, "rows")?,
-        parameters: stats.parameters.map(|names| names.names.into()),
-        utc: integers(stats.utc)?,
-        latitude: floats(stats.latitude)?,
-        longitude: floats(stats.longitude)?,
-        concentration: floats(stats.concentration)?,
-        raw_concentration: floats(stats.raw_concentration)?,
-        aqi: integers(stats.aqi)?,
-        category: integers(stats.category)?,
-    };
-    Ok(known.into())
+    let columns = [
+        ("parameters", stats.parameters.map(|names| ColumnStats::Texts(names.names.into()))),
+        ("utc", integers(stats.utc)?),
+        ("latitude", floats(stats.latitude)?),
+        ("longitude", floats(stats.longitude)?),
+        ("concentration", floats(stats.concentration)?),
+        ("raw_concentration", floats(stats.raw_concentration)?),
+        ("aqi", integers(stats.aqi)?),
+        ("category", integers(stats.category)?),
+    ];
+    Ok(PartitionStats::from_keys(within_a_day(stats.rows, "rows")?, columns))
 }

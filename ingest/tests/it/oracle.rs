@@ -5,7 +5,7 @@ use std::fs;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
-use overlay_ingest::stats::ObservationStats;
+use overlay_ingest::ColumnStats;
 use overlay_ingest::{Cache, DateRange, observations, parse_date};
 
 use crate::tree::{LAYOUT, Tree, date};
@@ -98,12 +98,12 @@ fn every_generated_row_comes_back_from_the_text_and_from_the_cache() {
         // Statistics, from the text.
         let rows = rows_of_text(&tree, &entry.id.date.to_string());
         let values: Vec<f64> = rows.iter().filter(|row| row[4] != "null").map(|row| row[4].parse().unwrap()).collect();
-        let stats = ObservationStats::from(loaded.stats);
-        let bounds = stats.concentration.unwrap();
+        let stats = loaded.stats;
+        let Some(ColumnStats::Floats(bounds)) = stats.get("concentration") else { panic!("no bounds in {stats:?}") };
         assert_eq!(bounds.min, values.iter().copied().fold(f64::INFINITY, f64::min));
         assert_eq!(bounds.max, values.iter().copied().fold(f64::NEG_INFINITY, f64::max));
         let parameters: BTreeMap<&String, ()> = rows.iter().map(|row| (&row[3], ())).collect();
-        assert_eq!(stats.parameters.unwrap().to_vec(), parameters.into_keys().cloned().collect::<Vec<_>>());
+        assert_eq!(stats.parameters().unwrap().to_vec(), parameters.into_keys().cloned().collect::<Vec<_>>());
     }
     for column in [4, 6, 7, 8] {
         assert!(nulls[column] > 0, "the generator makes nulls in column {column}");

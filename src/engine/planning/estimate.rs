@@ -243,7 +243,7 @@ fn widest<T: Copy>(
 
 #[cfg(test)]
 mod tests {
-    use overlay_ingest::stats::ObservationStats;
+    use overlay_ingest::PartitionStats;
     use overlay_ingest::{Date, PartitionId, observations};
 
     use super::*;
@@ -251,16 +251,28 @@ mod tests {
 
     fn day(day: u8, rows: u64) -> PinnedPartition {
         let date = Date::new(2020, 8, day).unwrap();
-        let stats = ObservationStats {
+        let stats = PartitionStats::from_keys(
             rows,
-            parameters: Some(["CO", "OZONE", "PM2.5", "SO2"].map(str::to_owned).into_iter().collect::<Arc<[String]>>()),
-            utc: Some(Bounds { min: date.unix_seconds() + 3600, max: date.unix_seconds() + 82_800 }),
-            latitude: Some(Bounds { min: 30.0, max: 50.0 }),
-            concentration: Some(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }),
-            aqi: Some(Bounds { min: 0, max: 500 }),
-            ..ObservationStats::default()
-        };
-        PinnedPartition { id: PartitionId { date, digest: 0 }, stats: Some(stats.into()) }
+            [
+                (
+                    "parameters",
+                    Some(ColumnStats::Texts(
+                        ["CO", "OZONE", "PM2.5", "SO2"].map(str::to_owned).into_iter().collect::<Arc<[String]>>(),
+                    )),
+                ),
+                (
+                    "utc",
+                    Some(ColumnStats::Integers(Bounds {
+                        min: date.unix_seconds() + 3600,
+                        max: date.unix_seconds() + 82_800,
+                    })),
+                ),
+                ("latitude", Some(ColumnStats::Floats(Bounds { min: 30.0, max: 50.0 }))),
+                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }))),
+                ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
+            ],
+        );
+        PinnedPartition { id: PartitionId { date, digest: 0 }, stats: Some(stats) }
     }
 
     fn column(name: &str) -> usize {

@@ -286,7 +286,7 @@ mod tests {
     use datafusion::prelude::SessionContext;
     use overlay_ingest::DateRange;
     use overlay_ingest::schema::observations;
-    use overlay_ingest::stats::{Bounds, ObservationStats};
+    use overlay_ingest::stats::{Bounds, ColumnStats, PartitionStats};
 
     use super::*;
     use crate::api::request::{BoundingBox, RangeFilter};
@@ -301,14 +301,18 @@ mod tests {
 
     fn partition(day: u8, parameters: &[&str], concentration: (f64, f64)) -> PinnedPartition {
         let date = overlay_ingest::Date::new(2020, 8, day).unwrap();
-        let stats = ObservationStats {
-            rows: 10,
-            parameters: Some(parameters.iter().map(|name| (*name).to_owned()).collect()),
-            utc: Some(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 }),
-            concentration: Some(Bounds { min: concentration.0, max: concentration.1 }),
-            ..ObservationStats::default()
-        };
-        PinnedPartition { id: overlay_ingest::PartitionId { date, digest: 0 }, stats: Some(stats.into()) }
+        let stats = PartitionStats::from_keys(
+            10,
+            [
+                ("parameters", Some(ColumnStats::Texts(parameters.iter().map(|name| (*name).to_owned()).collect()))),
+                (
+                    "utc",
+                    Some(ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 })),
+                ),
+                ("concentration", Some(ColumnStats::Floats(Bounds { min: concentration.0, max: concentration.1 }))),
+            ],
+        );
+        PinnedPartition { id: overlay_ingest::PartitionId { date, digest: 0 }, stats: Some(stats) }
     }
 
     #[test]
@@ -343,8 +347,10 @@ mod tests {
     fn a_box_across_180_degrees_keeps_both_sides() {
         let partitions = [(165.0, 179.0), (-180.0, -170.0), (-124.5, -67.0), (-124.5, 178.0)].map(|(min, max)| {
             let mut partition = partition(10, &["CO"], (0.0, 20.0));
-            let known = ObservationStats::from(partition.stats.take().unwrap());
-            partition.stats = Some(ObservationStats { longitude: Some(Bounds { min, max }), ..known }.into());
+            let known = partition.stats.take().unwrap();
+            let kept = ["parameters", "utc", "concentration"].map(|key| (key, known.get(key).cloned()));
+            let longitude = ("longitude", Some(ColumnStats::Floats(Bounds { min, max })));
+            partition.stats = Some(PartitionStats::from_keys(known.rows, kept.into_iter().chain([longitude])));
             partition
         });
         let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };
