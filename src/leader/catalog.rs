@@ -18,12 +18,12 @@ use crate::routing::{Announcement, DatasetId, NodeId};
 
 /// All partitions there are.
 #[derive(Debug, Clone)]
-pub struct Catalog {
+pub struct CatalogSnapshot {
     manifests: Vec<Manifest>,
     tables: Arc<Vec<PinnedTable>>,
 }
 
-impl Catalog {
+impl CatalogSnapshot {
     /// Makes the view of each data set of the configuration, as [`Manifest::build`] does, and behind them of each that
     /// was `added`.
     pub fn build<'a>(
@@ -31,7 +31,7 @@ impl Catalog {
         alive: impl IntoIterator<Item = &'a Announcement>,
         stored: &StoredManifest,
         added: &DatasetCatalog,
-    ) -> Catalog {
+    ) -> CatalogSnapshot {
         let alive: Vec<&Announcement> = alive.into_iter().collect();
         let of_each = DatasetId::each(&expected.tables);
         let build = |(dataset, _)| Manifest::build(expected, dataset, alive.iter().copied(), stored);
@@ -56,7 +56,7 @@ impl Catalog {
         };
         let tables = names.iter().zip(&manifests).map(table).zip(numbers);
         let tables = Arc::new(tables.map(|(table, version)| PinnedTable { version, ..table }).collect());
-        Catalog { manifests, tables }
+        CatalogSnapshot { manifests, tables }
     }
 
     /// The manifests, by data set.

@@ -14,5 +14,5 @@ pub mod left_out;
 pub mod manifest;
 pub mod query_registry;
 
-pub use catalog::Catalog;
+pub use catalog::CatalogSnapshot;
 pub use manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};

@@ -45,7 +45,7 @@ use crate::engine::exchange::scan_relay::ScanRelay;
 use crate::engine::message::ScanPath;
 use crate::engine::planning::query_plan::QueryPlan;
 use crate::engine::planning::session::Engine;
-use crate::leader::catalog::Catalog;
+use crate::leader::catalog::CatalogSnapshot;
 use crate::leader::coverage::judge;
 use crate::leader::query_registry::QueryRegistry;
 use crate::moment::Moment;
@@ -103,7 +103,7 @@ pub struct QueryRunner {
 /// A query that can be executed.
 pub struct ReadyPlan {
     /// What it is pinned to.
-    pub catalog: Arc<Catalog>,
+    pub catalog: Arc<CatalogSnapshot>,
     pub context: Arc<QueryContext>,
     pub plan: QueryPlan,
     /// Time spent on the plan that is used, the wait for a turn to plan included.
@@ -412,7 +412,7 @@ impl QueryRunner {
         spec: &QuerySpec,
         stop: &Stop,
         deadline: Moment,
-        catalog: &Catalog,
+        catalog: &CatalogSnapshot,
     ) -> Arc<QueryContext> {
         let config = self.node.membership.config();
         let share = self.turn_share(id);

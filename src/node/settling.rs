@@ -21,7 +21,7 @@ use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
 use crate::engine::exchange::leaf_reader::Overview;
 use crate::engine::planning::plan_cache::RowSelection;
-use crate::leader::catalog::Catalog;
+use crate::leader::catalog::CatalogSnapshot;
 use crate::moment::Moment;
 use crate::routing::{self, NodeId};
 use crate::scheduling::stop::{Stop, StopReason};
@@ -137,7 +137,7 @@ impl QueryRunner {
     }
 
     /// What the query has to wait for, if that may come in a moment.
-    fn unsettled(&self, catalog: &Catalog, touched: &[PartitionId]) -> Option<WaitReason> {
+    fn unsettled(&self, catalog: &CatalogSnapshot, touched: &[PartitionId]) -> Option<WaitReason> {
         let conflict = catalog.manifests().iter().find_map(|manifest| {
             let is_touched =
                 |date| manifest.partitions.get(date).is_some_and(|entry| touched.contains(&entry.known.id));

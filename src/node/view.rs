@@ -13,7 +13,7 @@ use super::query_runner::QueryRunner;
 use crate::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use crate::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use crate::cluster::{Liveness, MemberState};
-use crate::leader::catalog::Catalog;
+use crate::leader::catalog::CatalogSnapshot;
 use crate::routing::announcements::NodeState;
 use crate::routing::{MemberRole, NodeId, Topology};
 use crate::scheduling::admission::FlowCounters;
@@ -103,7 +103,7 @@ impl StatusView {
         }
     }
 
-    fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &Catalog) -> MemberStatus {
+    fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &CatalogSnapshot) -> MemberStatus {
         let (node, membership) = (&self.runner.node, &self.runner.node.membership);
         let (said, is_reachable, newest) =
             membership.with_announcements(|all| (all.get(id).cloned(), all.is_reachable(id), all.newest(id)));

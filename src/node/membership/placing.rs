@@ -10,7 +10,7 @@ use overlay_ingest::PartitionId;
 use super::joined::leaving;
 use super::{Membership, MembershipState, STARTUP_GRACE};
 use crate::datasets::DatasetCatalog;
-use crate::leader::catalog::Catalog;
+use crate::leader::catalog::CatalogSnapshot;
 use crate::leader::manifest::ExpectedData;
 use crate::moment::Moment;
 use crate::node::journal::Journal;
@@ -44,14 +44,14 @@ pub(super) struct CatalogCache {
     said: Vec<(NodeId, u64, bool)>,
     changes: u64,
     datasets: u64,
-    catalog: Arc<Catalog>,
+    catalog: Arc<CatalogSnapshot>,
 }
 
 /// The inputs of the last placement. The Leader checks its placement every second under the membership lock, and
 /// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
 pub(super) struct PlacementKey {
     /// Stands for the topology, the joined nodes and the partition lists too; see [`CatalogCache`].
-    catalog: Arc<Catalog>,
+    catalog: Arc<CatalogSnapshot>,
     preparing: Option<Arc<DatasetCatalog>>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
@@ -61,7 +61,7 @@ pub(super) struct PlacementKey {
 }
 
 impl PlacementKey {
-    fn new(state: &MembershipState, catalog: &Arc<Catalog>, absent: BTreeSet<NodeId>) -> PlacementKey {
+    fn new(state: &MembershipState, catalog: &Arc<CatalogSnapshot>, absent: BTreeSet<NodeId>) -> PlacementKey {
         PlacementKey {
             catalog: Arc::clone(catalog),
             preparing: state.preparing.clone(),
@@ -203,7 +203,7 @@ impl Membership {
 
     /// Made anew only when one of the lists that it is made of is another: every query asks for it.
     /// A digest stands for the list it is of.
-    pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<Catalog> {
+    pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<CatalogSnapshot> {
         let said =
             state.announcements.iter().map(|said| (said.origin.clone(), said.known_digest, said.known.is_some()));
         let (said, changes) = (said.collect::<Vec<_>>(), state.stored.changes());
@@ -222,18 +222,18 @@ impl Membership {
         catalog
     }
 
-    fn build_catalog(&self, state: &MembershipState, topology: &Topology, added: &DatasetCatalog) -> Catalog {
+    fn build_catalog(&self, state: &MembershipState, topology: &Topology, added: &DatasetCatalog) -> CatalogSnapshot {
         let expected = ExpectedData {
             members: topology.data_members(),
             ranges: self.config.team_ranges(),
             tables: self.config.tables(),
             joined: state.joined.members().map(|(id, _)| id.clone()).collect(),
         };
-        Catalog::build(&expected, state.announcements.iter(), &state.stored, added)
+        CatalogSnapshot::build(&expected, state.announcements.iter(), &state.stored, added)
     }
 
     /// The Leader's view of all partitions, as of now.
-    pub fn catalog(&self) -> Arc<Catalog> {
+    pub fn catalog(&self) -> Arc<CatalogSnapshot> {
         self.catalog_of(&mut self.lock())
     }
 
