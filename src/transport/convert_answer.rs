@@ -1,12 +1,10 @@
 //! Queries and answers, in our words and back.
 
-use std::time::Duration;
-
 use overlay_ingest::{Date, DateRange};
 
 use super::chunk_batch::ChunkBatch;
-use super::convert_peer::{names, nodes};
-use super::status::{malformed, micros, millis, time_left};
+use super::convert::{Wire, message, representation};
+use super::status::{malformed, millis, time_left};
 use super::wire;
 use crate::api::answer::LeftOutDays;
 use crate::api::answer::NodeWork;
@@ -19,7 +17,7 @@ use crate::api::request::QuerySpec;
 use crate::api::request::{BoundingBox, RangeFilter};
 use crate::columnar::encoding::{ChunkMeta, ENCODINGS};
 use crate::delivery::message::ChunkMessage;
-use crate::routing::{Link, NodeId, Team};
+use crate::routing::Link;
 use crate::time_zone::TimeZone;
 
 pub(super) fn query_id(uid: &str) -> Result<QueryId, Failure> {
@@ -75,7 +73,7 @@ pub(super) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
     };
     wire::QueryRequest {
         ask: Some(ask),
-        team: spec.team.map(|team| team.to_string()).unwrap_or_default(),
+        team: spec.team.into_wire(),
         encoding: encoding_to_wire(spec.encoding).into(),
         time_left_ms: spec.time_left.map(millis).unwrap_or(0),
         allow_partial: spec.allow_partial,
@@ -99,7 +97,7 @@ pub(super) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, F
     Ok(QuerySpec {
         ask,
         time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
-        team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
+        team: Wire::from_wire(request.team)?,
         encoding: encoding_from_wire(request.encoding)?,
         time_left: (request.time_left_ms > 0).then(|| time_left(request.time_left_ms)),
         allow_partial: request.allow_partial,
@@ -113,10 +111,8 @@ pub(super) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, F
 }
 
 fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
-    let date = |text: Option<String>| -> Result<Option<Date>, Failure> {
-        text.map(|text| text.parse::<Date>().map_err(|error| malformed(error.to_string()))).transpose()
-    };
-    let (from, to) = (date(range.date_start)?, date(range.date_end)?);
+    let from: Option<Date> = Wire::from_wire(range.date_start)?;
+    let to: Option<Date> = Wire::from_wire(range.date_end)?;
     let dates = (from.is_some() || to.is_some())
         .then(|| DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
     let bbox = match (range.lat_min, range.lon_min, range.lat_max, range.lon_max) {
@@ -156,44 +152,13 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
     })
 }
 
-pub(super) fn submitted_to_wire(submitted: QueryHandle) -> wire::QueryReply {
-    wire::QueryReply {
-        uid: submitted.id.to_string(),
-        status: submitted.state.name().to_owned(),
-        total_chunks: submitted.total_chunks,
-        total_records: submitted.total_records,
-        hops: names(&submitted.hops),
-        partial_allowed: submitted.partial_allowed,
-    }
-}
-
-pub(super) fn submitted_from_wire(reply: wire::QueryReply) -> Result<QueryHandle, Failure> {
-    Ok(QueryHandle {
-        id: query_id(&reply.uid)?,
-        state: state(&reply.status)?,
-        total_chunks: reply.total_chunks,
-        total_records: reply.total_records,
-        hops: nodes(reply.hops),
-        partial_allowed: reply.partial_allowed,
-    })
-}
-
 pub(super) fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
     ChunkBatch {
-        chunks: message
-            .chunks
-            .iter()
-            .map(|meta| wire::ChunkMeta {
-                chunk_index: meta.index,
-                rows: meta.rows,
-                is_last: meta.is_last,
-                bytes: meta.bytes,
-            })
-            .collect(),
+        chunks: message.chunks.into_wire(),
         data: message.data,
         checksum: message.checksum,
         partial: message.partial,
-        footer: message.footer.map(footer_to_wire),
+        footer: message.footer.into_wire(),
         schema: message.schema,
         uid: String::new(),
         tables_version: message.tables_version.map(|version| version.to_be_bytes().to_vec()).unwrap_or_default(),
@@ -201,21 +166,15 @@ pub(super) fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
 }
 
 pub(super) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure> {
-    let meta = |meta: wire::ChunkMeta| ChunkMeta {
-        index: meta.chunk_index,
-        rows: meta.rows,
-        is_last: meta.is_last,
-        bytes: meta.bytes,
-    };
     Ok(ChunkMessage {
-        chunks: batch.chunks.into_iter().map(meta).collect(),
+        chunks: Wire::from_wire(batch.chunks)?,
         data: batch.data,
         checksum: batch.checksum,
         partial: batch.partial,
         schema: batch.schema,
         tables_version: batch.tables_version.try_into().ok().map(u128::from_be_bytes),
         total_chunks: None,
-        footer: batch.footer.map(footer_from_wire).transpose()?,
+        footer: Wire::from_wire(batch.footer)?,
     })
 }
 
@@ -231,7 +190,7 @@ pub(super) fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryStat
         rows: meta.map_or(0, |meta| meta.rows),
         checksum: message.checksum,
         partial: message.partial,
-        footer: message.footer.map(footer_to_wire),
+        footer: message.footer.into_wire(),
         schema: message.schema,
     }
 }
@@ -246,163 +205,47 @@ pub(super) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, F
         schema: reply.schema,
         tables_version: None,
         total_chunks: reply.total_chunks,
-        footer: reply.footer.map(footer_from_wire).transpose()?,
+        footer: Wire::from_wire(reply.footer)?,
     })
 }
 
-pub(super) fn footer_to_wire(footer: Footer) -> wire::Footer {
-    let (rows_scanned, bytes_scanned) = (footer.rows_scanned(), footer.bytes_scanned());
-    wire::Footer {
-        uid: footer.id.to_string(),
-        status: footer.state.name().to_owned(),
-        rows: footer.rows,
-        elapsed_us: micros(footer.elapsed),
-        queued_us: micros(footer.queued),
-        cached: footer.is_cached,
-        planned_us: micros(footer.planned),
-        rows_scanned,
-        bytes_scanned,
-        nodes: footer
-            .work
-            .iter()
-            .map(|work| wire::NodeWork {
-                node: work.node.to_string(),
-                route: names(&work.route),
-                cpu_us: micros(work.cpu),
-                rows_scanned: work.rows_scanned,
-                bytes_scanned: work.bytes_scanned,
-                bytes_sent: work.bytes_sent,
-            })
-            .collect(),
-        adopted_links: footer
-            .adopted
-            .iter()
-            .map(|link| wire::LinkEnds { a: link.ends().0.to_string(), b: link.ends().1.to_string() })
-            .collect(),
-        coverage: Some(coverage_to_wire(footer.coverage)),
+representation!(QueryId as String, |id| id.to_string(), |uid| query_id(&uid));
+representation!(QueryState as String, |state| state.name().to_owned(), |name| state(&name));
+representation!(
+    Link as wire::LinkEnds,
+    |link| wire::LinkEnds { a: link.ends().0.to_string(), b: link.ends().1.to_string() },
+    |ends| Ok(Link::between(&ends.a.as_str().into(), &ends.b.as_str().into()))
+);
+representation!(CoverageSummary as Option<wire::Coverage>, |coverage| Some(coverage.into_wire()), |coverage| {
+    Wire::from_wire(coverage.ok_or_else(|| malformed("the footer has no coverage"))?)
+});
+
+message! {
+    QueryHandle as wire::QueryReply { total_chunks, total_records, hops, partial_allowed }
+    renamed { id: uid, state: status }
+}
+
+message! {
+    QueryStatus as wire::QueryStatus { total_chunks, total_records, records_so_far, partial, footer }
+    renamed { id: uid, state: status }
+}
+
+message! {
+    Footer as wire::Footer { rows, coverage }
+    renamed {
+        id: uid, state: status, elapsed: elapsed_us, queued: queued_us, planned: planned_us, is_cached: cached,
+        work: nodes, adopted: adopted_links
+    }
+    derived { rows_scanned, bytes_scanned }
+}
+
+message! {
+    CoverageSummary as wire::Coverage {
+        manifest_version, partitions, answered, pruned, not_needed, gaps, unheard, left_out,
     }
 }
 
-pub(super) fn footer_from_wire(footer: wire::Footer) -> Result<Footer, Failure> {
-    let coverage = footer.coverage.ok_or_else(|| malformed("a footer without coverage"))?;
-    Ok(Footer {
-        id: query_id(&footer.uid)?,
-        state: state(&footer.status)?,
-        rows: footer.rows,
-        elapsed: Duration::from_micros(footer.elapsed_us),
-        queued: Duration::from_micros(footer.queued_us),
-        is_cached: footer.cached,
-        planned: Duration::from_micros(footer.planned_us),
-        work: footer
-            .nodes
-            .into_iter()
-            .map(|work| NodeWork {
-                node: NodeId::from(work.node.as_str()),
-                route: nodes(work.route),
-                cpu: Duration::from_micros(work.cpu_us),
-                rows_scanned: work.rows_scanned,
-                bytes_scanned: work.bytes_scanned,
-                bytes_sent: work.bytes_sent,
-            })
-            .collect(),
-        adopted: footer
-            .adopted_links
-            .iter()
-            .map(|link| Link::between(&link.a.as_str().into(), &link.b.as_str().into()))
-            .collect(),
-        coverage: coverage_from_wire(coverage)?,
-    })
-}
-
-fn coverage_to_wire(coverage: CoverageSummary) -> wire::Coverage {
-    wire::Coverage {
-        manifest_version: coverage.manifest_version,
-        partitions: coverage.partitions,
-        answered: coverage.answered,
-        pruned: coverage.pruned,
-        not_needed: coverage.not_needed,
-        gaps: coverage
-            .gaps
-            .into_iter()
-            .map(|gap| wire::Gap {
-                date: gap.date,
-                partition: gap.partition,
-                node: gap.node.map(|node| node.to_string()).unwrap_or_default(),
-                route: names(&gap.route),
-                code: gap.code,
-                message: gap.message,
-            })
-            .collect(),
-        unheard: names(&coverage.unheard),
-        left_out: coverage.left_out.into_iter().map(left_out_to_wire).collect(),
-    }
-}
-
-pub(super) fn left_out_to_wire(days: LeftOutDays) -> wire::LeftOutDays {
-    wire::LeftOutDays {
-        table: days.table.unwrap_or_default(),
-        from: days.from.to_string(),
-        to: days.to.to_string(),
-        rows: days.rows,
-        team: days.team.map(|team| team.to_string()).unwrap_or_default(),
-    }
-}
-
-pub(super) fn left_out_from_wire(days: wire::LeftOutDays) -> Result<LeftOutDays, Failure> {
-    let date = |text: &str| text.parse::<Date>().map_err(|error| malformed(error.to_string()));
-    Ok(LeftOutDays {
-        table: Some(days.table).filter(|table| !table.is_empty()),
-        from: date(&days.from)?,
-        to: date(&days.to)?,
-        rows: days.rows,
-        team: (!days.team.is_empty()).then(|| Team::from(days.team.as_str())),
-    })
-}
-
-fn coverage_from_wire(coverage: wire::Coverage) -> Result<CoverageSummary, Failure> {
-    Ok(CoverageSummary {
-        manifest_version: coverage.manifest_version,
-        partitions: coverage.partitions,
-        answered: coverage.answered,
-        pruned: coverage.pruned,
-        not_needed: coverage.not_needed,
-        gaps: coverage
-            .gaps
-            .into_iter()
-            .map(|gap| MissingPartition {
-                date: gap.date,
-                partition: gap.partition,
-                node: (!gap.node.is_empty()).then(|| NodeId::from(gap.node.as_str())),
-                route: nodes(gap.route),
-                code: gap.code,
-                message: gap.message,
-            })
-            .collect(),
-        unheard: nodes(coverage.unheard),
-        left_out: coverage.left_out.into_iter().map(left_out_from_wire).collect::<Result<_, _>>()?,
-    })
-}
-
-pub(super) fn query_status_to_wire(status: QueryStatus) -> wire::QueryStatus {
-    wire::QueryStatus {
-        uid: status.id.to_string(),
-        status: status.state.name().to_owned(),
-        total_chunks: status.total_chunks,
-        total_records: status.total_records,
-        records_so_far: status.records_so_far,
-        partial: status.partial,
-        footer: status.footer.map(footer_to_wire),
-    }
-}
-
-pub(super) fn query_status_from_wire(status: wire::QueryStatus) -> Result<QueryStatus, Failure> {
-    Ok(QueryStatus {
-        id: query_id(&status.uid)?,
-        state: state(&status.status)?,
-        total_chunks: status.total_chunks,
-        total_records: status.total_records,
-        records_so_far: status.records_so_far,
-        partial: status.partial,
-        footer: status.footer.map(footer_from_wire).transpose()?,
-    })
-}
+message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes } renamed { index: chunk_index } }
+message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent } renamed { cpu: cpu_us } }
+message! { MissingPartition as wire::Gap { date, partition, node, route, code, message } }
+message! { LeftOutDays as wire::LeftOutDays { table, from, to, rows, team } }

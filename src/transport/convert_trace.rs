@@ -1,12 +1,12 @@
 //! The route probe, in our words and back.
 
+use super::convert::{Wire, message, representation};
 use super::convert_peer::{names, nodes};
-use super::convert_status::role;
 use super::status::{malformed, millis, time_left};
 use super::wire;
 use crate::api::failure::Failure;
 use crate::routing::trace::{Trace, TraceBranch, TraceHop, TraceRequest};
-use crate::routing::{NodeId, Order, Path, Team};
+use crate::routing::{Order, Path};
 
 pub(super) fn trace_request_to_wire(request: TraceRequest) -> wire::TraceRequest {
     let path = |order: &Order| wire::TracePath { nodes: names(order.path.nodes()) };
@@ -29,54 +29,11 @@ pub(super) fn trace_request_from_wire(request: wire::TraceRequest) -> Result<Tra
     })
 }
 
-pub(super) fn trace_hop_to_wire(hop: TraceHop) -> wire::TraceHop {
-    let branch = |branch: TraceBranch| wire::TraceBranch {
-        next: branch.next.to_string(),
-        adopted: branch.adopted,
-        link_us: branch.link_us,
-        hop: branch.hop.map(trace_hop_to_wire),
-        failure: branch.failure.unwrap_or_default(),
-    };
-    wire::TraceHop {
-        node: hop.node.to_string(),
-        role: hop.role.to_string(),
-        team: hop.team.to_string(),
-        state: hop.state,
-        partitions: hop.partitions,
-        rows: hop.rows,
-        elapsed_us: hop.elapsed_us,
-        branches: hop.branches.into_iter().map(branch).collect(),
-    }
-}
+// The decoder bounds the recursion: it rejects messages that are nested more than 100 deep.
+message! { TraceHop as wire::TraceHop { node, role, team, state, partitions, rows, elapsed_us, branches } }
+message! { TraceBranch as wire::TraceBranch { next, adopted, link_us, hop, failure } }
+message! { Trace as wire::ForwardReply { root, unreached } }
 
-/// The depth of the tree is bounded by the decoder, which refuses messages that are nested more than 100 deep.
-pub(super) fn trace_hop_from_wire(hop: wire::TraceHop) -> Result<TraceHop, Failure> {
-    let branch = |branch: wire::TraceBranch| {
-        Ok(TraceBranch {
-            next: NodeId::from(branch.next.as_str()),
-            adopted: branch.adopted,
-            link_us: branch.link_us,
-            hop: branch.hop.map(trace_hop_from_wire).transpose()?,
-            failure: Some(branch.failure).filter(|failure| !failure.is_empty()),
-        })
-    };
-    Ok(TraceHop {
-        node: NodeId::from(hop.node.as_str()),
-        role: role(&hop.role)?,
-        team: Team::from(hop.team.as_str()),
-        state: hop.state,
-        partitions: hop.partitions,
-        rows: hop.rows,
-        elapsed_us: hop.elapsed_us,
-        branches: hop.branches.into_iter().map(branch).collect::<Result<_, Failure>>()?,
-    })
-}
-
-pub(super) fn trace_to_wire(trace: Trace) -> wire::ForwardReply {
-    wire::ForwardReply { root: Some(trace_hop_to_wire(trace.root)), unreached: names(&trace.unreached) }
-}
-
-pub(super) fn trace_from_wire(reply: wire::ForwardReply) -> Result<Trace, Failure> {
-    let root = reply.root.ok_or_else(|| malformed("a trace without a root"))?;
-    Ok(Trace { root: trace_hop_from_wire(root)?, unreached: nodes(reply.unreached) })
-}
+representation!(TraceHop as Option<wire::TraceHop>, |root| Some(root.into_wire()), |root| {
+    Wire::from_wire(root.ok_or_else(|| malformed("the trace has no root"))?)
+});

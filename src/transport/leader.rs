@@ -13,11 +13,8 @@ use tonic::{Request, Status};
 
 use super::cluster_key::ClusterKey;
 use super::connector::SharedConnector;
-use super::convert_answer::{
-    batch_from_wire, chunk_from_wire, query_id, query_status_from_wire, spec_to_wire, state, submitted_from_wire,
-};
-use super::convert_status::{metrics_from_wire, node_status_from_wire};
-use super::convert_trace::trace_from_wire;
+use super::convert::Wire;
+use super::convert_answer::{batch_from_wire, chunk_from_wire, query_id, spec_to_wire, state};
 use super::datasets::DatasetConnection;
 use super::members::MemberConnection;
 use super::peer::channel;
@@ -100,7 +97,7 @@ impl NodeConnection {
         timeout: Option<Duration>,
     ) -> Result<QueryHandle, Failure> {
         let request = timed(spec_to_wire(spec, client_id), timeout);
-        submitted_from_wire(self.client.clone().query(request).await.map_err(failed)?.into_inner())
+        Wire::from_wire(self.client.clone().query(request).await.map_err(failed)?.into_inner())
     }
 
     /// Opens a query and reads it from its first chunk on, in one round trip.
@@ -173,20 +170,20 @@ impl NodeConnection {
     pub async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
         let request = wire::StatusRequest { uid: id.to_string() };
         let reply = self.client.clone().get_status(request).await.map_err(failed)?.into_inner();
-        query_status_from_wire(reply.query.ok_or_else(|| malformed("the status of no query"))?)
+        Wire::from_wire(reply.query.ok_or_else(|| malformed("the status of no query"))?)
     }
 
     /// The node's view of the overlay.
     pub async fn node_status(&self, timeout: Duration) -> Result<NodeStatus, Failure> {
         let request = timed(wire::StatusRequest { uid: String::new() }, Some(timeout));
         let reply = self.client.clone().get_status(request).await.map_err(failed)?.into_inner();
-        node_status_from_wire(reply.node.ok_or_else(|| malformed("the status of no node"))?)
+        Wire::from_wire(reply.node.ok_or_else(|| malformed("the status of no node"))?)
     }
 
     /// The node's figures.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
         let request = timed(wire::MetricsRequest {}, Some(timeout));
-        Ok(metrics_from_wire(self.client.clone().get_metrics(request).await.map_err(failed)?.into_inner()))
+        Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(failed)?.into_inner())
     }
 
     /// Which data the Leader would answer from now, if that is settled.
@@ -199,7 +196,7 @@ impl NodeConnection {
     pub async fn forward(&self, time_left: Duration) -> Result<Trace, Failure> {
         let request = wire::ForwardRequest { time_left_ms: millis(time_left) };
         let request = timed(request, Some(time_left.saturating_add(Duration::from_secs(1))));
-        trace_from_wire(self.client.clone().forward(request).await.map_err(failed)?.into_inner())
+        Wire::from_wire(self.client.clone().forward(request).await.map_err(failed)?.into_inner())
     }
 
     /// Lines of the node's log as they come. `timeout` bounds the wait for the first answer only.

@@ -26,6 +26,7 @@ mod coalescing;
 mod codec;
 pub mod connection_limiter;
 pub mod connector;
+mod convert;
 mod convert_answer;
 mod convert_copy;
 mod convert_dataset;

@@ -16,13 +16,14 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::cluster_key::ClusterKey;
 use super::connector::SharedConnector;
+use super::convert::Wire;
 use super::convert_copy::{copy_piece_from_wire, fetch_request_to_wire};
 use super::convert_dataset;
 use super::convert_peer::{
     announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes,
     partition_ids, partition_ref, scan_message_from_wire, scan_request_to_wire,
 };
-use super::convert_trace::{trace_hop_from_wire, trace_request_to_wire};
+use super::convert_trace::trace_request_to_wire;
 use super::services::{CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews};
 use super::status::{from_status, millis};
 use super::wire::peer_client::PeerClient;
@@ -139,7 +140,7 @@ impl PeerLink {
     /// Visits what lies behind the neighbour.
     pub async fn trace(&self, request: TraceRequest, timeout: Duration) -> Result<TraceHop, Failure> {
         let mut client = self.client.clone();
-        trace_hop_from_wire(within(timeout, client.trace(trace_request_to_wire(request))).await?)
+        Wire::from_wire(within(timeout, client.trace(trace_request_to_wire(request))).await?)
     }
 
     /// A copy of a partition that the neighbour has, or one behind it. Each piece may take so long, from the asking on.

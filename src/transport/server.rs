@@ -19,14 +19,12 @@ use tower::layer::layer_fn;
 use super::access_control::{self, AccessControl, not_found};
 use super::chunk_batch::ChunkBatch;
 use super::connector::{Caller, Incoming};
-use super::convert_answer::{
-    batch_to_wire, chunk_to_wire, query_id, query_status_to_wire, spec_from_wire, submitted_to_wire,
-};
+use super::convert::Wire;
+use super::convert_answer::{batch_to_wire, chunk_to_wire, query_id, spec_from_wire};
 use super::convert_copy::{copy_piece_to_wire, fetch_request_from_wire};
 use super::convert_dataset;
 use super::convert_peer::{partition_id, partition_ref, scan_message_to_wire, scan_request_from_wire};
-use super::convert_status::{metrics_to_wire, node_status_to_wire};
-use super::convert_trace::{trace_hop_to_wire, trace_request_from_wire, trace_to_wire};
+use super::convert_trace::trace_request_from_wire;
 use super::counted_calls::CountedCalls;
 use super::datasets;
 use super::leader::WANTS_LEADER;
@@ -197,7 +195,7 @@ impl Peer for PeerWire {
 
     async fn trace(&self, request: Request<wire::TraceRequest>) -> Result<Response<wire::TraceHop>, Status> {
         let request = trace_request_from_wire(request.into_inner()).map_err(to_status)?;
-        Ok(Response::new(trace_hop_to_wire(self.0.trace(request).await.map_err(to_status)?)))
+        Ok(Response::new(Wire::into_wire(self.0.trace(request).await.map_err(to_status)?)))
     }
 
     type FetchPartitionStream = WireStream<wire::CopyPiece>;
@@ -327,7 +325,7 @@ impl Overlay for ClientWire {
         let clients = self.of(request.metadata());
         let (spec, client) = asked(request)?;
         let submitted = clients.submit(spec, &client).await.map_err(to_status)?;
-        Ok(Response::new(submitted_to_wire(submitted)))
+        Ok(Response::new(Wire::into_wire(submitted)))
     }
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
@@ -380,16 +378,16 @@ impl Overlay for ClientWire {
         let (metadata, _, wire::StatusRequest { uid }) = request.into_parts();
         let mut reply = wire::StatusReply::default();
         if uid.is_empty() {
-            reply.node = Some(node_status_to_wire(self.clients.direct.node_status()));
+            reply.node = Some(Wire::into_wire(self.clients.direct.node_status()));
         } else {
             let id = query_id(&uid).map_err(to_status)?;
-            reply.query = Some(query_status_to_wire(self.of(&metadata).query_status(id).await.map_err(to_status)?));
+            reply.query = Some(Wire::into_wire(self.of(&metadata).query_status(id).await.map_err(to_status)?));
         }
         Ok(Response::new(reply))
     }
 
     async fn get_metrics(&self, _: Request<wire::MetricsRequest>) -> Result<Response<wire::MetricsReply>, Status> {
-        Ok(Response::new(metrics_to_wire(self.clients.direct.metrics())))
+        Ok(Response::new(Wire::into_wire(self.clients.direct.metrics())))
     }
 
     async fn get_data_version(
@@ -407,7 +405,7 @@ impl Overlay for ClientWire {
             0 => TRACE_TIME,
             given => Duration::from_millis(given).min(TRACE_TIME_MAX),
         };
-        Ok(Response::new(trace_to_wire(self.clients.direct.forward(time_left).await)))
+        Ok(Response::new(Wire::into_wire(self.clients.direct.forward(time_left).await)))
     }
 
     type GetLogsStream = WireStream<wire::LogsReply>;
