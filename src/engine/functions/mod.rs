@@ -36,6 +36,16 @@ use datafusion::logical_expr::{ReturnFieldArgs, ScalarUDF, ScalarUDFImpl};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::fmt_sql;
 
+/// Implements trait methods by calling the method of the same name on `$inner`.
+macro_rules! delegate {
+    (to $inner:expr; $(fn $method:ident(&$self:ident $(, $arg:ident: $type:ty)*) -> $result:ty;)*) => {
+        $(fn $method(&$self $(, $arg: $type)*) -> $result {
+            $inner.$method($($arg),*)
+        })*
+    };
+}
+pub(crate) use delegate;
+
 /// The field of a function that gives NULL where one of these arguments is, and nowhere else. DataFusion takes any
 /// function for one that may, and then fails to bring together what it planned before and after one was put in.
 fn null_where_an_argument_is(

@@ -16,6 +16,7 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
 
+use super::delegate;
 use super::moving::{MovingValues, WindowSummary};
 
 const COUNT: &str = "regr_count";
@@ -185,24 +186,16 @@ impl Formula {
 struct MomentsFunction(AggregateUDF);
 
 impl AggregateUDFImpl for MomentsFunction {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn aliases(&self) -> &[String] {
-        self.0.aliases()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.0.signature()
+    delegate! {
+        to self.0;
+        fn name(&self) -> &str;
+        fn aliases(&self) -> &[String];
+        fn signature(&self) -> &Signature;
+        fn is_nullable(&self) -> bool;
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
         Ok(Formula::of(self).scalar(Moments::default()).data_type())
-    }
-
-    fn is_nullable(&self) -> bool {
-        self.0.is_nullable()
     }
 
     fn default_value(&self, _: &DataType) -> Result<ScalarValue> {

@@ -15,6 +15,8 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
+use super::delegate;
+
 /// How a function is called.
 pub type InvokeFn = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
@@ -60,40 +62,27 @@ impl Hash for WrappedFunction {
 }
 
 impl ScalarUDFImpl for WrappedFunction {
-    fn name(&self) -> &str {
-        self.function.name()
-    }
-
-    fn aliases(&self) -> &[String] {
-        self.function.inner().aliases()
-    }
-
-    fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        self.function.inner().schema_name(args)
-    }
-
-    fn signature(&self) -> &Signature {
-        self.function.inner().signature()
-    }
-
-    fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
-        self.function.inner().return_type(arg_types)
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        self.function.inner().return_field_from_args(args)
-    }
-
-    fn is_strict(&self) -> bool {
-        self.function.inner().is_strict()
+    delegate! {
+        to self.function.inner();
+        fn name(&self) -> &str;
+        fn aliases(&self) -> &[String];
+        fn schema_name(&self, args: &[Expr]) -> Result<String>;
+        fn signature(&self) -> &Signature;
+        fn return_type(&self, arg_types: &[DataType]) -> Result<DataType>;
+        fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef>;
+        fn is_strict(&self) -> bool;
+        fn short_circuits(&self) -> bool;
+        fn preimage(&self, args: &[Expr], literal: &Expr, info: &SimplifyContext) -> Result<PreimageResult>;
+        fn evaluate_bounds(&self, input: &[&Interval]) -> Result<Interval>;
+        fn propagate_constraints(&self, interval: &Interval, inputs: &[&Interval]) -> Result<Option<Vec<Interval>>>;
+        fn output_ordering(&self, inputs: &[ExprProperties]) -> Result<SortProperties>;
+        fn preserves_lex_ordering(&self, inputs: &[ExprProperties]) -> Result<bool>;
+        fn strictly_order_preserving(&self, inputs: &[ExprProperties]) -> Result<bool>;
+        fn documentation(&self) -> Option<&Documentation>;
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         (self.call)(&self.function, args)
-    }
-
-    fn short_circuits(&self) -> bool {
-        self.function.inner().short_circuits()
     }
 
     /// What it becomes is called in the same way: the optimizer makes new functions, which are not those of the
@@ -108,35 +97,7 @@ impl ScalarUDFImpl for WrappedFunction {
         })
     }
 
-    fn preimage(&self, args: &[Expr], literal: &Expr, info: &SimplifyContext) -> Result<PreimageResult> {
-        self.function.inner().preimage(args, literal, info)
-    }
-
-    fn evaluate_bounds(&self, input: &[&Interval]) -> Result<Interval> {
-        self.function.inner().evaluate_bounds(input)
-    }
-
-    fn propagate_constraints(&self, interval: &Interval, inputs: &[&Interval]) -> Result<Option<Vec<Interval>>> {
-        self.function.inner().propagate_constraints(interval, inputs)
-    }
-
-    fn output_ordering(&self, inputs: &[ExprProperties]) -> Result<SortProperties> {
-        self.function.inner().output_ordering(inputs)
-    }
-
-    fn preserves_lex_ordering(&self, inputs: &[ExprProperties]) -> Result<bool> {
-        self.function.inner().preserves_lex_ordering(inputs)
-    }
-
-    fn strictly_order_preserving(&self, inputs: &[ExprProperties]) -> Result<bool> {
-        self.function.inner().strictly_order_preserving(inputs)
-    }
-
     fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
         self.function.inner().coerce_types(&(self.prepare_types)(arg_types))
-    }
-
-    fn documentation(&self) -> Option<&Documentation> {
-        self.function.inner().documentation()
     }
 }

@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, GroupsAccumulator, Signature,
 };
 
+use crate::engine::functions::delegate;
 use crate::engine::functions::own_end::{OwnEnd, OwnGroupsEnd};
 
 /// Returns the replacement for DataFusion's function.
@@ -64,24 +65,16 @@ fn part_asked(args: &AccumulatorArgs<'_>) -> Result<f64> {
 }
 
 impl AggregateUDFImpl for ExactPercentile {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn aliases(&self) -> &[String] {
-        self.0.aliases()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.0.signature()
-    }
-
-    fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
-        self.0.return_type(arg_types)
-    }
-
-    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        self.0.state_fields(args)
+    delegate! {
+        to self.0;
+        fn name(&self) -> &str;
+        fn aliases(&self) -> &[String];
+        fn signature(&self) -> &Signature;
+        fn return_type(&self, arg_types: &[DataType]) -> Result<DataType>;
+        fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>>;
+        fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool;
+        fn simplify(&self) -> Option<AggregateFunctionSimplification>;
+        fn supports_within_group_clause(&self) -> bool;
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -102,10 +95,6 @@ impl AggregateUDFImpl for ExactPercentile {
         Ok(Box::new(OwnEnd { collected: self.0.accumulator(args)?, end: Arc::new(end) }))
     }
 
-    fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        self.0.groups_accumulator_supported(args)
-    }
-
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let (part, data_type) = (part_asked(&args)?, args.return_type().clone());
         let end = move |collected: &mut dyn GroupsAccumulator, emit_to| {
@@ -122,14 +111,6 @@ impl AggregateUDFImpl for ExactPercentile {
     /// Requires no sorted input, so that one query can have percentiles of several columns.
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
         AggregateOrderSensitivity::Insensitive
-    }
-
-    fn simplify(&self) -> Option<AggregateFunctionSimplification> {
-        self.0.simplify()
-    }
-
-    fn supports_within_group_clause(&self) -> bool {
-        self.0.supports_within_group_clause()
     }
 }
 
