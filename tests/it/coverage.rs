@@ -36,7 +36,7 @@ fn level_days(root: &Path) {
 fn with_zones(partition: &HeldPartition, zones: Vec<Zone>) -> HeldPartition {
     HeldPartition {
         id: partition.id,
-        map: ZoneMap::of(&zones),
+        map: ZoneMap::of(&zones, &ZoneIndex::of(&zones)),
         typed: ZoneIndex::of(&zones),
         zones,
         stats: partition.stats.clone(),

@@ -276,7 +276,7 @@ fn held(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &SchemaRef) -> 
     let typed = ZoneIndex::of(&zones);
     HeldPartition {
         id,
-        map: ZoneMap::of(&zones),
+        map: ZoneMap::of(&zones, &typed),
         typed,
         zones,
         stats: PartitionStats::of_rows(rows.len() as u64),

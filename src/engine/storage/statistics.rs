@@ -5,18 +5,17 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray, TimestampSecondArray,
-    UInt64Array,
+    Array, ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampSecondArray, UInt64Array,
 };
-use arrow::compute::{max, min};
-use arrow::datatypes::{
-    DataType, Float64Type, Int8Type, Int16Type, Int32Type, Schema, SchemaRef, TimeUnit, TimestampSecondType,
-};
+use arrow::compute::{cast, take};
+use arrow::datatypes::{DataType, Float64Type, Schema, SchemaRef, TimeUnit};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 use overlay_ingest::{Bounds, ColumnStats, PartitionFile, PartitionStats};
 
 use super::zone::Zone;
+use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};
+use crate::columnar::float_order::float_of_key;
 
 /// Per column, one entry a zone.
 #[derive(Debug)]
@@ -34,12 +33,12 @@ struct ColumnBounds {
 }
 
 impl ZoneMap {
-    /// Reads every value of the zones once.
-    pub fn of(zones: &[Zone]) -> ZoneMap {
+    /// Converts the bounds in the index of `zones`, which must not be empty. No row is read.
+    pub fn of(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
         let schema = Arc::clone(zones[0].rows.schema());
-        let batches: Vec<RecordBatch> = zones.iter().map(Zone::batch).collect();
-        let columns = (0..schema.fields().len()).map(|column| bounds_of(&batches, column)).collect();
         let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
+        let fields = schema.fields().iter().enumerate();
+        let columns = fields.map(|(column, field)| column_bounds(index, column, field.data_type(), &rows)).collect();
         ZoneMap { schema, columns, rows: Arc::new(rows) }
     }
 
@@ -81,72 +80,29 @@ impl ZoneMap {
     }
 }
 
-fn bounds_of(zones: &[RecordBatch], column: usize) -> Option<ColumnBounds> {
-    let mut mins = Vec::with_capacity(zones.len());
-    let mut maxs = Vec::with_capacity(zones.len());
-    let ascending = is_ascending(zones, column);
-    for zone in zones {
-        let (low, high) = range_of(zone, column, ascending)?;
-        mins.push(low);
-        maxs.push(high);
-    }
-    let null_count = zones.iter().map(|zone| zone.column(column).null_count() as u64);
-    Some(ColumnBounds {
-        min: ScalarValue::iter_to_array(mins).ok()?,
-        max: ScalarValue::iter_to_array(maxs).ok()?,
-        null_count: Arc::new(UInt64Array::from_iter_values(null_count)),
-    })
-}
-
-/// Whether the zones share one dictionary with its texts in ascending order, as ingest makes them: then the order of
-/// keys is that of texts, and no text has to be compared for each zone.
-fn is_ascending(zones: &[RecordBatch], column: usize) -> bool {
-    let mut dictionaries = zones.iter().map(|zone| Some(zone.column(column).as_any_dictionary_opt()?.values()));
-    let Some(Some(first)) = dictionaries.next() else { return false };
-    let Some(texts) = first.as_string_opt::<i32>() else { return false };
-    let shared = dictionaries.all(|other| other.is_some_and(|other| Arc::ptr_eq(first, other)));
-    shared && texts.null_count() == 0 && (1..texts.len()).all(|key| texts.value(key - 1) <= texts.value(key))
-}
-
-/// The least and greatest value of a column, null if there is none; `None` for a type that is not looked at.
-fn range_of(batch: &RecordBatch, column: usize, ascending: bool) -> Option<(ScalarValue, ScalarValue)> {
-    let array = batch.column(column);
-    Some(match array.data_type() {
-        DataType::Float64 => {
-            let array = array.as_primitive::<Float64Type>();
-            (ScalarValue::Float64(min(array)), ScalarValue::Float64(max(array)))
+fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &UInt64Array) -> Option<ColumnBounds> {
+    let bounds = index.bounds(column)?;
+    let values = |end: Extreme| -> Option<ArrayRef> {
+        let key =
+            |zone: &ZoneBounds| (zone.low <= zone.high).then(|| end.of(&Bounds { min: zone.low, max: zone.high }));
+        let keys: Int64Array = bounds.iter().map(key).collect();
+        match data_type {
+            // Both zeros have one key, so a lower bound of zero must include -0.0.
+            DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, end) {
+                (0, Extreme::Least) => -0.0,
+                _ => float_of_key(key),
+            }))),
+            DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
+            _ => cast(&keys, data_type).ok(),
         }
-        DataType::Int16 => {
-            let array = array.as_primitive::<Int16Type>();
-            (ScalarValue::Int16(min(array)), ScalarValue::Int16(max(array)))
-        }
-        DataType::Int8 => {
-            let array = array.as_primitive::<Int8Type>();
-            (ScalarValue::Int8(min(array)), ScalarValue::Int8(max(array)))
-        }
-        DataType::Timestamp(TimeUnit::Second, zone) => {
-            let array = array.as_primitive::<TimestampSecondType>();
-            let of = |value| ScalarValue::TimestampSecond(value, zone.clone());
-            (of(min(array)), of(max(array)))
-        }
-        DataType::Dictionary(key, _) if **key == DataType::Int32 => {
-            let array = array.as_dictionary::<Int32Type>();
-            let values = array.values().as_string_opt::<i32>()?;
-            let mut used = vec![false; values.len()];
-            for key in array.keys().iter().flatten() {
-                used[key as usize] = true;
-            }
-            let of = |value: Option<&str>| ScalarValue::Utf8(value.map(str::to_owned));
-            if ascending {
-                let text = |key: Option<usize>| of(key.map(|key| values.value(key)));
-                (text(used.iter().position(|used| *used)), text(used.iter().rposition(|used| *used)))
-            } else {
-                let used = || used.iter().enumerate().filter(|(_, used)| **used).map(|(key, _)| values.value(key));
-                (of(used().min()), of(used().max()))
-            }
-        }
-        _ => return None,
-    })
+    };
+    // The index does not count nulls. Pruning only needs to know whether no row or every row is null.
+    let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.nulls {
+        true => (zone.low > zone.high).then_some(*rows),
+        false => Some(0),
+    });
+    let null_count = Arc::new(null_count.collect::<UInt64Array>());
+    Some(ColumnBounds { min: values(Extreme::Least)?, max: values(Extreme::Greatest)?, null_count })
 }
 
 impl PruningStatistics for ZoneMap {
@@ -267,5 +223,37 @@ impl PruningStatistics for PartitionBounds<'_> {
             _ => None,
         };
         Some(BooleanArray::from_iter(self.known(index).map(absent)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{AsArray, DictionaryArray, Int16Array, RecordBatch};
+    use arrow::datatypes::Int32Type;
+    use overlay_ingest::{Date, PartitionId};
+
+    use super::*;
+
+    #[test]
+    fn zone_map_has_the_bounds_of_the_index() {
+        let times = |values: Vec<i64>| Arc::new(TimestampSecondArray::from(values).with_timezone("UTC")) as ArrayRef;
+        let batch = RecordBatch::try_from_iter([
+            ("f", Arc::new(Float64Array::from(vec![-0.0, 2.5, -7.0, -1.0, 3.0, 3.0])) as ArrayRef),
+            ("i", Arc::new(Int16Array::from(vec![Some(4), Some(1), None, Some(9), None, None]))),
+            ("s", Arc::new(DictionaryArray::<Int32Type>::from_iter(["a", "b", "c", "b", "c", "c"]))),
+            ("t", times(vec![1, 2, 4, 3, 5, 6])),
+        ])
+        .unwrap();
+        let id = PartitionId { date: Date::new(2020, 8, 10).unwrap(), digest: 0 };
+        let zones = [0, 1, 2].map(|zone| Zone::new(id, zone, &batch.slice(2 * zone as usize, 2)));
+        let map = ZoneMap::of(&zones, &ZoneIndex::of(&zones));
+        let min = |name| map.min_values(&Column::from_name(name)).unwrap();
+        let max = |name| map.max_values(&Column::from_name(name)).unwrap();
+        assert_eq!(min("f").as_primitive(), &Float64Array::from(vec![-0.0, -7.0, 3.0]));
+        assert_eq!(max("i").as_primitive(), &Int16Array::from(vec![Some(4), Some(9), None]));
+        assert_eq!(min("s").as_string(), &StringArray::from(vec!["a", "b", "c"]));
+        assert_eq!(&max("t"), &times(vec![2, 4, 6]));
+        let nulls = map.null_counts(&Column::from_name("i")).unwrap();
+        assert_eq!(nulls.as_primitive(), &UInt64Array::from(vec![Some(0), None, Some(2)]));
     }
 }

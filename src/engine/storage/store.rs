@@ -35,25 +35,17 @@ pub struct HeldPartition {
 impl HeldPartition {
     /// Cuts a partition into its zones, and keeps its rows as [`ZoneRows::compact`] does.
     pub fn new(partition: &Partition) -> HeldPartition {
-        let zones = (0..partition.zone_count().max(1))
-            .map(|index| match partition.zone_count() {
-                0 => Zone::new(partition.id, 0, &partition.batch),
-                _ => Zone::new(partition.id, in_32_bits(index), &partition.zone(index)),
-            })
-            .collect::<Vec<_>>();
-        let map = ZoneMap::of(&zones);
         let all = ZoneRows::compact(&partition.batch);
-        let mut start = 0;
-        let zones = zones.into_iter().map(|zone| {
-            let rows = all.slice(start, zone.rows.len());
-            start += zone.rows.len();
-            Zone { rows, ..zone }
-        });
-        let zones: Vec<Zone> = zones.collect();
+        let zone = |index: usize| {
+            let start = index * partition.zone_rows;
+            let rows = all.slice(start, partition.zone_rows.min(all.len() - start));
+            Zone { partition: partition.id, index: in_32_bits(index), rows }
+        };
+        let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(zone).collect();
         let typed = ZoneIndex::of(&zones);
         HeldPartition {
             id: partition.id,
-            map,
+            map: ZoneMap::of(&zones, &typed),
             memory_bytes: (all.memory_bytes() + typed.memory_bytes()) as u64,
             typed,
             zones,

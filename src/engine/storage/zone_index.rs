@@ -40,10 +40,10 @@ pub struct ZoneIndex {
 /// The least and greatest value of a column in a zone: by [`order_key`], as an integer, or as a dictionary key. If all
 /// values are null, `low > high`.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
-    low: i64,
-    high: i64,
-    nulls: bool,
+pub(super) struct Bounds {
+    pub low: i64,
+    pub high: i64,
+    pub nulls: bool,
 }
 
 /// A term as it reads in one partition.
@@ -108,12 +108,12 @@ impl ZoneIndex {
     pub fn resolve(&self, conjunction: &RangePredicate) -> Option<ResolvedTerms<'_>> {
         let terms = conjunction.terms.iter().map(|term| match term {
             Term::Number { column, low, high } => {
-                self.bounds.get(*column)?.as_ref()?;
+                self.bounds(*column)?;
                 Some(BoundTerm::Number { column: *column, low: *low, high: *high })
             }
             Term::Text { column, any_of } => {
-                self.bounds.get(*column)?.as_ref()?;
-                let texts = self.texts.get(*column)?.as_ref()?.as_string::<i32>();
+                self.bounds(*column)?;
+                let texts = self.dictionary(*column)?.as_string::<i32>();
                 let mut keys: Vec<i64> = Vec::with_capacity(any_of.len());
                 for text in any_of {
                     // Dictionaries come sorted from ingest; one that is not gives no wrong key, see `shared_texts`.
@@ -132,6 +132,16 @@ impl ZoneIndex {
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
         Some(ResolvedTerms { zones: self, terms })
+    }
+
+    /// Returns the bounds of a column in each zone, or `None` if its type is not indexed.
+    pub(super) fn bounds(&self, column: usize) -> Option<&[Bounds]> {
+        self.bounds.get(column)?.as_deref()
+    }
+
+    /// Returns the sorted dictionary that the bounds of a string column refer to.
+    pub(super) fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
+        self.texts.get(column)?.as_ref()
     }
 
     /// Those of a zone, which must be one of those described.
