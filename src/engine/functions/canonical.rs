@@ -10,16 +10,14 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Scalar, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::numeric::add;
 use arrow::datatypes::{
-    DataType, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+    DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
 };
 use arrow::error::ArrowError;
-use datafusion::common::{Result, ScalarValue, internal_err};
+use datafusion::common::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-};
+use datafusion::logical_expr::{Expr, ScalarUDF};
 
-use super::null_where_an_argument_is;
+use super::strict::{self, Notation};
 use crate::columnar::text::values::as_intervals;
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
@@ -45,8 +43,8 @@ const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos,
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
     ALL.map(|form| {
-        let signature = Signature::any(1, Volatility::Immutable);
-        Arc::new(ScalarUDF::new_from_impl(CanonicalFunction { form, signature }))
+        let return_type = move |[argument]: [&DataType; 1]| form.return_type(argument);
+        strict::function(form.name(), Notation::Hidden, None, return_type, move |[values]| form.apply(values))
     })
 });
 
@@ -74,6 +72,26 @@ impl Canonical {
     /// Whether the expression is in this form by such a function.
     pub fn is_form_of(self, expr: &Expr) -> bool {
         matches!(expr, Expr::ScalarFunction(call) if call.func == FUNCTIONS[self as usize])
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Canonical::Zero => "positive_zero",
+            Canonical::Days => "interval_days",
+            Canonical::Nanos => "interval_nanos",
+            Canonical::Whole => "nearest_whole",
+            Canonical::Digits => "significant_digits",
+        }
+    }
+
+    fn return_type(self, argument: &DataType) -> DataType {
+        match self {
+            Canonical::Zero => argument.clone(),
+            Canonical::Days => DataType::Interval(IntervalUnit::MonthDayNano),
+            Canonical::Nanos => DataType::Int64,
+            Canonical::Whole => DataType::Float64,
+            Canonical::Digits => DataType::Utf8,
+        }
     }
 
     fn apply(self, values: &dyn Array) -> Result<ArrayRef> {
@@ -125,61 +143,6 @@ fn as_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthD
     let days = i32::try_from(length(interval) / DAY_NANOS);
     let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
     Ok(IntervalMonthDayNano::new(0, days, (length(interval) % DAY_NANOS) as i64))
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct CanonicalFunction {
-    form: Canonical,
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for CanonicalFunction {
-    fn name(&self) -> &str {
-        match self.form {
-            Canonical::Zero => "positive_zero",
-            Canonical::Days => "interval_days",
-            Canonical::Nanos => "interval_nanos",
-            Canonical::Whole => "nearest_whole",
-            Canonical::Digits => "significant_digits",
-        }
-    }
-
-    fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        match args {
-            [value] => Ok(value.schema_name().to_string()),
-            _ => internal_err!("{} has one argument, not {}", self.name(), args.len()),
-        }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
-        match (self.form, arg_types) {
-            (Canonical::Days, _) => Ok(DataType::Interval(IntervalUnit::MonthDayNano)),
-            (Canonical::Nanos, _) => Ok(DataType::Int64),
-            (Canonical::Whole, _) => Ok(DataType::Float64),
-            (Canonical::Digits, _) => Ok(DataType::Utf8),
-            (Canonical::Zero, [data_type]) => Ok(data_type.clone()),
-            _ => internal_err!("{} has one argument, not {}", self.name(), arg_types.len()),
-        }
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        match args.args.as_slice() {
-            [ColumnarValue::Array(values)] => Ok(ColumnarValue::Array(self.form.apply(values)?)),
-            [ColumnarValue::Scalar(value)] => {
-                let value = self.form.apply(&value.to_array()?)?;
-                Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&value, 0)?))
-            }
-            other => internal_err!("{} has one argument, not {}", self.name(), other.len()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -2,22 +2,25 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, AsArray, Float64Array};
-use arrow::datatypes::{DataType, FieldRef, Float64Type};
-use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::logical_expr::{
-    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
+use arrow::datatypes::{DataType, Float64Type};
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
 
-use super::null_where_an_argument_is;
+use super::strict::{self, Notation};
 
 /// The mean radius of the Earth as the International Union of Geodesy and Geophysics gives it. The Earth is no ball: a
 /// distance may be off by half a percent.
 const EARTH_RADIUS_KM: f64 = 6371.0088;
 
 static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    let signature = Signature::exact(vec![DataType::Float64; 4], Volatility::Immutable);
-    Arc::new(ScalarUDF::new_from_impl(Distance { signature }))
+    strict::function(
+        "distance_km",
+        Notation::Call,
+        Some([const { DataType::Float64 }; 4]),
+        |_| DataType::Float64,
+        distances,
+    )
 });
 
 /// For the registry of a session.
@@ -35,47 +38,12 @@ fn distance_km([lat, lon, other_lat, other_lon]: [f64; 4]) -> f64 {
     2.0 * EARTH_RADIUS_KM * across.min(1.0).sqrt().asin()
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Distance {
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for Distance {
-    fn name(&self) -> &str {
-        "distance_km"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Float64)
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
-        let values = ColumnarValue::values_to_arrays(&args.args)?;
-        let [lat, lon, other_lat, other_lon] = values.as_slice() else {
-            return internal_err!("{} has four arguments, not {}", self.name(), values.len());
-        };
-        let places = [lat, lon, other_lat, other_lon].map(|values| values.as_primitive::<Float64Type>());
-        let distances = (0..lat.len()).map(|row| {
-            places
-                .iter()
-                .all(|values| values.is_valid(row))
-                .then(|| distance_km(places.map(|values| values.value(row))))
-        });
-        let distances: Float64Array = distances.collect();
-        Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&distances, 0)?),
-            false => ColumnarValue::Array(Arc::new(distances)),
-        })
-    }
+fn distances(args: [&ArrayRef; 4]) -> Result<ArrayRef> {
+    let places = args.map(|values| values.as_primitive::<Float64Type>());
+    let distances = (0..places[0].len()).map(|row| {
+        places.iter().all(|values| values.is_valid(row)).then(|| distance_km(places.map(|values| values.value(row))))
+    });
+    Ok(Arc::new(distances.collect::<Float64Array>()))
 }
 
 #[cfg(test)]

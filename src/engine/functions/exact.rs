@@ -5,16 +5,14 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::AsArray;
+use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::try_binary;
-use arrow::datatypes::{DataType, FieldRef, Int64Type};
+use arrow::datatypes::{DataType, Int64Type};
 use arrow::error::ArrowError;
-use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Operator, ScalarUDF};
 
-use super::null_where_an_argument_is;
+use super::strict::{self, Notation};
 
 /// One of the operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,8 +29,8 @@ const ALL: [Exact; 6] = [Exact::Add, Exact::Subtract, Exact::Multiply, Exact::Di
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
     ALL.map(|exact| {
-        let signature = Signature::exact(vec![DataType::Int64, DataType::Int64], Volatility::Immutable);
-        Arc::new(ScalarUDF::new_from_impl(ExactFunction { exact, signature }))
+        let (notation, arg_types) = (Notation::Infix(exact.operator()), Some([DataType::Int64, DataType::Int64]));
+        strict::function(exact.name(), notation, arg_types, |_| DataType::Int64, move |args| exact.apply(args))
     })
 });
 
@@ -73,6 +71,15 @@ impl Exact {
         }
     }
 
+    fn apply(self, args: [&ArrayRef; 2]) -> Result<ArrayRef> {
+        let [left, right] = args.map(|values| values.as_primitive::<Int64Type>());
+        let results = try_binary::<_, _, _, Int64Type>(left, right, |left, right| {
+            let overflow = || format!("integer overflow: {left} {} {right}", self.operator());
+            self.compute(left, right).ok_or_else(|| ArrowError::ArithmeticOverflow(overflow()))
+        });
+        Ok(Arc::new(results?))
+    }
+
     /// The result, or `None` if 64 bits do not hold it.
     fn compute(self, left: i64, right: i64) -> Option<i64> {
         match self {
@@ -87,58 +94,5 @@ impl Exact {
                 _ => None,
             },
         }
-    }
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct ExactFunction {
-    exact: Exact,
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for ExactFunction {
-    fn name(&self) -> &str {
-        self.exact.name()
-    }
-
-    fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        match args {
-            [left, right] => Ok(format!("{} {} {}", left.schema_name(), self.exact.operator(), right.schema_name())),
-            _ => internal_err!("{} has two arguments, not {}", self.name(), args.len()),
-        }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Int64)
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
-        let values = ColumnarValue::values_to_arrays(&args.args)?;
-        let [left, right] = values.as_slice() else {
-            return internal_err!("{} has two arguments, not {}", self.name(), values.len());
-        };
-        let computed = try_binary::<_, _, _, Int64Type>(
-            left.as_primitive::<Int64Type>(),
-            right.as_primitive::<Int64Type>(),
-            |left, right| {
-                self.exact.compute(left, right).ok_or_else(|| {
-                    let message = format!("integer overflow: {left} {} {right}", self.exact.operator());
-                    ArrowError::ArithmeticOverflow(message)
-                })
-            },
-        )?;
-        Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&computed, 0)?),
-            false => ColumnarValue::Array(Arc::new(computed)),
-        })
     }
 }

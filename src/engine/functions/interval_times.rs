@@ -4,21 +4,18 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::AsArray;
+use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::try_binary;
-use arrow::datatypes::{DataType, FieldRef, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit};
+use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit};
 use arrow::error::ArrowError;
-use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
+use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility, cast, lit,
-};
+use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::canonical::Canonical;
-use super::null_where_an_argument_is;
+use super::strict::{self, Notation};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const DAY_SECONDS: f64 = 86_400.0;
@@ -26,8 +23,7 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// The function, for the registry of a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let signature = Signature::exact(vec![INTERVAL, DataType::Float64], Volatility::Immutable);
-        Arc::new(ScalarUDF::new_from_impl(IntervalTimes { signature }))
+        strict::function("interval_times", Notation::Call, Some([INTERVAL, DataType::Float64]), |_| INTERVAL, products)
     });
     Arc::clone(&FUNCTION)
 }
@@ -77,44 +73,10 @@ fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<I
     }
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct IntervalTimes {
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for IntervalTimes {
-    fn name(&self) -> &str {
-        "interval_times"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(INTERVAL)
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
-        let values = ColumnarValue::values_to_arrays(&args.args)?;
-        let [intervals, factors] = values.as_slice() else {
-            return internal_err!("interval_times has two arguments, not {}", values.len());
-        };
-        let products = try_binary::<_, _, _, IntervalMonthDayNanoType>(
-            intervals.as_primitive::<IntervalMonthDayNanoType>(),
-            factors.as_primitive::<Float64Type>(),
-            product,
-        )?;
-        Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&products, 0)?),
-            false => ColumnarValue::Array(Arc::new(products)),
-        })
-    }
+fn products([intervals, factors]: [&ArrayRef; 2]) -> Result<ArrayRef> {
+    let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+    let factors = factors.as_primitive::<Float64Type>();
+    Ok(Arc::new(try_binary::<_, _, _, IntervalMonthDayNanoType>(intervals, factors, product)?))
 }
 
 #[cfg(test)]

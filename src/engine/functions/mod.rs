@@ -24,6 +24,7 @@ pub mod nowcast;
 pub mod opaque;
 pub mod own_end;
 pub mod reserved_texts;
+mod strict;
 pub mod text_sizes;
 pub mod wrapped_function;
 

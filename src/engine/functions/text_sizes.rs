@@ -12,17 +12,16 @@ use arrow::array::{Array, ArrayRef, AsArray, Int32Array, Int64Array};
 use arrow::compute::cast;
 use arrow::compute::kernels::concat_elements::concat_elements_dyn;
 use arrow::compute::kernels::length::length;
-use arrow::datatypes::{DataType, FieldRef, Int32Type, Int64Type};
+use arrow::datatypes::{DataType, Int32Type, Int64Type};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, internal_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, ExprSchemable, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Volatility,
+    BinaryExpr, ColumnarValue, Expr, ExprSchemable, Operator, ScalarFunctionArgs, ScalarUDF,
 };
 
-use super::null_where_an_argument_is;
 use super::reserved_texts::reserved;
+use super::strict::{self, Notation};
 use super::wrapped_function::{is_wrapped, wrapped};
 
 /// The most that one call makes for a batch of rows: a kilobyte for each of some thousand. More: a statement that makes
@@ -192,19 +191,14 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
 /// `||`, for the registry of a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let signature = Signature::any(2, Volatility::Immutable);
-        Arc::new(ScalarUDF::new_from_impl(ConcatFunction { signature }))
+        let notation = Notation::Infix(Operator::StringConcat);
+        wrapped(strict::function("text_join", notation, None, joined_type, join), bounded_join)
     });
     Arc::clone(&FUNCTION)
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct ConcatFunction {
-    signature: Signature,
-}
-
 /// The type of two joined texts: that which holds both.
-fn joined_type(left: &DataType, right: &DataType) -> DataType {
+fn joined_type([left, right]: [&DataType; 2]) -> DataType {
     match (left, right) {
         (DataType::Utf8, DataType::Utf8) => DataType::Utf8,
         (DataType::Utf8View, _) | (_, DataType::Utf8View) => DataType::Utf8View,
@@ -212,43 +206,17 @@ fn joined_type(left: &DataType, right: &DataType) -> DataType {
     }
 }
 
-impl ScalarUDFImpl for ConcatFunction {
-    fn name(&self) -> &str {
-        "text_join"
-    }
+fn join([left, right]: [&ArrayRef; 2]) -> Result<ArrayRef> {
+    let data_type = joined_type([left.data_type(), right.data_type()]);
+    Ok(concat_elements_dyn(&cast(left, &data_type)?, &cast(right, &data_type)?)?)
+}
 
-    fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        match args {
-            [left, right] => Ok(format!("{} || {}", left.schema_name(), right.schema_name())),
-            _ => internal_err!("|| has two sides, not {}", args.len()),
-        }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
-        match arg_types {
-            [left, right] => Ok(joined_type(left, right)),
-            _ => internal_err!("|| has two sides, not {}", arg_types.len()),
-        }
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        check("||", Growth::Sum(1), &args)?;
-        let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
-        let sides = ColumnarValue::values_to_arrays(&args.args)?;
-        let [left, right] = sides.as_slice() else { return internal_err!("|| has two sides, not {}", sides.len()) };
-        let data_type = joined_type(left.data_type(), right.data_type());
-        let joined = concat_elements_dyn(&cast(left, &data_type)?, &cast(right, &data_type)?)?;
-        Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&joined, 0)?),
-            false => ColumnarValue::Array(reserved(joined, &args.config_options)?),
-        })
+/// Checks the size of the result in advance, and counts it as memory of the query.
+fn bounded_join(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    check("||", Growth::Sum(1), &args)?;
+    let options = Arc::clone(&args.config_options);
+    match function.inner().invoke_with_args(args)? {
+        ColumnarValue::Array(joined) => Ok(ColumnarValue::Array(reserved(joined, &options)?)),
+        scalar => Ok(scalar),
     }
 }
