@@ -8,13 +8,11 @@
 
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, IsNotNullExpr, Literal};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -39,27 +37,14 @@ const GROUPS_PER_ROW_MAX: f64 = 0.5;
 pub const HOLDERS_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", exact_sum::NAME, "min", "max"];
 
 /// To run before DataFusion's rules put anything between an aggregate and its leaf.
-#[derive(Debug)]
-pub struct AggregatePushdown;
-
-impl PhysicalOptimizerRule for AggregatePushdown {
-    fn name(&self) -> &str {
-        "aggregate_pushdown"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let rewritten = plan.transform_down(|plan| {
-            Ok(match pushed_down(&plan)? {
-                Some(merged) => Transformed::yes(merged),
-                None => Transformed::no(plan),
-            })
-        });
-        rewritten.data()
-    }
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewritten = plan.transform_down(|plan| {
+        Ok(match pushed_down(&plan)? {
+            Some(merged) => Transformed::yes(merged),
+            None => Transformed::no(plan),
+        })
+    });
+    rewritten.data()
 }
 
 /// What stands for the aggregate, if its holders can compute it.

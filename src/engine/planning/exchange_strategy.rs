@@ -10,12 +10,38 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 
-use super::aggregate_pushdown::AggregatePushdown;
 use super::leaf::OverlayScanExec;
-use super::top_pushdown::TopPushdown;
+use super::{aggregate_pushdown, top_pushdown};
 
 /// A step from one physical plan to the next.
 pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+
+type Optimize = fn(Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>>;
+
+/// Creates a rule from a function that preserves the schema of the plan.
+pub(super) fn physical_rule(name: &'static str, optimize: Optimize) -> PhysicalRule {
+    Arc::new(FunctionRule { name, optimize })
+}
+
+#[derive(Debug)]
+struct FunctionRule {
+    name: &'static str,
+    optimize: Optimize,
+}
+
+impl PhysicalOptimizerRule for FunctionRule {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        (self.optimize)(plan)
+    }
+}
 
 /// What `strategies.exchange` of the configuration names.
 pub trait ExchangeStrategy {
@@ -30,28 +56,19 @@ pub struct TreeExchange;
 impl ExchangeStrategy for TreeExchange {
     /// Its own come first, before anything is put between an operator and its leaf.
     fn rules(&self, for_one_node: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
-        let own: [PhysicalRule; 3] = [Arc::new(AggregatePushdown), Arc::new(TopPushdown), Arc::new(WhyRowsTravel)];
+        let own = [
+            physical_rule("aggregate_pushdown", aggregate_pushdown::optimize),
+            physical_rule("top_pushdown", top_pushdown::optimize),
+            physical_rule("why_rows_travel", annotate_leaves),
+        ];
         own.into_iter().chain(for_one_node).collect()
     }
 }
 
 /// Changes no plan: tells the leaves that were given no stage what is done with their rows, for EXPLAIN.
-#[derive(Debug)]
-struct WhyRowsTravel;
-
-impl PhysicalOptimizerRule for WhyRowsTravel {
-    fn name(&self) -> &str {
-        "why_rows_travel"
-    }
-
-    fn schema_check(&self) -> bool {
-        false
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        tell_leaves(&plan, None);
-        Ok(plan)
-    }
+fn annotate_leaves(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    tell_leaves(&plan, None);
+    Ok(plan)
 }
 
 /// The operator nearest to a leaf is the one that needs its rows.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{SortColumn, concat, concat_batches, lexsort_to_indices, partition, take, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::common::{HashMap, Result, internal_err, resources_err};
@@ -19,7 +18,6 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::window::{StandardWindowExpr, WindowExpr};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -37,27 +35,14 @@ const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"]
 const ROW_BYTES: usize = 24;
 
 /// To run once joins have chosen their sides, and before DataFusion's rules put sorts below windows.
-#[derive(Debug)]
-pub struct HashWindows;
-
-impl PhysicalOptimizerRule for HashWindows {
-    fn name(&self) -> &str {
-        "hash_windows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let rewritten = plan.transform_up(|plan| {
-            let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
-                Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::of(window)?)))
-            });
-            Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewritten = plan.transform_up(|plan| {
+        let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
+            Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::of(window)?)))
         });
-        rewritten.data()
-    }
+        Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
+    });
+    rewritten.data()
 }
 
 /// What is computed.

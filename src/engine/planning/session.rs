@@ -32,10 +32,10 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 
-use super::exchange_strategy::{ExchangeStrategy, TreeExchange};
+use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
-use super::hash_window::HashWindows;
+use super::hash_window;
 use super::output_types::{in_time_zone, with_integer_fields};
 use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
@@ -55,7 +55,7 @@ use crate::engine::functions::{nowcast, text_sizes};
 use crate::engine::message::ScanPath;
 use crate::engine::planning::sql::bounded_rules::{bounded_rules, while_wanted};
 use crate::engine::planning::sql::decimals::DecimalOperators;
-use crate::engine::planning::sql::fewer_claims::FewerClaims;
+use crate::engine::planning::sql::fewer_claims;
 use crate::engine::planning::sql::joined_using::SharedColumns;
 use crate::engine::planning::sql::semi_joins::DistinctPartners;
 use crate::engine::planning::sql::signed_results::SignedResults;
@@ -491,9 +491,13 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     options.optimizer.enable_topk_aggregation = false;
     let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_wanted(rule.name()));
     let rules = rules.flat_map(|rule| {
-        let is_decided = rule.name() == "join_selection";
-        std::iter::once(rule)
-            .chain(is_decided.then(|| [Arc::new(FewerClaims) as _, Arc::new(HashWindows) as _]).into_iter().flatten())
+        let own = (rule.name() == "join_selection").then(|| {
+            [
+                physical_rule("fewer_claims", fewer_claims::optimize),
+                physical_rule("hash_windows", hash_window::optimize),
+            ]
+        });
+        std::iter::once(rule).chain(own.into_iter().flatten())
     });
     let mut state = SessionStateBuilder::new()
         .with_config(config)

@@ -6,11 +6,9 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -23,33 +21,20 @@ use crate::engine::message::{ColumnOrder, PartialStage, TopRows};
 const COUNT_MAX: usize = 4096;
 
 /// To run before DataFusion's rules put anything between a sort and its leaf.
-#[derive(Debug)]
-pub struct TopPushdown;
-
-impl PhysicalOptimizerRule for TopPushdown {
-    fn name(&self) -> &str {
-        "top_pushdown"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let rewritten = plan.transform_down(|plan| {
-            let Some(sort) = plan.downcast_ref::<SortExec>() else { return Ok(Transformed::no(plan)) };
-            let Some(count) = sort.fetch().filter(|count| *count <= COUNT_MAX) else {
-                return Ok(Transformed::no(plan));
-            };
-            let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
-            let columns = order.iter().map(|order| Arc::clone(&order.expr)).collect();
-            Ok(match first_rows(sort.input(), columns, &order, count)? {
-                Some(input) => Transformed::yes(replace_children_if_necessary(plan, vec![input])?),
-                None => Transformed::no(plan),
-            })
-        });
-        rewritten.data()
-    }
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewritten = plan.transform_down(|plan| {
+        let Some(sort) = plan.downcast_ref::<SortExec>() else { return Ok(Transformed::no(plan)) };
+        let Some(count) = sort.fetch().filter(|count| *count <= COUNT_MAX) else {
+            return Ok(Transformed::no(plan));
+        };
+        let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
+        let columns = order.iter().map(|order| Arc::clone(&order.expr)).collect();
+        Ok(match first_rows(sort.input(), columns, &order, count)? {
+            Some(input) => Transformed::yes(replace_children_if_necessary(plan, vec![input])?),
+            None => Transformed::no(plan),
+        })
+    });
+    rewritten.data()
 }
 
 /// The plan, its leaf giving the first rows in this order; `columns` are what it is ordered by. `None` if that is no

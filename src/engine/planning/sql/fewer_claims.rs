@@ -17,14 +17,12 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup};
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
@@ -35,27 +33,12 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 /// Puts a [`FewerClaimsExec`] above each of them. To run once it is decided how joins are carried out, and before sorts
 /// and exchanges are.
-#[derive(Debug)]
-pub struct FewerClaims;
-
-impl PhysicalOptimizerRule for FewerClaims {
-    fn name(&self) -> &str {
-        "fewer_claims"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let above = |plan: Arc<dyn ExecutionPlan>| match claims(plan.as_ref()) {
-            Some(claims) => {
-                Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>))
-            }
-            None => Ok(Transformed::no(plan)),
-        };
-        plan.transform_up(above).data()
-    }
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let above = |plan: Arc<dyn ExecutionPlan>| match claims(plan.as_ref()) {
+        Some(claims) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>)),
+        None => Ok(Transformed::no(plan)),
+    };
+    plan.transform_up(above).data()
 }
 
 /// What holds of what such an operator claims.
