@@ -7,8 +7,11 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
+use tokio::runtime::Handle;
 
 use super::context::NodeContext;
+use super::forwarded_queries::ForwardedQueries;
 use super::log_stream::LogStreams;
 use super::query_service::QueryService;
 use super::trace::Tracer;
@@ -21,6 +24,7 @@ use crate::api::request::QuerySpec;
 use crate::api::status::NodeStatus;
 use crate::delivery::message::ChunkMessage;
 use crate::routing::trace::Trace;
+use crate::transport::leader::NodeConnection;
 use crate::transport::services::{ClientService, LogRequest};
 
 /// The service of clients.
@@ -30,20 +34,41 @@ pub struct ClientApi {
     pub view: StatusView,
     pub tracer: Tracer,
     pub log: Arc<LogStreams>,
+    /// Forwards queries to the Leader. `None` serves clients that locate the Leader themselves.
+    pub forwarded: Option<ForwardedQueries>,
+}
+
+impl ClientApi {
+    /// Returns a connection to the node that runs the query, or `None` if this node must handle the request.
+    fn holder(&self, id: QueryId) -> Option<NodeConnection> {
+        self.forwarded.as_ref().filter(|_| self.queries.status(id).is_err())?.holder(id)
+    }
 }
 
 #[async_trait]
 impl ClientService for ClientApi {
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
+        if let Some(forwarded) = &self.forwarded
+            && let Some(handle) = forwarded.submit(&spec, client).await?
+        {
+            return Ok(handle);
+        }
+        // Unless this node leads by now, the error names the Leader, which the client may be able to reach.
         self.queries.submit(spec, client).await
     }
 
     async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure> {
-        self.queries.chunk(id, index, acknowledged_through).await
+        match self.holder(id) {
+            Some(leader) => leader.chunk(id, index, acknowledged_through, None).await,
+            None => self.queries.chunk(id, index, acknowledged_through).await,
+        }
     }
 
     async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure> {
-        self.queries.head(id).await
+        match self.holder(id) {
+            Some(leader) => leader.head(id).await,
+            None => self.queries.head(id).await,
+        }
     }
 
     fn stream(
@@ -53,16 +78,34 @@ impl ClientService for ClientApi {
         until_index: Option<u64>,
         acknowledged_through: Option<u64>,
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
-        self.queries.stream(id, from_index, until_index, acknowledged_through)
+        match self.holder(id) {
+            Some(leader) => {
+                let opened = async move { leader.stream_part(id, from_index, until_index, acknowledged_through).await };
+                opened.try_flatten_stream().boxed()
+            }
+            None => self.queries.stream(id, from_index, until_index, acknowledged_through),
+        }
     }
 
     async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
-        self.queries.cancel(id)
+        match self.holder(id) {
+            Some(leader) => leader.cancel(id).await,
+            None => self.queries.cancel(id),
+        }
     }
 
     fn abandon(&self, id: QueryId) {
-        // If it fails there is nothing to end.
-        let _ = self.queries.cancel(id);
+        match self.holder(id) {
+            Some(leader) => {
+                // On the runtime of whoever gave up.
+                Handle::current().spawn(async move { leader.cancel(id).await });
+            }
+            None =>
+            // If it fails there is nothing to end.
+            {
+                drop(self.queries.cancel(id))
+            }
+        }
     }
 
     fn bill_sent(&self, id: QueryId, bytes: u64) {
@@ -74,7 +117,10 @@ impl ClientService for ClientApi {
     }
 
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
-        self.queries.status(id)
+        match self.holder(id) {
+            Some(leader) => leader.query_status(id).await,
+            None => self.queries.status(id),
+        }
     }
 
     fn tables(&self) -> Vec<(String, SchemaRef)> {

@@ -152,15 +152,17 @@ impl Node {
         };
         let (close, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
-        let clients = ClientApi {
+        let clients = |forwarded| ClientApi {
             queries: QueryService::new(Arc::clone(&runner)),
             node: Arc::clone(&node),
             view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
-            tracer,
+            tracer: tracer.clone(),
             log: Arc::clone(&log),
+            forwarded,
         };
-        let direct = Arc::new(clients);
-        let any_node = ForwardedQueries::new(Arc::clone(&direct), Arc::clone(&environment.connector), key.clone());
+        let direct = Arc::new(clients(None));
+        let any_node =
+            clients(Some(ForwardedQueries::new(Arc::clone(&node), Arc::clone(&environment.connector), key.clone())));
         let datasets = DatasetKeeper {
             node: Arc::clone(&node),
             copies: Arc::clone(&copies),
