@@ -20,6 +20,7 @@ use datafusion::physical_plan::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
+use super::unary_operator::unary_operator;
 use crate::engine::aggregation::merge::{Merge, ResultColumn, Total};
 use crate::engine::scan::zone_groups::ZoneGroups;
 
@@ -88,17 +89,10 @@ impl DisplayAs for AggregateMergeExec {
 }
 
 impl ExecutionPlan for AggregateMergeExec {
-    fn name(&self) -> &str {
-        "AggregateMergeExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    unary_operator!("AggregateMergeExec", |this, input| {
+        let AggregateMergeExec { gives, keys, further_keys, totals, schema, .. } = this;
+        AggregateMergeExec::new(input, gives.clone(), *keys, *further_keys, totals.clone(), Arc::clone(schema))
+    });
 
     /// Each partition would be a part of every group.
     fn required_input_distribution(&self) -> Vec<Distribution> {
@@ -107,24 +101,6 @@ impl ExecutionPlan for AggregateMergeExec {
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
         vec![false]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) {
-            Ok([input]) => {
-                let AggregateMergeExec { keys, further_keys, totals, schema, .. } = self.as_ref();
-                let (totals, schema) = (totals.clone(), Arc::clone(schema));
-                Ok(Arc::new(AggregateMergeExec::new(input, self.gives.clone(), *keys, *further_keys, totals, schema)))
-            }
-            Err(children) => Err(DataFusionError::Internal(format!("a merge has one child, not {}", children.len()))),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

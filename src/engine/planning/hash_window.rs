@@ -12,7 +12,7 @@ use arrow::compute::{SortColumn, concat, concat_batches, lexsort_to_indices, par
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
-use datafusion::common::{HashMap, Result, internal_err, resources_err};
+use datafusion::common::{HashMap, Result, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
@@ -27,6 +27,8 @@ use datafusion::physical_plan::{
 };
 use futures::{TryStreamExt, stream};
 use overlay_ingest::schema::SITE_COLUMNS;
+
+use super::unary_operator::unary_operator;
 
 /// Those that know no frame, and take a moment for any number of rows.
 const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"];
@@ -210,35 +212,11 @@ impl DisplayAs for HashWindowExec {
 }
 
 impl ExecutionPlan for HashWindowExec {
-    fn name(&self) -> &str {
-        "HashWindowExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    unary_operator!("HashWindowExec", |this, input| HashWindowExec::new(input, Arc::clone(&this.window)));
 
     fn input_distribution_requirements(&self) -> InputDistributionRequirements {
         let keys = self.window.functions[0].partition_by().to_vec();
         InputDistributionRequirements::new(vec![Distribution::KeyPartitioned(keys)])
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(HashWindowExec::new(input, Arc::clone(&self.window)))),
-            Err(children) => internal_err!("a window has one child, not {}", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

@@ -45,3 +45,4 @@ pub mod table;
 pub mod text_views;
 pub mod time_ranges;
 pub mod top_pushdown;
+mod unary_operator;

@@ -1,0 +1,37 @@
+//! Methods that all physical operators with one input share.
+
+/// Implements the structural methods of `ExecutionPlan` for a struct with the fields `input` and `properties`.
+///
+/// `$rebuild` returns a copy of `$this` with another input. The operator exposes no expressions to the optimizer.
+macro_rules! unary_operator {
+    ($name:literal, |$this:pat_param, $input:ident| $rebuild:expr) => {
+        fn name(&self) -> &str {
+            $name
+        }
+
+        fn properties(&self) -> &Arc<PlanProperties> {
+            &self.properties
+        }
+
+        fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+            vec![&self.input]
+        }
+
+        fn apply_expressions(
+            &self,
+            _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+        ) -> Result<TreeNodeRecursion> {
+            Ok(TreeNodeRecursion::Continue)
+        }
+
+        fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+            match (&*self, <[_; 1]>::try_from(children)) {
+                ($this, Ok([$input])) => Ok(Arc::new($rebuild)),
+                (_, Err(inputs)) => {
+                    datafusion::common::internal_err!("{} needs one input, got {}", $name, inputs.len())
+                }
+            }
+        }
+    };
+}
+pub(super) use unary_operator;
