@@ -61,7 +61,6 @@ pub struct Answer {
     pub(super) next_index: u64,
     /// Decoded chunks that were not handed out yet, last first.
     pub(super) decoded: Vec<RecordBatch>,
-    pub(super) partial: bool,
     pub(super) footer: Option<Footer>,
     pub(super) resumable: bool,
     /// When the query's time is over.
@@ -82,11 +81,6 @@ impl Answer {
     /// The answer's schema, known with its first chunk.
     pub fn schema(&self) -> Option<&SchemaRef> {
         self.schema.as_ref()
-    }
-
-    /// Whether a gap was known when the last chunk was sent.
-    pub fn is_partial(&self) -> bool {
-        self.partial
     }
 
     /// The end of the answer, once every chunk was read.
@@ -191,7 +185,6 @@ impl Answer {
             }
             self.next_index += 1;
         }
-        self.partial |= message.partial;
         self.footer.clone_from(&message.footer);
         Ok(())
     }
@@ -267,7 +260,7 @@ impl Answer {
         (self.client, self.node, self.index) = (client, node, index);
         (self.id, self.encoding) = (id, encoding);
         (self.messages, self.resumable, self.over) = (messages, resumable, over);
-        (self.next_index, self.reconnects, self.partial) = (0, 0, false);
+        (self.next_index, self.reconnects) = (0, 0);
     }
 
     async fn reconnect(&mut self, failure: Failure) -> Result<(), Failure> {

@@ -187,7 +187,6 @@ impl Client {
             messages: Some(messages),
             next_index: 0,
             decoded: Vec::new(),
-            partial: false,
             footer: None,
             resumable,
             over,

@@ -351,6 +351,7 @@ impl Announcements {
 
     /// The announcement of a node to send to a neighbour that asked for the full one; `None` if the node is not alive
     /// or its list is not here either.
+    #[cfg(test)]
     pub fn to_send_full(&self, origin: &NodeId) -> Option<Announcement> {
         self.get(origin).filter(|announcement| !announcement.lacks_known()).cloned()
     }

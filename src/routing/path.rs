@@ -42,6 +42,7 @@ impl Path {
     }
 
     /// Where the path starts.
+    #[cfg(test)]
     pub fn reader(&self) -> &NodeId {
         self.0.first().expect("a path is never empty")
     }

@@ -172,6 +172,7 @@ impl Acceptance {
     }
 
     /// Rows released so far.
+    #[cfg(test)]
     pub fn accepted_rows(&self) -> u64 {
         self.accepted_rows
     }

@@ -287,11 +287,6 @@ impl Admission {
         (self.running.len(), self.queue.len())
     }
 
-    /// Mean time from start to end of the last 200 that ended. None before the first has ended.
-    pub fn service_average(&self) -> Option<Duration> {
-        self.services.average()
-    }
-
     /// What happened and how it stands. Sorts the waits of every flow: for those who look, not for every query.
     pub fn counters(&self) -> AdmissionCounters {
         let flow = |(flow, state): (&Flow, &FlowState)| {

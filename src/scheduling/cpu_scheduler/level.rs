@@ -199,11 +199,6 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
         self.members.len()
     }
 
-    /// Members that want something.
-    pub fn active(&self) -> usize {
-        self.active
-    }
-
     /// Where a member starts that has no debt.
     fn start(&self) -> VirtualTime {
         self.now.minus(self.credit, 1)
