@@ -3,54 +3,33 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::{DFParser, Statement};
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, Visit, Visitor};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, ValueWithSpan, visit_expressions};
 
 /// Those of `column = 'text'` and `column IN ('text', …)`, wherever that stands. None of what is no statement.
 pub fn texts_compared_with(column: &str, sql: &str) -> Vec<String> {
-    let mut compared = ComparedTexts { column, texts: Vec::new() };
+    let is_column = |expr: &Expr| match expr {
+        Expr::Identifier(name) => name.value.eq_ignore_ascii_case(column),
+        Expr::CompoundIdentifier(names) => names.last().is_some_and(|name| name.value.eq_ignore_ascii_case(column)),
+        _ => false,
+    };
+    let mut texts = Vec::new();
     for statement in DFParser::parse_sql(sql).unwrap_or_default() {
-        if let Statement::Statement(statement) = statement {
-            let _ = statement.visit(&mut compared);
-        }
-    }
-    compared.texts
-}
-
-struct ComparedTexts<'a> {
-    column: &'a str,
-    texts: Vec<String>,
-}
-
-impl ComparedTexts<'_> {
-    fn is_column(&self, expr: &Expr) -> bool {
-        let name = match expr {
-            Expr::Identifier(name) => Some(name),
-            Expr::CompoundIdentifier(names) => names.last(),
-            _ => None,
-        };
-        name.is_some_and(|name| name.value.eq_ignore_ascii_case(self.column))
-    }
-}
-
-impl Visitor for ComparedTexts<'_> {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-        let compared: Vec<&Expr> = match expr {
-            Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if self.is_column(left) => vec![right],
-            Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if self.is_column(right) => vec![left],
-            Expr::InList { expr, list, negated: false } if self.is_column(expr) => list.iter().collect(),
-            _ => Vec::new(),
-        };
-        self.texts.extend(compared.into_iter().filter_map(|expr| match expr {
-            Expr::Value(value) => match &value.value {
-                Value::SingleQuotedString(text) => Some(text.clone()),
+        let Statement::Statement(statement) = statement else { continue };
+        let _ = visit_expressions(&statement, |expr| {
+            let compared: Vec<&Expr> = match expr {
+                Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(left) => vec![right],
+                Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(right) => vec![left],
+                Expr::InList { expr, list, negated: false } if is_column(expr) => list.iter().collect(),
+                _ => Vec::new(),
+            };
+            texts.extend(compared.into_iter().filter_map(|expr| match expr {
+                Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text.clone()),
                 _ => None,
-            },
-            _ => None,
-        }));
-        ControlFlow::Continue(())
+            }));
+            ControlFlow::<()>::Continue(())
+        });
     }
+    texts
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
-use datafusion::sql::sqlparser::ast::{self, Visit, VisitMut, Visitor, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, Visit, Visitor};
 
 /// The name of the function.
 pub const NAME: &str = "labelled";
@@ -29,7 +29,14 @@ pub fn function() -> Arc<ScalarUDF> {
 
 /// Tells apart what would have one name, in the whole statement.
 pub fn label(statement: &mut ast::Statement) {
-    let _ = statement.visit(&mut Labelling);
+    let _ = ast::visit_expressions_mut(statement, |expr| {
+        if matches!(expr, ast::Expr::Cast { .. }) {
+            let label = ast::Value::SingleQuotedString(expr.to_string());
+            let cast = std::mem::replace(expr, ast::Expr::value(ast::Value::Null));
+            *expr = super::function_call::call(NAME, vec![cast, ast::Expr::value(label)]);
+        }
+        ControlFlow::<()>::Continue(())
+    });
 }
 
 /// Whether somewhere rows are grouped by a value and by a cast of it. Behind the aggregate the one is then taken for
@@ -62,21 +69,6 @@ fn singles<'a>(key: &'a ast::Expr, found: &mut Vec<&'a ast::Expr>) {
             sets.iter().flatten().for_each(|key| singles(key, found));
         }
         key => found.push(key),
-    }
-}
-
-struct Labelling;
-
-impl VisitorMut for Labelling {
-    type Break = ();
-
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        if matches!(expr, ast::Expr::Cast { .. }) {
-            let label = ast::Value::SingleQuotedString(expr.to_string());
-            let cast = std::mem::replace(expr, ast::Expr::value(ast::Value::Null));
-            *expr = super::function_call::call(NAME, vec![cast, ast::Expr::value(label)]);
-        }
-        ControlFlow::Continue(())
     }
 }
 
