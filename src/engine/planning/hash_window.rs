@@ -10,16 +10,14 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{SortColumn, concat, concat_batches, lexsort_to_indices, partition, take, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
-use datafusion::common::{HashMap, Result, internal_err, resources_err};
+use datafusion::common::{HashMap, Result, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::window::{StandardWindowExpr, WindowExpr};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -30,6 +28,8 @@ use datafusion::physical_plan::{
 use futures::{TryStreamExt, stream};
 use overlay_ingest::schema::SITE_COLUMNS;
 
+use super::unary_operator::unary_operator;
+
 /// Those that know no frame, and take a moment for any number of rows.
 const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"];
 
@@ -37,27 +37,14 @@ const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"]
 const ROW_BYTES: usize = 24;
 
 /// To run once joins have chosen their sides, and before DataFusion's rules put sorts below windows.
-#[derive(Debug)]
-pub struct HashWindows;
-
-impl PhysicalOptimizerRule for HashWindows {
-    fn name(&self) -> &str {
-        "hash_windows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let rewritten = plan.transform_up(|plan| {
-            let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
-                Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::of(window)?)))
-            });
-            Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewritten = plan.transform_up(|plan| {
+        let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
+            Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::of(window)?)))
         });
-        rewritten.data()
-    }
+        Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
+    });
+    rewritten.data()
 }
 
 /// What is computed.
@@ -225,35 +212,11 @@ impl DisplayAs for HashWindowExec {
 }
 
 impl ExecutionPlan for HashWindowExec {
-    fn name(&self) -> &str {
-        "HashWindowExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    unary_operator!("HashWindowExec", |this, input| HashWindowExec::new(input, Arc::clone(&this.window)));
 
     fn input_distribution_requirements(&self) -> InputDistributionRequirements {
         let keys = self.window.functions[0].partition_by().to_vec();
         InputDistributionRequirements::new(vec![Distribution::KeyPartitioned(keys)])
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(HashWindowExec::new(input, Arc::clone(&self.window)))),
-            Err(children) => internal_err!("a window has one child, not {}", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

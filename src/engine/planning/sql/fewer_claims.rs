@@ -17,14 +17,12 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup};
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
@@ -33,29 +31,16 @@ use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
+use crate::engine::planning::unary_operator::unary_operator;
+
 /// Puts a [`FewerClaimsExec`] above each of them. To run once it is decided how joins are carried out, and before sorts
 /// and exchanges are.
-#[derive(Debug)]
-pub struct FewerClaims;
-
-impl PhysicalOptimizerRule for FewerClaims {
-    fn name(&self) -> &str {
-        "fewer_claims"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let above = |plan: Arc<dyn ExecutionPlan>| match claims(plan.as_ref()) {
-            Some(claims) => {
-                Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>))
-            }
-            None => Ok(Transformed::no(plan)),
-        };
-        plan.transform_up(above).data()
-    }
+pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let above = |plan: Arc<dyn ExecutionPlan>| match claims(plan.as_ref()) {
+        Some(claims) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>)),
+        None => Ok(Transformed::no(plan)),
+    };
+    plan.transform_up(above).data()
 }
 
 /// What holds of what such an operator claims.
@@ -118,34 +103,10 @@ impl DisplayAs for FewerClaimsExec {
 }
 
 impl ExecutionPlan for FewerClaimsExec {
-    fn name(&self) -> &str {
-        "FewerClaimsExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    unary_operator!("FewerClaimsExec", |this, input| FewerClaimsExec::new(input, this.claims)?);
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
         vec![false]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(FewerClaimsExec::new(input, self.claims)?)),
-            Err(children) => internal_err!("it passes the rows of one operator on, not of {}", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
