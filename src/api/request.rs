@@ -167,3 +167,14 @@ impl QuerySpec {
         }
     }
 }
+
+/// Returns the default table of a cluster that has no configured dataset: the only table, or else `observations`.
+///
+/// Earlier versions and the sides of a conflict (`NAME@…`) do not count.
+pub fn default_table<'a>(tables: &[&'a str]) -> &'a str {
+    let mut current = tables.iter().filter(|name| !name.contains('@'));
+    match (current.next(), current.next()) {
+        (Some(only), None) => only,
+        _ => "observations",
+    }
+}

@@ -2,9 +2,11 @@
 
 use super::arguments::{Common, GetArgs};
 use super::error::{CliError, Exit};
+use super::nothing::AnswerSource;
 use super::query;
 use super::target;
 use crate::api::request::{Ask, RangeFilter};
+use crate::config::DEFAULT_TABLE;
 
 /// More keys make a statement longer than any that is taken.
 const KEYS_MAX: usize = 500;
@@ -22,7 +24,16 @@ pub fn run(common: &Common, arguments: GetArgs) -> Result<Exit, CliError> {
     if keys.is_empty() && prefix.is_none() {
         return query::run(common, Ask::Range(RangeFilter { table, ..RangeFilter::default() }), None, answer);
     }
-    let table = quoted(&table.unwrap_or_else(|| target::first_table(common)), '"');
+    let table = match table.or_else(|| target::configured_table(common)) {
+        Some(table) => table,
+        None if answer.local => DEFAULT_TABLE.to_owned(),
+        None => {
+            let runtime = target::runtime()?;
+            let client = target::leader(common, &runtime)?;
+            runtime.block_on(AnswerSource::Leader(&client, answer.time_zone).default_table())
+        }
+    };
+    let table = quoted(&table, '"');
     if let Some(prefix) = prefix {
         let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quoted(&prefix, '\''));
         return query::run(common, Ask::Sql(sql), None, answer);

@@ -15,7 +15,7 @@ use super::get::KeySearch;
 use super::output::cells;
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
-use crate::api::request::{BoundingBox, RangeFilter};
+use crate::api::request::{BoundingBox, RangeFilter, default_table};
 use crate::client::Client;
 use crate::engine::planning::compared_texts::texts_compared_with;
 use crate::engine::planning::plan_cache::RowSelection;
@@ -28,6 +28,9 @@ const LOOK_MAX: Duration = Duration::from_secs(3);
 
 /// Names that one may be chosen from.
 const PARAMETERS_MAX: u64 = 40;
+
+/// Enough to list every version of one dataset (at most 100) and a second dataset.
+const TABLES_MAX: u64 = 128;
 
 /// Where the query ran, and in which session time zone.
 #[derive(Clone, Copy)]
@@ -74,7 +77,7 @@ async fn look(asked: AnswerSource<'_>, table: &str, filter: &RangeFilter) -> Opt
     if !asked.finds(alone.clone()).await? {
         return Some(match &filter.parameter {
             Some(name) if asked.finds(all).await? => in_question(name, &asked.parameters(table).await?),
-            _ => "there are no data at all".to_owned(),
+            _ => format!("table {table} is empty; load data with `overlay dataset add NAME DIR`"),
         });
     }
     let there = There::look(asked, table, filter.parameter.as_deref()).await?;
@@ -176,6 +179,13 @@ impl There {
 impl AnswerSource<'_> {
     async fn finds(self, filter: RangeFilter) -> Option<bool> {
         Some(!self.rows(Ask::Range(filter), 1).await?.is_empty())
+    }
+
+    /// Returns the default table of a cluster that has no configured dataset.
+    pub async fn default_table(self) -> String {
+        let listed = self.rows(Ask::Sql("SHOW TABLES".to_owned()), TABLES_MAX);
+        let names = tokio::time::timeout(LOOK_MAX, listed).await.ok().flatten().unwrap_or_default().concat();
+        default_table(&names.iter().map(String::as_str).collect::<Vec<_>>()).to_owned()
     }
 
     /// The names of all there are.

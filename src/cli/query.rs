@@ -204,13 +204,19 @@ async fn note(
         return None;
     }
     // If the Leader has another table, there is no reason, but no wrong one.
-    let first = || target::first_table(common);
+    let default = async || match target::configured_table(common) {
+        Some(table) => table,
+        None => asked.default_table().await,
+    };
     match ask {
         Ask::Range(filter) => {
-            let table = filter.table.clone().unwrap_or_else(first);
+            let table = match &filter.table {
+                Some(table) => table.clone(),
+                None => default().await,
+            };
             Some(nothing::reason(asked, &table, filter).await)
         }
-        Ask::Sql(sql) => nothing::unknown_parameter(asked, &first(), sql).await,
+        Ask::Sql(sql) => nothing::unknown_parameter(asked, &default().await, sql).await,
     }
 }
 

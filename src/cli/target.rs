@@ -209,11 +209,10 @@ pub fn leader(common: &Common, runtime: &Runtime) -> Result<Client, CliError> {
     Target::read(common, &OverrideArgs::default())?.current_client(runtime)
 }
 
-/// What the table is called that is meant where none is named. A Leader that was named may be had without a
-/// configuration, and may have another table than that.
-pub fn first_table(common: &Common) -> String {
-    let target = Target::read(common, &OverrideArgs::default());
-    target.map_or_else(|_| "observations".to_owned(), |target| target.config.dataset().table.clone())
+/// Returns the table of the first configured dataset, or `None` if there is none and the Leader's tables decide.
+pub fn configured_table(common: &Common) -> Option<String> {
+    let config = Target::read(common, &OverrideArgs::default()).ok()?.config;
+    (!config.has_placeholder()).then(|| config.dataset().table.clone())
 }
 
 /// What has to be typed after `overlay` to mean the same configuration; empty for the default one.

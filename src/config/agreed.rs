@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use super::{Config, ConfigError, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
+use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
 use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Replicas, Role};
 
 /// Below the state folder, for the data sets that a host does not have.
@@ -127,6 +127,11 @@ impl Config {
     /// Whether this host should have files of the data set.
     pub fn has_files(&self, dataset: &DatasetConfig) -> bool {
         dataset.root != Config::no_data(&self.state_dir, &dataset.name)
+    }
+
+    /// Returns whether the only dataset is the empty one that a cluster without a configuration file starts with.
+    pub fn has_placeholder(&self) -> bool {
+        matches!(self.datasets.as_slice(), [only] if only.name == DEFAULT_TABLE && !self.has_files(only))
     }
 
     /// Whether the process is one of the file that all members share.

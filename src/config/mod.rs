@@ -40,6 +40,8 @@ use crate::scheduling::fairness;
 use crate::suggestion::suggestion;
 use error::Problems;
 
+/// The table name of a configured dataset that specifies none.
+pub const DEFAULT_TABLE: &str = "observations";
 /// A larger file is refused before it is read: a cluster of a thousand processes fits well.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Where the Parquet cache is, below the data set, unless the file says otherwise.

@@ -166,7 +166,7 @@ fn read_dataset(section: ConfigSection) -> Option<DatasetConfig> {
     let root = section.required("root", path);
     let default_cache = root.as_ref().map(|root| root.join(CACHE_DIR)).unwrap_or_default();
     let cache = section.or("cache", default_cache, path);
-    let table = section.or("table", "observations".to_string(), table_name);
+    let table = section.or("table", DEFAULT_TABLE.to_string(), table_name);
     section.close();
     Some(DatasetConfig { name: name?, root: root?, cache: cache?, table: table? })
 }

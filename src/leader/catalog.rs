@@ -39,6 +39,10 @@ impl Catalog {
         let mut names = expected.tables.clone();
         let mut numbers = vec![None; names.len()];
         let added = added.tables();
+        // The placeholder keeps its index, because the index tells configured datasets from added ones.
+        if expected.has_placeholder && !added.is_empty() && manifests.iter().all(|of| of.partitions.is_empty()) {
+            names.fill(String::new());
+        }
         let holders = if added.is_empty() { Default::default() } else { stored.last_held() };
         for (name, version) in added {
             // One of the configuration that came later has the name; this one can be renamed.

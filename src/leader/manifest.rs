@@ -31,6 +31,8 @@ pub struct ExpectedData {
     pub ranges: BTreeMap<Team, DateRange>,
     /// What the data sets are called where they are asked.
     pub tables: Vec<String>,
+    /// Whether the only configured dataset is a placeholder, which is hidden once a dataset has been added.
+    pub has_placeholder: bool,
     /// Those members that joined later: before they speak, nothing is missing.
     pub joined: BTreeSet<NodeId>,
 }

@@ -16,6 +16,7 @@ fn expected() -> ExpectedData {
             ("pink".into(), range("20200813", "20200814")),
         ]),
         tables: vec!["observations".to_owned(), "other".to_owned()],
+        has_placeholder: false,
         joined: BTreeSet::new(),
     }
 }

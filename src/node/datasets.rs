@@ -326,7 +326,9 @@ impl DatasetKeeper {
             let message = format!("{shown:?} is a word of SQL, and no table can be called so");
             return Err(self.node.fail(Reason::Dataset, message));
         }
-        if config.datasets.iter().any(|dataset| dataset.table == name) {
+        let catalog = self.node.membership.catalog();
+        let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
+        if config.datasets.iter().any(|dataset| dataset.table == name) && !(config.has_placeholder() && is_empty) {
             let message = format!("{shown:?} is a data set of the configuration, and is changed there");
             return Err(self.node.fail(Reason::Dataset, message));
         }

@@ -245,7 +245,8 @@ impl QueryService {
     /// The tables that a statement can name, with their columns.
     pub fn tables(&self) -> Vec<(String, SchemaRef)> {
         let (catalog, schema) = (self.runner.node.membership.catalog(), self.runner.engine.schema());
-        catalog.tables().iter().map(|table| (table.name.to_string(), Arc::clone(schema))).collect()
+        let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
+        tables.map(|table| (table.name.to_string(), Arc::clone(schema))).collect()
     }
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.

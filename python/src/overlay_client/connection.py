@@ -127,13 +127,14 @@ class Connection:
         bbox: tuple[float, float, float, float] | None = None,
         columns: Sequence[str] = (),
         limit: int | None = None,
-        table: str = "observations",
+        table: str | None = None,
     ) -> Answer:
         """Asks for observations: a parameter such as "PM2.5" whatever its letter case, concentrations from `min` to `max`, whole days in
         the session time zone from the first to the second of `dates` (`date`, "YYYY-MM-DD" or "YYYYMMDD"), and `bbox` as south, west,
         north, east.
 
         All bounds are inclusive. A missing concentration matches no bound. Rows come in no particular order.
+        `table` defaults to the only table, or else to `observations`.
         """
         conditions: list[str] = []
         values: list[Any] = []
@@ -161,7 +162,7 @@ class Connection:
         wanted = ", ".join(_quoted(column) for column in columns) or "*"
         where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
         at_most = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {wanted} FROM {_quoted(table)}{where}{at_most}", *values)
+        return self.sql(f"SELECT {wanted} FROM {_quoted(table or self._default_table())}{where}{at_most}", *values)
 
     def get_all(self) -> Answer:
         """Every observation."""
@@ -174,14 +175,15 @@ class Connection:
         marks = [f"${place + 1}" for place in range(len(keys))]
         places = ", ".join(f"({mark}, {place})" for place, mark in enumerate(marks))
         return self.sql(
-            f"SELECT o.* FROM observations AS o JOIN (VALUES {places}) AS wanted (key, place) ON o.{KEY} = wanted.key"
+            f"SELECT o.* FROM {_quoted(self._default_table())} AS o"
+            f" JOIN (VALUES {places}) AS wanted (key, place) ON o.{KEY} = wanted.key"
             f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY place, utc, parameter",
             *keys,
         )
 
     def get_by_prefix(self, prefix: str) -> Answer:
         """The observations of all sites whose `full_aqs_id` begins so."""
-        return self.sql(f"SELECT * FROM observations WHERE starts_with({KEY}, ?)", prefix)
+        return self.sql(f"SELECT * FROM {_quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
 
     def tables(self) -> dict[str, pa.Schema]:
         """The tables that there are, and their columns."""
@@ -192,6 +194,11 @@ class Connection:
 
         found = call(ask)
         return {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in found}
+
+    def _default_table(self) -> str:
+        """Returns the only table, or else `observations`. Earlier versions (`NAME@1`) do not count."""
+        current = [name for name in self.tables() if "@" not in name]
+        return current[0] if len(current) == 1 else "observations"
 
     def _info(self, asked: bytes) -> pyarrow.flight.FlightInfo:
         return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(asked), self._options)

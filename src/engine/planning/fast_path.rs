@@ -194,7 +194,7 @@ impl ShortPlanner {
         }
         let may_match =
             |partition: &&PinnedPartition| partition.stats.as_ref().is_none_or(|stats| conjunction.may_match(stats));
-        let table = ask.dataset.of(&context.tables)?;
+        let table = ask.dataset.of(&context.tables).filter(|table| !table.is_hidden())?;
         let (keep, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
         let mut schema = Arc::new(self.schema.project(&projection).ok()?);

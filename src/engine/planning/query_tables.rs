@@ -21,6 +21,7 @@ pub struct QueryTables(Vec<QueryTable>);
 pub struct QueryTable {
     pub name: Arc<str>,
     pub table: Arc<OverlayTable>,
+    dataset: DatasetId,
 }
 
 impl QueryTable {
@@ -40,10 +41,11 @@ impl QueryTables {
     /// Over the partitions that the query is pinned to.
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
         let leaves = Arc::new(AtomicU32::new(0));
-        let tables = DatasetId::each(&context.tables).map(|(dataset, pinned)| {
-            let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &leaves)?);
-            Ok(QueryTable { name: Arc::clone(&pinned.name), table })
-        });
+        let tables =
+            DatasetId::each(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(dataset, pinned)| {
+                let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &leaves)?);
+                Ok(QueryTable { name: Arc::clone(&pinned.name), table, dataset })
+            });
         Ok(QueryTables(tables.collect::<Result<_>>()?))
     }
 
@@ -59,7 +61,7 @@ impl QueryTables {
 
     /// That of the data set.
     pub fn of(&self, dataset: DatasetId) -> Option<&QueryTable> {
-        dataset.of(&self.0)
+        self.0.iter().find(|table| table.dataset == dataset)
     }
 
     /// That of the name in a plan.

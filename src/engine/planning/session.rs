@@ -46,6 +46,7 @@ use super::sql_policy;
 use super::sql_refusal::SqlRefusal;
 use super::text_views::{with_dictionaries, with_views};
 use super::{allow_list, information_schema};
+use crate::api::request::default_table;
 use crate::api::request::{Ask, CATALOG, RangeFilter, SCHEMA};
 use crate::columnar::plain::plain_schema;
 use crate::engine::exchange::leaf_reader::{PinnedTable, QueryContext};
@@ -411,14 +412,23 @@ async fn plan_sql(
     Ok(with_integer_fields(logical)?)
 }
 
-/// The data set that is asked.
+/// Returns the dataset that a range query reads.
+///
+/// The default is the first configured dataset. Without one, it is the only added dataset, or else `observations`.
 fn dataset_of(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
-    let Some(name) = &filter.table else { return Ok(DatasetId::default()) };
-    let found = DatasetId::each(tables).find(|(_, table)| table.is_called(name)).map(|(dataset, _)| dataset);
-    found.ok_or_else(|| {
-        let known: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
-        PlanError::Invalid(no_table(name, &known))
-    })
+    if filter.table.is_none() && !tables.first().is_some_and(PinnedTable::is_hidden) {
+        return Ok(DatasetId::default());
+    }
+    let visible = || DatasetId::each(tables).filter(|(_, table)| !table.is_hidden());
+    let known = || visible().map(|(_, table)| &*table.name).collect::<Vec<_>>();
+    let find = |name: &str| visible().find(|(_, table)| table.is_called(name)).map(|(dataset, _)| dataset);
+    match &filter.table {
+        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(no_table(name, &known()))),
+        None => find(default_table(&known())).ok_or_else(|| {
+            let known = known().join(", ");
+            PlanError::Invalid(format!("no default table; choose one of {known} with --table (HTTP: table=NAME)"))
+        }),
+    }
 }
 
 fn plan_range(

@@ -227,6 +227,7 @@ impl Membership {
             members: topology.data_members(),
             ranges: self.config.team_ranges(),
             tables: self.config.tables(),
+            has_placeholder: self.config.has_placeholder(),
             joined: state.joined.members().map(|(id, _)| id.clone()).collect(),
         };
         Catalog::build(&expected, state.announcements.iter(), &state.stored, added)

@@ -53,6 +53,11 @@ impl PinnedTable {
         PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), left_out }
     }
 
+    /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
+    pub fn is_hidden(&self) -> bool {
+        self.name.is_empty()
+    }
+
     /// Whether a range query means it. `NAME@2` is that version, also while it is the current one.
     pub fn is_called(&self, name: &str) -> bool {
         *self.name == *name || self.version.is_some_and(|version| format!("{}@{version}", self.name) == name)
