@@ -418,7 +418,7 @@ def temporary_node(overlay):
             subprocess.run(command, cwd=directory, stdout=subprocess.DEVNULL, check=True)
 
         config = json.loads((Path(__file__).parents[1] / "configs/embedded.json").read_text())
-        config["dataset"] |= {"name": "data", "root": "data", "cache": "data/.overlay"}
+        config["dataset"] |= {"name": "data", "root": "../data", "cache": "../data/.overlay"}
         config["processes"]["A"]["port"] = 0
         Path(directory, "configs").mkdir()
         Path(directory, "configs/one_host.json").write_text(json.dumps(config))

@@ -33,6 +33,7 @@ python3 - "$project/configs/one_host.json" >overlay.json <<'CONFIG'
 import json, sys
 config = json.load(open(sys.argv[1]))
 config["dataset"] |= {"name": "data", "root": "data", "cache": "data/.overlay"}
+config["state_dir"] = ".overlay"
 for process in config["processes"].values():
     process["port"] = 0
 print(json.dumps(config))

@@ -26,7 +26,7 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-on() { ip netns exec "$net-$1" env -C "$place/$1" OVERLAY_CONFIG="$place/six.json" "${@:2}"; }
+on() { ip netns exec "$net-$1" env -C "$place/$1" OVERLAY_CONFIG=six.json "${@:2}"; }
 eventually() {
     local end=$((SECONDS + 90))
     until "$@"; do ((SECONDS < end)) && sleep 0.5 || { echo "not in time: $*"; exit 1; }; done
@@ -80,6 +80,7 @@ python3 - "$project/configs/one_host.json" "$place/data" >"$place/six.json" <<'E
 import json, sys
 config = json.load(open(sys.argv[1]))
 config["dataset"] = {"name": "data", "root": sys.argv[2]}
+config["state_dir"] = ".overlay"
 # A few answers that nobody reads go beyond it, and to disk.
 config["limits"]["result_bytes_max"] = "1MiB"
 for number, process in enumerate(config["processes"].values(), 1):
@@ -98,6 +99,7 @@ for id in $all; do
     ip -n "$net-$id" link set eth0 up
     ip -n "$net-$id" link set lo up
     mkdir -p "$place/$id/.overlay"
+    cp "$place/six.json" "$place/$id/"
     truncate -s 16M "$place/$id/disk" && mkfs.ext4 -q -m 0 "$place/$id/disk" && mount -o loop "$place/$id/disk" "$place/$id/.overlay"
 done
 for id in $all; do on $id overlay up --detach >"$place/said" 2>&1 & done

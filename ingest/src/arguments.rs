@@ -46,7 +46,7 @@ enum Generate {
 struct Ingest {
     /// Folder of the data set: DATASET_DIR/data/YYYYMMDD/YYYYMMDD-HH.csv.
     dataset_dir: Option<PathBuf>,
-    /// Configuration file, for teams and the cache's folder [default: configs/one_host.json, if there].
+    /// Configuration file for teams and the cache directory [default: overlay.json or configs/one_host.json, here or in a parent directory].
     #[arg(long, env = "OVERLAY_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Only the days of this team of the configuration file.

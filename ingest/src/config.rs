@@ -4,16 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use overlay_ingest::commented_json::plain_json;
+use overlay_ingest::config_file::{PathBase, Project};
 use overlay_ingest::receipt::Team;
 use overlay_ingest::{Date, DateRange};
 use serde::Deserialize;
-
-/// Read if none is named and it exists.
-const DEFAULT_PATH: &str = "configs/one_host.json";
 
 /// The configuration, as far as ingest needs it.
 #[derive(Debug, Default)]
@@ -57,13 +55,17 @@ struct DatasetPaths {
 }
 
 impl Config {
-    /// The named file, which must be there; else the default one, or nothing if that is not there.
+    /// Reads the named file, or else the nearest one. Returns an empty configuration if there is neither.
     pub fn read(named: Option<&Path>) -> Result<Config, ConfigError> {
-        let path = named.unwrap_or(Path::new(DEFAULT_PATH));
-        let text = match fs::read(path) {
-            Ok(text) => text,
-            Err(error) if named.is_none() && error.kind() == ErrorKind::NotFound => return Ok(Config::default()),
-            Err(source) => return Err(ConfigError::Read { path: path.to_owned(), source }),
+        let Some(path) = &named.map(Path::to_owned).or_else(|| Project::find()?.path()) else {
+            return Ok(Config::default());
+        };
+        let text = fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let base = PathBase::of(path, &text);
+        let resolve = |paths: DatasetPaths| DatasetPaths {
+            root: paths.root.map(|root| base.resolve(&root)),
+            cache: paths.cache.map(|cache| base.resolve(&cache)),
+            name: paths.name,
         };
         let file: File = serde_json::from_slice(&plain_json(&text))
             .map_err(|source| ConfigError::Json { path: path.to_owned(), source })?;
@@ -73,11 +75,11 @@ impl Config {
         };
         Ok(Config {
             teams: file.teams.into_iter().filter_map(team).collect(),
-            datasets: file.dataset.into_iter().chain(file.datasets).collect(),
+            datasets: file.dataset.into_iter().chain(file.datasets).map(resolve).collect(),
         })
     }
 
-    /// The cache's folder, if the configuration is about this data set. Relative paths count from the current folder.
+    /// The cache's folder, if the configuration is about this data set.
     pub fn cache_of(&self, dataset: &Path) -> Option<PathBuf> {
         self.about(dataset)?.cache.clone()
     }

@@ -24,6 +24,7 @@ pub mod air_quality;
 pub mod cache;
 mod cache_writer;
 pub mod commented_json;
+pub mod config_file;
 pub mod copies;
 pub mod counts;
 mod csv;

@@ -7,6 +7,9 @@ use serde::Serialize;
 use super::answer::LeftOutDays;
 use crate::routing::{NodeId, Role, Team};
 
+/// Appears in [`NodeStatus::waiting_for`], before the keys, when a neighbor rejects a node because of its configuration.
+pub const CONFIGURATIONS_DIFFER: &str = "differ in";
+
 /// A node's view of the overlay.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeStatus {

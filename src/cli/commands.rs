@@ -13,11 +13,23 @@ use super::arguments::{
 use super::bench::BenchArgs;
 use super::system_test::TestArgs;
 
-/// A columnar analytics engine behind an overlay network.
+const SQL_EXAMPLES: &str = r#"Examples:
+  overlay sql "SELECT parameter, count(*) FROM observations GROUP BY parameter"
+  overlay sql -f report.sql -o report.csv
+  echo "SELECT 1" | overlay sql -"#;
+
+/// A small distributed SQL engine for time-series and air-quality data
 ///
-/// Exit codes: 0 ok, 1 failed, 2 usage or configuration, 3 partial result, 4 no node reachable, 5 refused by
-/// admission, 124 timeout, 130 interrupted.
+/// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 partial result, 4 no node reachable, 5 rejected
+/// by admission control, 124 timeout, 130 interrupted.
 #[derive(Debug, Parser)]
+#[command(after_help = r#"Examples:
+  overlay demo                    # a tour with generated data
+  overlay up --detach             # start a node in this directory
+  overlay dataset add fire DIR    # load hourly CSV files
+  overlay query PM2.5 5 35
+  overlay sql "SELECT count(*) FROM fire"
+  overlay query --help            # all options of a command"#)]
 #[command(version, max_term_width = 110)]
 pub struct Arguments {
     #[command(flatten)]
@@ -28,96 +40,106 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show everything at once: data, six processes, queries, a failure; needs nothing and leaves nothing
+    /// Run a tour on a temporary six-node cluster with generated data
     Demo(DemoArgs),
-    /// Run one process of the configuration; without one, a node that others can join, or that joins them
+    /// Run one node in the foreground, or join a cluster
     ///
-    /// Examples:
-    ///   overlay node --id B
-    ///   overlay node
-    ///   overlay node --join 192.168.1.2:60051#TOKEN
-    #[command(verbatim_doc_comment)]
+    /// With a configuration file, --id selects the node. Without one, the node starts a new cluster, resumes the one in
+    /// this directory, or joins the cluster given by --join.
+    #[command(after_help = "Examples:
+  overlay node --id B
+  overlay node
+  overlay node --join 192.168.1.2:60051#TOKEN")]
     Node(NodeArgs),
-    /// Print what `overlay node --join` wants on another host: it lets one node in, within an hour
+    /// Print a token that lets one node join within an hour
     JoinToken {
-        /// Make worthless what was printed before and nobody has used
+        /// Revoke all unused tokens
         #[arg(long)]
         revoke: bool,
     },
-    /// Remove a running or dead node from the cluster, after other nodes have taken over its partitions
+    /// Remove a node after moving its partitions to other nodes
     Leave {
-        /// As `overlay status` shows it
+        /// Node id, as shown by `overlay status`
         id: String,
         /// Remove a dead node at once, even if it has the only replica of some partitions
         #[arg(long)]
         force: bool,
     },
-    /// Change the cluster key, which nodes and state-changing commands need
+    /// Manage the key that authenticates nodes and changes
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Start every process of the configuration whose host is this machine
+    /// Start this machine's nodes, or one node without a configuration
+    ///
+    /// Uses the nearest overlay.json or configs/one_host.json in this directory or its parents. If there is none,
+    /// starts a single node that listens on loopback and stores its data in ./.overlay.
+    #[command(after_help = "Examples:
+  overlay up
+  overlay up --detach
+  overlay up --config cluster.json --only A,B")]
     Up(UpArgs),
-    /// End the processes that `up` started on this machine
+    /// Stop the nodes on this machine
+    #[command(after_help = "Examples:
+  overlay down
+  overlay down --only C")]
     Down(DownArgs),
-    /// Show every process: state, rows, links
+    /// Show the state, rows and links of every node
+    #[command(after_help = "Examples:
+  overlay status
+  overlay status --wait 30 --format json")]
     Status(StatusArgs),
-    /// Ask for observations by parameter, range, dates and box
-    ///
-    /// Examples:
-    ///   overlay query PM2.5 5 35
-    ///   overlay query no2 -5 0 --from 20200901 --columns utc,site_name,concentration
-    #[command(verbatim_doc_comment)]
+    /// Find observations by parameter, value, date and area
+    #[command(after_help = "Examples:
+  overlay query PM2.5 5 35
+  overlay query no2 -5 0 --from 20200901 --columns utc,site_name,concentration")]
     Query(RangeArgs),
-    /// Get all observations, those of some sites, or of all sites whose id begins with something
-    ///
-    /// Examples:
-    ///   overlay get --key 840060670010 840410390060
-    ///   overlay get --prefix 84006 -o california.parquet
-    #[command(verbatim_doc_comment)]
+    /// Fetch observations by site id or prefix, or fetch all of them
+    #[command(after_help = "Examples:
+  overlay get --key 840060670010 840410390060
+  overlay get --prefix 84006 -o california.parquet")]
     Get(GetArgs),
-    /// Ask in SQL: one statement that reads
-    ///
-    /// Examples:
-    ///   overlay sql "SELECT parameter, count(*) FROM observations GROUP BY parameter"
-    ///   overlay sql -f report.sql -o report.csv
-    ///   echo "SELECT 1" | overlay sql -
-    #[command(verbatim_doc_comment, after_long_help = sql_help())]
+    /// Run a read-only SQL statement
+    #[command(after_help = SQL_EXAMPLES, after_long_help = format!("{SQL_EXAMPLES}\n\n{}", sql_help()))]
     Sql(SqlArgs),
-    /// Show a node's figures
+    /// Show a node's metrics
+    #[command(after_help = "Examples:
+  overlay metrics B
+  overlay metrics --all --format prometheus")]
     Metrics(MetricsArgs),
-    /// Visit every node over the paths that a query takes; draws the tree of hops with times
+    /// Show the route and round-trip time to every node
     Trace(TraceArgs),
-    /// Show the Leader's queue: places, what runs, and for each team what was admitted and refused and how it waited
+    /// Show the Leader's admission queue, with statistics per team
     Check(ListArgs),
-    /// Change a setting of the running overlay
+    /// Change a setting of the running cluster
     #[command(subcommand)]
     Control(ControlCommand),
-    /// Add data sets while the overlay runs; list, tag, export and remove them
-    ///
-    /// Examples:
-    ///   overlay dataset add fire_2021 datasets/2021-fire --tag smoke
-    ///   overlay dataset list --tag smoke
-    ///   overlay sql "SELECT count(*) FROM fire_2021"
-    #[command(subcommand, verbatim_doc_comment)]
+    /// Add, list, tag, export and remove datasets
+    #[command(after_help = r#"Examples:
+  overlay dataset add fire_2021 datasets/2021-fire --tag smoke
+  overlay dataset list --tag smoke
+  overlay sql "SELECT count(*) FROM fire_2021""#)]
+    #[command(subcommand)]
     Dataset(DatasetCommand),
-    /// Show who is alive and why, and every link of the overlay: configured or adopted, up or down
+    /// Show the liveness of every node and the state of every link
     Peers(ListArgs),
-    /// Show the end of a node's log, wherever it runs
+    /// Show the end of a node's log, from any host
     ///
-    /// Exit codes: 0 shown, or the node ended while it was followed; 4 nobody there; 130 Ctrl-C.
+    /// Exit codes: 0 success, or the node stopped during --follow; 4 node unreachable; 130 interrupted.
+    #[command(after_help = "Examples:
+  overlay logs N1
+  overlay logs B --follow -n 100")]
     Logs(LogsArgs),
-    /// Look for whatever could keep the overlay from working: config, ports, peers, clocks, data, disk
+    /// Check the configuration, ports, peers, clocks, data and disks
     ///
-    /// Each finding that is not ok has a hint of what to do. Exit codes: 0 no problem, 1 a problem.
+    /// Each warning or problem comes with a remedy. Exit codes: 0 no problem, 1 at least one problem.
     Doctor(DoctorArgs),
-    /// Show every partition: date, rows, who holds it
+    /// List partitions with their dates, row counts and replicas
     Partitions(ListArgs),
-    /// Show the answers and scans that the processes of this host keep in shared memory
+    /// Show or clear this host's shared cache of results and scans
     #[command(args_conflicts_with_subcommands = true)]
     HostCache {
         #[command(subcommand)]
         command: Option<HostCacheCommand>,
-        /// For programs
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
@@ -134,84 +156,80 @@ pub enum Command {
     /// refusals are counted apart. Ctrl-C ends it with a report of what was sent until then.
     #[command(verbatim_doc_comment)]
     Bench(Box<BenchArgs>),
-    /// Test a running Leader from outside: a request, its status, chunks, many requests at once, a cancel
+    /// Run end-to-end checks against a running Leader
     Test(TestArgs),
-    /// Work with configuration files
+    /// Validate a configuration file
     #[command(subcommand)]
     Config(ConfigCommand),
     #[command(flatten)]
     Lesson(Lesson),
-    /// Print a script that lets a shell complete commands and options
-    ///
-    /// For bash, from now on:
-    ///   overlay completions bash > ~/.local/share/bash-completion/completions/overlay
-    #[command(verbatim_doc_comment)]
+    /// Print a shell completion script
+    #[command(after_help = "Examples:
+  overlay completions bash > ~/.local/share/bash-completion/completions/overlay")]
     Completions { shell: Shell },
-    /// Print the manual, or write a page for each command into a folder
-    ///
-    /// Example:
-    ///   overlay man ~/.local/share/man/man1 && man overlay-query
-    #[command(verbatim_doc_comment)]
+    /// Print the manual, or write its pages to a directory
+    #[command(after_help = "Examples:
+  overlay man ~/.local/share/man/man1 && man overlay-query")]
     Man { folder: Option<PathBuf> },
 }
 
 #[derive(Debug, Subcommand)]
 pub enum HostCacheCommand {
-    /// Drop every entry
+    /// Remove all entries
     Clear,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
-    /// Give all nodes a new one: who has only the one before, such as a node that has left, is shut out
+    /// Replace the cluster key on all nodes, which locks out holders of the old key
     ///
-    /// Exit code 3: members that were not there did not get it; they are named.
+    /// Exit code 3: some nodes were unreachable and still have the old key. The output lists them.
     Rotate,
 }
 
 /// What breaks an overlay on purpose. Only where its configuration says `"lessons": true`.
 #[derive(Debug, Subcommand)]
 pub enum Lesson {
-    /// Lesson: end a process as a power cut would
+    /// Kill a node, as a power failure would (needs "lessons": true)
     Kill {
-        /// The process, as the configuration calls it
+        /// Node id
         id: String,
     },
-    /// Lesson: have a process stand still; it is there, and says nothing
+    /// Suspend a node, so that it stops responding
     Pause {
-        /// The process
+        /// Node id
         id: String,
     },
-    /// Lesson: have a process go on that stands still
+    /// Resume a suspended node
     Resume {
-        /// The process
+        /// Node id
         id: String,
     },
-    /// Lesson: start a process again, dead or alive, with what the configuration says
+    /// Restart a running or dead node with the current configuration
     Restart {
-        /// The process
+        /// Node id
         id: String,
     },
-    /// Lesson: have everything arrive late that a process says or is told by others, such as 200ms; 0s ends that
+    /// Delay a node's messages to and from other nodes
     Slow {
-        /// The process
+        /// Node id
         id: String,
-        /// By how much, up to a minute
+        /// Delay of up to a minute, such as 200ms; 0s removes it
         #[arg(value_parser = delay, allow_hyphen_values = true)]
         delay: Duration,
     },
-    /// Lesson: pull the cable between two processes, such as A-B
+    /// Cut the link between two nodes
     Cut {
-        /// Both ends, with a hyphen between them
+        /// The two node ids, such as A-B
         link: String,
     },
-    /// Lesson: mend all links, and have everybody go on who stands still
+    /// Restore all links and resume all suspended nodes
     Heal,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ControlCommand {
-    /// Another fairness strategy, from now until the Leader ends; no query is dropped
+    /// Switch the fairness strategy until the Leader restarts; no query is dropped
     Fairness {
         #[arg(help = fairness_help())]
         name: String,
@@ -224,56 +242,59 @@ pub enum DatasetCommand {
     ///
     /// Rows are matched by parameter, site and time: new rows are inserted, and existing rows are updated. No row is
     /// removed without --replace. The write is atomic, and it is safe to repeat after a failure.
+    #[command(after_help = "Examples:
+  overlay dataset add fire datasets/2020-fire
+  overlay dataset add live incoming --watch")]
     Add(DatasetAddArgs),
-    /// Show the data sets that were added
+    /// List the added datasets
     List {
-        /// Only those that have this tag; of several, all
+        /// List only datasets with this tag; repeat to require several
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
-        /// table, csv or json
+        /// Output format
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Show what there is of a data set, the version before the last change too
+    /// Show a dataset and its retained versions
     Show {
         name: String,
-        /// table or json
+        /// Output format: table or json
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Write a data set's Parquet files into a folder, byte for byte as the nodes have them
+    /// Copy a dataset's Parquet files, unchanged, to a directory
     Export {
         name: String,
-        /// A folder that does not exist yet, or is empty
+        /// A new or empty directory
         #[arg(short, long, value_name = "DIR")]
         output: PathBuf,
         /// Write hourly CSV files instead, as DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
         #[arg(long)]
         csv: bool,
     },
-    /// Remove a data set with all its versions
+    /// Remove a dataset and all its versions
     Remove { name: String },
-    /// Call a data set otherwise
+    /// Rename a dataset
     Rename { name: String, to: String },
-    /// Give a data set tags
+    /// Add tags to a dataset
     Tag {
         name: String,
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// Take tags from a data set
+    /// Remove tags from a dataset
     Untag {
         name: String,
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// Show data sets that were changed on both sides of a split, with what each side left
+    /// List datasets that were changed on both sides of a network split
     Conflicts {
-        /// table, csv or json
+        /// Output format
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// End a conflict by merging the rows of all sides
+    /// Resolve a conflict by merging the rows of all sides
     Resolve {
         name: String,
         /// The side whose values win where a row differs, as `conflicts` shows it after the @
@@ -287,9 +308,9 @@ pub enum DatasetCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Read a configuration file and report everything that is wrong with it
+    /// Report all errors in a configuration file
     Check {
-        /// Default: the file of --config
+        /// The file to check [default: the configuration in use]
         file: Option<PathBuf>,
     },
 }

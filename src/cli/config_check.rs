@@ -10,7 +10,7 @@ use crate::config::join_host_port;
 
 /// Reads the file and says what it means.
 pub fn run(common: &Common, file: Option<PathBuf>) -> Result<Exit, CliError> {
-    let path = file.unwrap_or_else(|| common.config.clone());
+    let path = file.unwrap_or_else(|| common.file());
     let target = Target::read_file(&path, &OverrideArgs::default())?;
     let config = &target.config;
     let mut table = TextTable::new(&["id", "role", "team", "address", "data", "neighbors"]);

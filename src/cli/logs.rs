@@ -9,6 +9,7 @@ use futures::StreamExt;
 use super::arguments::{Common, LogsArgs, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::interrupt::Interrupt;
+use super::own_folder;
 use super::spawn;
 use super::target::{self, Target};
 use crate::api::failure::Failure;
@@ -75,10 +76,12 @@ fn show_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<Exit,
         return Err(CliError::new(Exit::UNREACHABLE, format!("{id} on {host} cannot be reached"))
             .hint(format!("look there: `overlay logs {id}` on {host}, or here: `overlay doctor`")));
     }
-    let path = log::path_of(id);
+    let path = own_folder::project().directory.join(log::path_of(id));
     let mut reader = LogReader::open(&path, arguments.lines).map_err(|error| {
         CliError::caused(Exit::UNREACHABLE, format!("{id} does not run, and there is no {}", path.display()), &error)
-            .hint(format!("start it with `overlay up --only {id}`; logs are in the folder where that is typed"))
+            .hint(format!(
+                "start it with `overlay up --only {id}`; with --config, logs are in the directory where that was run"
+            ))
     })?;
     let unreadable = |error: io::Error| unreadable(&path, &error);
     loop {

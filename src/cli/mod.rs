@@ -17,6 +17,7 @@ mod doctor;
 mod error;
 mod footer;
 mod get;
+mod help;
 mod host_cache;
 mod interrupt;
 mod left_out;
@@ -45,18 +46,24 @@ mod up;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches;
+use clap::parser::ValueSource;
 
 pub use error::{CliError, Exit};
 
 use crate::node::os;
+use arguments::NodeArgs;
 use commands::{Arguments, Command, ConfigCommand, ControlCommand, KeyCommand};
 
 /// Runs the program: a table of contents.
 pub fn run() -> ExitCode {
     os::without_huge_pages();
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
+    let parsed = help::command().try_get_matches().and_then(|matches| {
+        let is_config_default = matches.value_source("config") == Some(ValueSource::DefaultValue);
+        Ok((Arguments::from_arg_matches(&matches)?, is_config_default))
+    });
+    let (mut arguments, is_config_default) = match parsed {
+        Ok(parsed) => parsed,
         // Help and version are no errors and go to stdout; the rest is usage, exit 2.
         Err(error) => {
             let code = if error.use_stderr() { Exit::USAGE } else { Exit::OK };
@@ -64,6 +71,15 @@ pub fn run() -> ExitCode {
             return code.into();
         }
     };
+    // The demo and a joining node keep their state in their own directory, whatever its parents contain.
+    let is_self_contained =
+        matches!(arguments.command, Command::Demo(_) | Command::Node(NodeArgs { join: Some(_), .. }));
+    if !is_self_contained
+        && is_config_default
+        && let Some(file) = own_folder::discover()
+    {
+        arguments.common.config = file;
+    }
     let common = &arguments.common;
     let done = match arguments.command {
         Command::Demo(demo) => demo::run(&demo),

@@ -36,7 +36,7 @@ pub fn run(common: &Common, arguments: &NodeArgs) -> Result<Exit, CliError> {
     os::raise_descriptors();
     bound_panic_messages();
     let (target, id) = place_of(common, arguments)?;
-    let log = (!arguments.log_to_stderr).then(|| log::path_of(&id));
+    let log = (!arguments.log_to_stderr).then(|| own_folder::project().directory.join(log::path_of(&id)));
     start_log(log.as_deref()).map_err(|error| {
         let path = log.as_deref().unwrap_or(Path::new("stderr")).display();
         CliError::caused(Exit::FAILED, format!("{path} cannot be written"), &error)

@@ -2,14 +2,17 @@
 
 use std::fs::File;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::arguments::{ADVERTISE_VARIABLE, Common, OverrideArgs};
+use super::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, OverrideArgs};
 use super::error::{CliError, Exit};
+use super::own_folder;
 use super::target::Target;
 use crate::api::reason::Reason;
 use crate::config::ProcessConfig;
+use crate::node::log::LOG_DIR;
 use crate::node::{THREADS_VARIABLE, os, state_dir};
 use crate::routing::NodeId;
 
@@ -57,17 +60,31 @@ pub fn start(
 ) -> Result<NodeProcess, CliError> {
     let failed = |what: &str, error: &std::io::Error| CliError::caused(Exit::FAILED, format!("{id}: {what}"), error);
     let program = std::env::current_exe().map_err(|error| failed("this program cannot be found", &error))?;
-    std::fs::create_dir_all("logs").map_err(|error| failed("the folder logs cannot be made", &error))?;
+    let project = own_folder::project();
+    std::fs::create_dir_all(project.directory.join(LOG_DIR))
+        .map_err(|error| failed("the folder logs cannot be made", &error))?;
     let stderr = File::create(stderr_path(id)).map_err(|error| failed("its log cannot be written", &error))?;
     let mut command = Command::new(program);
-    command.arg("node").arg("--config").arg(&common.config).args(["--id", id.as_str()]);
+    command.arg("node");
+    if common.names_configuration() {
+        let file = common.config.strip_prefix(&project.directory).unwrap_or(&common.config);
+        command.arg("--config").arg(file).args(["--id", id.as_str()]);
+    } else {
+        command.env_remove(ID_VARIABLE);
+    }
+    let mut overrides = overrides.clone();
+    // The node runs in the project directory: it writes its log there, and the subdirectory may be removed.
+    if !project.directory.as_os_str().is_empty() {
+        command.current_dir(&project.directory);
+        overrides.dataset_root = overrides.dataset_root.map(|root| std::path::absolute(&root).unwrap_or(root));
+    }
     if target.config.limits.threads == 0 {
         // One budget for the machine: its cores, shared among the nodes that run on it.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let nodes = local_ids(target).len().max(1);
         command.env(THREADS_VARIABLE, (cores / nodes).max(1).to_string());
     }
-    for (flag, value) in override_flags(overrides) {
+    for (flag, value) in override_flags(&overrides) {
         command.arg(flag).arg(value);
     }
     os::in_own_group(&mut command);
@@ -100,8 +117,8 @@ fn override_flags(overrides: &OverrideArgs) -> Vec<(&'static str, String)> {
     flags
 }
 
-fn stderr_path(id: &NodeId) -> String {
-    format!("logs/{id}.err")
+fn stderr_path(id: &NodeId) -> PathBuf {
+    own_folder::project().directory.join(LOG_DIR).join(format!("{id}.err"))
 }
 
 /// What a process that ended said last.

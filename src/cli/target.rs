@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_ingest::config_file::SHIPPED;
 use tokio::runtime::Runtime;
 
 use super::arguments::{Common, OverrideArgs};
@@ -20,12 +21,16 @@ use crate::transport::unix_sockets::UnixSocketFirst;
 /// For what is only looked up.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub const NO_CONFIGURATION_HINT: &str = "run `overlay up` to start a single node here, or name a file with --config";
+
 /// A configuration that was read, with the name of its state folder.
 pub struct Target {
     pub config: Arc<Config>,
     pub fingerprint: String,
     /// See [`config_flag`].
     flag: String,
+    /// See [`own_folder::is_displaced`].
+    is_displaced: bool,
 }
 
 impl Target {
@@ -35,9 +40,14 @@ impl Target {
             && let Some(mut config) = own_folder::configuration()
         {
             apply(&mut config, overrides)?;
-            return Ok(Target::of(config));
+            return Ok(Target { is_displaced: own_folder::is_displaced(&config), ..Target::of(config) });
         }
-        Target::read_file(&common.config, overrides)
+        let file = common.file();
+        if !common.names_configuration() && !file.exists() {
+            let what = format!("no overlay.json, {SHIPPED} or node state in this directory or its parents");
+            return Err(CliError::new(Exit::USAGE, what).hint(NO_CONFIGURATION_HINT));
+        }
+        Target::read_file(&file, overrides)
     }
 
     /// The same for who starts nodes: what the environment says counts too, and is said.
@@ -53,17 +63,16 @@ impl Target {
     pub fn read_file(path: &Path, overrides: &OverrideArgs) -> Result<Target, CliError> {
         let mut config = Config::load(path).map_err(|error| {
             let error = CliError::of(Exit::USAGE, &error);
-            if path.exists() { error } else { error.hint("run in the project's folder, or name a file with --config") }
+            if path.exists() { error } else { error.hint("name an existing file with --config") }
         })?;
         apply(&mut config, overrides)?;
-        let fingerprint = fingerprint(&config).to_string();
-        Ok(Target { config: Arc::new(config), fingerprint, flag: flag_of(path) })
+        Ok(Target { flag: flag_of(path), ..Target::of(config) })
     }
 
     /// A configuration that has no file.
     pub fn of(config: Config) -> Target {
         let fingerprint = fingerprint(&config).to_string();
-        Target { config: Arc::new(config), fingerprint, flag: String::new() }
+        Target { config: Arc::new(config), fingerprint, flag: String::new(), is_displaced: false }
     }
 
     /// The same configuration with a process that others dial there, `HOST:PORT`.
@@ -105,6 +114,7 @@ impl Target {
 
     /// Returns a client that tries `first`, then the members in the order of succession.
     fn client_from(&self, first: Option<String>) -> Result<Client, CliError> {
+        self.check_not_displaced()?;
         let members = own_folder::members(&self.config);
         let address = |id: &NodeId| {
             dial_address(&self.config, id)
@@ -119,6 +129,16 @@ impl Target {
         Ok(Client::among(connector(&self.config), addresses).with_key(self.key()))
     }
 
+    /// Fails if the node's address now belongs to another program, whose responses would be mistaken for the node's.
+    fn check_not_displaced(&self) -> Result<(), CliError> {
+        if !self.is_displaced {
+            return Ok(());
+        }
+        let node = self.config.leader();
+        let what = format!("{} is not running, and another program uses its port {}", node.id, node.port);
+        Err(CliError::new(Exit::UNREACHABLE, what).hint("run `overlay up`, which chooses a free port"))
+    }
+
     /// A client of one node.
     pub fn client_of(&self, address: &str) -> Client {
         Client::new(address).with_key(self.key())
@@ -131,6 +151,7 @@ impl Target {
 
     /// The address of a process, if it is known.
     pub fn address(&self, id: &NodeId) -> Result<String, CliError> {
+        self.check_not_displaced()?;
         dial_address(&self.config, id).ok_or_else(|| {
             CliError::new(Exit::UNREACHABLE, format!("{id} has port 0 and does not run here: its address is not known"))
                 .hint("start it with `overlay up`")
@@ -221,10 +242,8 @@ pub fn config_flag(common: &Common) -> String {
 }
 
 fn flag_of(config: &Path) -> String {
-    match config.to_str() {
-        Some("configs/one_host.json") | None => String::new(),
-        Some(path) => format!(" --config {path}"),
-    }
+    let is_default = config == own_folder::project().path().as_deref().unwrap_or(Path::new(SHIPPED));
+    if is_default { String::new() } else { format!(" --config {}", config.display()) }
 }
 
 /// The command that makes the cache of the data set in this folder.

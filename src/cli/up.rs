@@ -11,7 +11,8 @@ use super::spawn::{self, Lifetime, NodeProcess};
 use super::status;
 use super::table::{TextTable, grouped};
 use super::target::{self, Target};
-use crate::api::status::NodeStatus;
+use super::unconfigured;
+use crate::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use crate::client::Client;
 use crate::node::cluster_key::{self, KeyError};
 use crate::node::{os, state_dir};
@@ -30,6 +31,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts them, shows them, and without `--detach` stays until Ctrl-C.
 pub fn run(common: &Common, arguments: &UpArgs) -> Result<Exit, CliError> {
+    if !common.names_configuration() {
+        unconfigured::prepare()?;
+    }
     let target = Target::read_for_nodes(common, &arguments.overrides)?;
     let ids = chosen(&target, &arguments.only)?;
     if ids.is_empty() {
@@ -158,6 +162,13 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
                 statuses.push(status);
             }
         }
+        if let Some(refused) = statuses.iter().find(|status| status.waiting_for.contains(CONFIGURATIONS_DIFFER)) {
+            let what = format!("{} cannot join the running cluster: {}", refused.process_id, refused.waiting_for);
+            return Err(CliError::new(Exit::FAILED, what).hint(
+                "these keys must be equal on all nodes; undo the change, or run `overlay down` on every host and then \
+                 `overlay up`",
+            ));
+        }
         if statuses.len() == started.len() {
             all_served_at = Instant::now();
             let rows: u64 = statuses.iter().map(|status| status.rows).sum();
@@ -227,7 +238,8 @@ fn is_ready_at(leader: &NodeStatus, started: &NodeStatus) -> bool {
 pub fn state_in_words(status: &NodeStatus) -> String {
     match status.waiting_for.as_str() {
         "" => status.state.clone(),
-        waiting => format!("{} for {waiting}", status.state),
+        waiting if status.state == "waiting" => format!("waiting for {waiting}"),
+        refusal => format!("{}, but {refusal}", status.state),
     }
 }
 
@@ -265,10 +277,22 @@ fn next_steps(common: &Common, target: &Target, leader: Option<&NodeStatus>, det
             for (_, line) in left_out::lines(&leader.left_out) {
                 text.push_str(&format!("\n{line}; no answer has them: see `overlay{config} doctor`\n"));
             }
-            text.push_str(&format!("\nask:   overlay{config} query PM2.5 5 35 --limit 10\n"));
+            let mut table = target.config.dataset().table.as_str();
+            let mut table_flag = String::new();
+            if target.config.has_placeholder() {
+                match leader.partitions.iter().find(|partition| !partition.table.contains('@')) {
+                    Some(partition) => {
+                        (table, table_flag) = (&partition.table, format!(" --table {}", partition.table))
+                    }
+                    None => text.push_str(&format!(
+                        "\nload:  overlay-ingest generate sample   # or use your own hourly CSV files\
+                         \n       overlay{config} dataset add {table} sample"
+                    )),
+                }
+            }
+            text.push_str(&format!("\nask:   overlay{config} query PM2.5 5 35 --limit 10{table_flag}\n"));
             text.push_str(&format!(
-                "       overlay{config} sql \"SELECT parameter, count(*) FROM {} GROUP BY parameter\"\n",
-                target.config.dataset().table
+                "       overlay{config} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
             ));
         }
         None => {

@@ -24,6 +24,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_ingest::config_file::PathBase;
 use overlay_ingest::{Date, DateRange};
 
 pub use agreed::Newcomer;
@@ -110,6 +111,8 @@ pub struct Config {
     pub lessons: bool,
     /// Where nodes keep what must survive a restart; default `.overlay`.
     pub state_dir: PathBuf,
+    /// Whether the paths were resolved against the working directory instead of the file. Not a key of the file.
+    pub has_legacy_paths: bool,
     pub processes: BTreeMap<NodeId, ProcessConfig>,
     /// The process that this is the configuration of, if it joined a running overlay: the others do not have it in
     /// theirs. No key of the file.
@@ -301,13 +304,19 @@ fn is_loopback(host: &str) -> bool {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and checks a file, and resolves its relative paths; see [`PathBase`].
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
         let unreadable = |source| ConfigError::Unreadable { path: path.to_path_buf(), source };
         let file = std::fs::File::open(path).map_err(unreadable)?;
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-        Config::parse(&bytes, &path.display().to_string())
+        let mut config = Config::parse(&bytes, &path.display().to_string())?;
+        let base = PathBase::of(path, &bytes);
+        let of_datasets = config.datasets.iter_mut().flat_map(|dataset| [&mut dataset.root, &mut dataset.cache]);
+        for path in of_datasets.chain([&mut config.state_dir]) {
+            *path = base.resolve(path);
+        }
+        Ok(Config { has_legacy_paths: base.is_legacy, ..config })
     }
 
     /// Checks the content of a file; `name` names it in errors.
@@ -402,6 +411,13 @@ impl Config {
     /// What is allowed but probably not meant, one line each.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.has_legacy_paths {
+            warnings.push(format!(
+                "paths are resolved against the working directory because existing state or data was found there \
+                 (state_dir is {}); make state_dir, root and cache absolute, or relative to the configuration file",
+                self.state_dir.display()
+            ));
+        }
         let name = &self.strategies.forwarding_strategy;
         let strategy = forwarding::by_name(name).expect("a configuration with an unknown strategy was refused");
         if !self.strategies.async_forwarding && strategy.in_flight(false) == strategy.in_flight(true) {

@@ -89,6 +89,7 @@ impl Draft {
             lessons: self.lessons?,
             state_dir: self.state_dir?,
             processes: self.processes?.into_iter().map(process).collect::<Option<_>>()?,
+            has_legacy_paths: false,
             joined: None,
             members: Default::default(),
         })

@@ -60,7 +60,7 @@ fn shipped_files_describe_the_documented_clusters() {
         assert_eq!((strategies.forwarding_strategy.as_str(), strategies.async_forwarding), ("parallel", true));
         assert_eq!((strategies.chunking_strategy.as_str(), strategies.chunk_size), ("adaptive", 200));
         assert_eq!(strategies.fairness_strategy, "fair_queue");
-        assert_eq!(config.dataset().root, Path::new("datasets/2020-fire"));
+        assert_eq!(config.dataset().root, Path::new(env!("CARGO_MANIFEST_DIR")).join("datasets/2020-fire"));
         for day in ["20200810", "20200924"] {
             assert!(config.team_of_date(day.parse().unwrap()).is_some());
         }
@@ -208,7 +208,7 @@ fn unknown_missing_and_repeated_keys_are_told_by_path() {
     check(r#""port": 60051, "#, "", "processes.A.port", "is missing");
     check(r#", "neighbors": ["B", "E"]"#, "", "processes.A.neighbors", "is missing");
     check(r#""name": "2020-fire","#, "", "dataset.name", "is missing");
-    check(r#""root": "datasets/2020-fire","#, "", "dataset.root", "is missing");
+    check(r#""root": "../datasets/2020-fire","#, "", "dataset.root", "is missing");
     check(r#""from": "20200810", "#, "", "teams.green.from", "is missing");
     check(r#""threads": 0"#, r#""threads": 0, "threads": 1"#, "limits.threads", "given twice");
     check(r#""replicas": 2"#, r#""replicas": 2, "replicas": 1"#, "replicas", "given twice");
@@ -267,7 +267,7 @@ fn wrong_values_are_told_with_what_would_be_right() {
         .replace(r#""host": "127.0.0.1", "port": 60053"#, r#""host": "10.0.0.1", "port": 60053"#);
     let error = Config::parse(&text, "x").expect_err("others can reach it").to_string();
     assert!(error.contains("lessons") && error.contains("C has the host 10.0.0.1"), "{error}");
-    check(r#""state_dir": ".overlay""#, r#""state_dir": """#, "state_dir", "not empty");
+    check(r#""state_dir": "../.overlay""#, r#""state_dir": """#, "state_dir", "not empty");
     check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(is "a/b")"#);
     check(r#""observations""#, r#""Observations; drop""#, "dataset.table", "a lower-case letter");
     check(r#""20200810""#, r#""2020/08/10""#, "teams.green.from", r#"a date, as "2020-08-10" or "20200810""#);
@@ -413,7 +413,7 @@ fn text_that_is_no_configuration_is_refused_with_its_place() {
 
 #[test]
 fn comments_and_a_last_comma_are_read_over() {
-    let root = ONE_HOST.replacen("datasets/2020-fire", "data//*2020*/#1", 1);
+    let root = ONE_HOST.replacen("../datasets/2020-fire", "data//*2020*/#1", 1);
     let written = format!("// my cluster\n{}, # the end\n}}", root.trim_end().strip_suffix('}').unwrap().trim_end());
     let config = Config::parse(written, "f").unwrap();
     assert_eq!(config.dataset().root, Path::new("data//*2020*/#1"));

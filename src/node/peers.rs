@@ -14,6 +14,7 @@ use super::copies::CopyExchange;
 use super::trace::Tracer;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
+use crate::api::status::CONFIGURATIONS_DIFFER;
 use crate::config::fingerprint::Fingerprint;
 use crate::engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use crate::engine::message::{BranchFailure, ScanMessage, ScanRequest};
@@ -58,7 +59,7 @@ impl PeerService for Peers {
         let differences = self.node.fingerprint.differences(&theirs);
         if !differences.is_empty() {
             let keys = differences.join(", ");
-            let message = format!("the configurations of {me} and {} differ in {keys}", hello.process_id);
+            let message = format!("the configurations of {me} and {} {CONFIGURATIONS_DIFFER} {keys}", hello.process_id);
             return refuse(Reason::Fingerprint, message);
         }
         if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {

@@ -31,40 +31,42 @@ pub enum RowFormat {
 
 #[derive(Debug, Args)]
 pub struct RangeArgs {
-    /// Such as PM2.5 or ozone; letter case does not matter
+    /// Parameter, such as PM2.5 or ozone (case-insensitive)
     pub parameter: Option<String>,
-    /// Least concentration, included
+    /// Minimum concentration, inclusive
     #[arg(allow_negative_numbers = true, value_parser = bound)]
     pub min: Option<f64>,
-    /// Greatest concentration, included
+    /// Maximum concentration, inclusive
     #[arg(allow_negative_numbers = true, value_parser = bound)]
     pub max: Option<f64>,
-    /// The table of a data set, as in SQL [default: that of the first]
+    /// Table to read [default: the first configured dataset, or the only added one]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
-    /// Of a data set that was added: this version, as long as it is kept
+    /// Read this retained version of an added dataset
     #[arg(long, value_name = "NUMBER", requires = "table")]
     pub version: Option<u32>,
     /// First day, YYYY-MM-DD or YYYYMMDD, in the time zone of --tz
     #[arg(long, value_name = "DATE")]
     pub from: Option<Date>,
-    /// Last day, included
+    /// Last day, inclusive
     #[arg(long, value_name = "DATE")]
     pub to: Option<Date>,
-    /// South,west,north,east in degrees, edges included; west greater than east crosses 180 degrees.
-    /// Monitors that move stand where they were last: is_mobile(full_aqs_id) in SQL
+    /// Bounding box in degrees: south,west,north,east
+    ///
+    /// Edges are included. If west is greater than east, the box crosses 180 degrees. Mobile monitors have their last
+    /// position; see is_mobile(full_aqs_id) in SQL.
     #[arg(long, value_name = "S,W,N,E", allow_hyphen_values = true)]
     pub bbox: Option<BoundingBox>,
-    /// The whole name, whatever its letter case
+    /// Full agency name (case-insensitive)
     #[arg(long, value_name = "NAME")]
     pub agency: Option<String>,
-    /// A part of the site's name, whatever its letter case
+    /// Substring of the site name (case-insensitive)
     #[arg(long, value_name = "TEXT")]
     pub site_contains: Option<String>,
     /// Hour of the day, 0 to 23, in the time zone of --tz
     #[arg(long, value_name = "0-23", allow_negative_numbers = true, value_parser = clap::value_parser!(u8).range(0..=23))]
     pub hour: Option<u8>,
-    /// Least Air Quality Index
+    /// Minimum Air Quality Index
     #[arg(long, value_name = "INDEX")]
     pub aqi_min: Option<i16>,
     /// Only these columns, in this order
@@ -82,19 +84,19 @@ fn bound(text: &str) -> Result<f64, String> {
 #[derive(Debug, Args)]
 #[group(id = "wanted", required = true, multiple = false, args = ["all", "keys", "prefix"])]
 pub struct GetArgs {
-    /// Every row
+    /// Fetch all rows
     #[arg(long)]
     pub all: bool,
-    /// The rows of these, in this order; those that there are not are named
+    /// Fetch the rows of these sites, in this order; reports ids without rows
     #[arg(long = "key", value_name = "ID", num_args = 1.., value_delimiter = ',')]
     pub keys: Vec<String>,
-    /// The rows of all keys that begin so
+    /// Fetch the rows of all sites whose id has this prefix
     #[arg(long, value_name = "TEXT")]
     pub prefix: Option<String>,
-    /// Which column has the keys
+    /// Column that contains the site id
     #[arg(long, value_name = "COLUMN", default_value = "full_aqs_id", value_parser = ["full_aqs_id", "aqs_id"])]
     pub by: String,
-    /// The table of a data set, as in SQL [default: that of the first]
+    /// Table to read [default: the first configured dataset, or the only added one]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
     #[command(flatten)]
@@ -117,44 +119,45 @@ pub struct SqlArgs {
 /// How the answer is wanted.
 #[derive(Debug, Default, Args)]
 pub struct AnswerArgs {
-    /// Default: what the file of -o is called; else a table at a terminal, csv in a pipe
+    /// Output format [default: by the extension of -o, else table on a terminal and csv in a pipe]
     #[arg(long, value_enum)]
     pub format: Option<RowFormat>,
-    /// Write to a file, which appears only when the answer is complete: .csv, .tsv, .json, .jsonl (each also .gz),
-    /// .parquet, .arrow, .arrows or .txt
+    /// Write the result to a file
+    ///
+    /// The file appears only when the result is complete. Extensions: .csv, .tsv, .json, .jsonl (each also .gz),
+    /// .parquet, .arrow, .arrows or .txt.
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
     /// Session time zone, such as America/Los_Angeles: days and hours are local to it, and times print with its offset
     #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
     pub time_zone: TimeZone,
-    /// At most so many rows
+    /// Maximum number of rows
     #[arg(long, value_name = "N")]
     pub limit: Option<u64>,
-    /// Which team the query is billed to
+    /// Team to bill the query to
     #[arg(long = "as", value_name = "TEAM")]
     pub team: Option<String>,
-    /// Take what there is when nodes are missing; then exit 3
+    /// Return a partial result, with exit code 3, if nodes are unavailable
     #[arg(long)]
     pub allow_partial: bool,
-    /// Give up after so many seconds; default: the Leader's deadline_s
+    /// Time limit [default: the Leader's deadline_s]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub timeout: Option<f64>,
-    /// Fail when the Leader dies in mid-answer; else the next one goes on with it
+    /// Fail if the Leader dies during the query, instead of resuming on the next Leader
     #[arg(long)]
     pub no_resume: bool,
     #[arg(long, default_value = encoding::DEFAULT, value_name = "NAME", value_parser = encoding, help = encoding_help())]
     pub encoding: &'static str,
-    /// Take an answer from the host's cache without a word to the Leader, if its data were the current ones so many
-    /// milliseconds ago
+    /// Use a result from the host cache without contacting the Leader, if it was current at most this long ago
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "local")]
     pub max_age_ms: u64,
-    /// Ask the data of this host, without the overlay: a reference
+    /// Query this host's files directly, without a cluster
     #[arg(long)]
     pub local: bool,
-    /// No footer
+    /// Omit the footer
     #[arg(short, long)]
     pub quiet: bool,
-    /// A longer footer: time by stage, and rows, bytes and time by node
+    /// Add time per stage, and rows, bytes and time per node, to the footer
     #[arg(short, long, conflicts_with = "quiet")]
     pub verbose: bool,
 }

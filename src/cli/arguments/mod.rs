@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use overlay_ingest::config_file::SHIPPED;
 
+use super::own_folder;
 use crate::config::join_host_port;
 use crate::node::log::LINES_MAX;
 
@@ -17,8 +19,6 @@ pub use answers::{AnswerArgs, GetArgs, RangeArgs, RowFormat, SqlArgs, encoding, 
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, fairness_help};
 
-/// Read where `--config` names no file.
-pub const DEFAULT_CONFIG: &str = "configs/one_host.json";
 /// How an earlier system told a node, in a container, what it is called and where others find it.
 pub const ID_VARIABLE: &str = "NODE_ID";
 pub const ADVERTISE_VARIABLE: &str = "ADVERTISE_ADDR";
@@ -26,10 +26,10 @@ pub const ADVERTISE_VARIABLE: &str = "ADVERTISE_ADDR";
 /// For every command.
 #[derive(Debug, Args)]
 pub struct Common {
-    /// The cluster's configuration file
-    #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = DEFAULT_CONFIG, value_name = "FILE")]
+    /// Configuration file [default: overlay.json or configs/one_host.json, here or in a parent directory]
+    #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = SHIPPED, hide_default_value = true, value_name = "FILE")]
     pub config: PathBuf,
-    /// Where the Leader may be, instead of the addresses in the configuration; the first that leads is asked
+    /// Addresses to try for the Leader, instead of those in the configuration
     #[arg(long, global = true, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = address)]
     pub leader: Vec<String>,
 }
@@ -37,7 +37,13 @@ pub struct Common {
 impl Common {
     /// Whether there is a file to be read, or one was named that should be there.
     pub fn names_configuration(&self) -> bool {
-        self.config != Path::new(DEFAULT_CONFIG) || self.config.exists()
+        self.config != Path::new(SHIPPED) || self.config.exists()
+    }
+
+    /// Returns the configuration file in use, which is the generated one for a node that was started without any.
+    pub fn file(&self) -> PathBuf {
+        let generated = own_folder::founded();
+        if !self.names_configuration() && generated.exists() { generated } else { self.config.clone() }
     }
 }
 
@@ -70,24 +76,27 @@ pub struct DemoArgs {
     pub seed: u64,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct NodeArgs {
-    /// Which process of the configuration; without one, what it wants to be called
+    /// Node id in the configuration; without a configuration, the id to use
     #[arg(long, env = ID_VARIABLE, value_name = "ID")]
     pub id: Option<String>,
-    /// Join a running overlay, of which this is the address of a node, or a name that several have; no configuration is needed. `overlay join-token` prints the value; the token is optional only for the same user on loopback, on Linux
+    /// Join the cluster of the node at this address; needs no configuration
+    ///
+    /// The host name may resolve to several nodes. `overlay join-token` prints the value. The token is optional only
+    /// for the same user on loopback, on Linux.
     #[arg(long, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
-    /// Where others dial it, if that is not where it listens, as in a container
+    /// Address that other nodes connect to, if it differs from the listening address
     #[arg(long, env = ADVERTISE_VARIABLE, value_name = "HOST:PORT", value_parser = address)]
     pub advertise: Option<String>,
-    /// Without a configuration: whose days it helps to hold [default: the team with the fewest nodes]
+    /// Without a configuration: the team to join [default: the team with the fewest nodes]
     #[arg(long)]
     pub team: Option<String>,
-    /// Without a configuration: the folder of the first data set, if its files are here; else it is given copies
+    /// Without a configuration: local directory of the first dataset [default: receive replicas]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Where it begins an overlay: answer queries from anywhere, and ask nobody who he is
+    /// In a new cluster, accept queries from any host without authentication
     #[arg(long, conflicts_with = "join")]
     pub clients_insecure: bool,
     #[command(flatten)]
@@ -95,17 +104,17 @@ pub struct NodeArgs {
     /// Write the log to stderr instead of logs/ID.log
     #[arg(long)]
     pub log_to_stderr: bool,
-    /// End when stdin is closed: a program that starts nodes with a pipe leaves none behind, however it ends
+    /// Stop when stdin is closed, so that the node cannot outlive its parent process
     #[arg(long)]
     pub while_stdin_open: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct UpArgs {
-    /// Start only these processes
+    /// Start only these nodes
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub only: Vec<String>,
-    /// Return when they serve; end them later with `overlay down`
+    /// Run in the background; stop with `overlay down`
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
@@ -114,78 +123,78 @@ pub struct UpArgs {
 
 #[derive(Debug, Args)]
 pub struct DownArgs {
-    /// End only these processes
+    /// Stop only these nodes
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub only: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Wait until every process is ready and every partition is held, at most so many seconds
+    /// Wait up to this long until all nodes are ready and all partitions are available
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_none)]
     pub wait: Option<f64>,
-    /// table or json
+    /// Output format: table or json
     #[arg(long, value_enum)]
     pub format: Option<ListFormat>,
 }
 
 #[derive(Debug, Args)]
 pub struct MetricsArgs {
-    /// The process; default: the Leader
+    /// Node id [default: the Leader]
     #[arg(value_name = "ID")]
     pub id: Option<String>,
-    /// Every process of the configuration
+    /// Show all nodes
     #[arg(long, conflicts_with = "id")]
     pub all: bool,
-    /// table, csv, json, or prometheus: its text format, for a collector of text files
+    /// Output format
     #[arg(long, value_enum)]
     pub format: Option<MetricsFormat>,
 }
 
 #[derive(Debug, Args)]
 pub struct TraceArgs {
-    /// Start at this process instead of the Leader
+    /// Start at this node instead of the Leader
     #[arg(value_name = "ID")]
     pub id: Option<String>,
     /// Seconds to wait for the furthest node
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     pub timeout: f64,
-    /// table, csv or json
+    /// Output format
     #[arg(long, value_enum)]
     pub format: Option<ListFormat>,
 }
 
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// The process
+    /// Node id
     #[arg(value_name = "ID")]
     pub id: String,
-    /// Go on with what it writes, until Ctrl-C or its end
+    /// Keep printing new lines until Ctrl-C or until the node stops
     #[arg(short, long)]
     pub follow: bool,
-    /// How many of the lines written before, up to 10000
+    /// Number of existing lines to show, up to 10000
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=i64::from(LINES_MAX)))]
     pub lines: u32,
 }
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// For programs
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct DatasetAddArgs {
-    /// What it is called in queries: a lower-case letter, then a-z 0-9 _
+    /// Table name: a lower-case letter, then a-z 0-9 _
     pub name: String,
-    /// Hourly CSV files as DIR/data/YYYYMMDD/YYYYMMDD-HH.csv, or what `export` wrote
+    /// Directory with hourly CSV files (DIR/data/YYYYMMDD/YYYYMMDD-HH.csv) or the output of `export`
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
-    /// Something to find it by; may be given several times
+    /// Tag the dataset; may be repeated
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<String>,
-    /// Whose nodes hold it [default: the dates decide, as in the configuration]
+    /// Team that stores the dataset [default: the team that owns each date]
     #[arg(long)]
     pub team: Option<String>,
     /// Remove all rows that DIR does not have
@@ -198,7 +207,7 @@ pub struct DatasetAddArgs {
 
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// table, csv or json
+    /// Output format
     #[arg(long, value_enum)]
     pub format: Option<ListFormat>,
 }

@@ -13,23 +13,23 @@ use crate::scheduling::fairness;
 pub struct OverrideArgs {
     #[arg(long, value_name = "NAME", help = forwarding_help())]
     pub forwarding_strategy: Option<String>,
-    /// Ask all next hops at once instead of one after the other
+    /// Send to all next hops concurrently
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub async_forwarding: Option<bool>,
     #[arg(long, value_name = "NAME", help = chunking_help())]
     pub chunking_strategy: Option<String>,
     #[arg(long, value_name = "NAME", help = fairness_help())]
     pub fairness_strategy: Option<String>,
-    /// Rows of a chunk, the base of every chunking strategy
+    /// Base number of rows per chunk, for every chunking strategy
     #[arg(long, value_name = "ROWS")]
     pub chunk_size: Option<u32>,
-    /// Seconds that a finished result stays after it was last read
+    /// How long a finished result is retained after its last read
     #[arg(long, value_name = "SECONDS")]
     pub result_ttl: Option<u64>,
-    /// Shared memory in which the processes of this host keep answers and scans, such as 256MiB; 0: none
+    /// Size of this host's shared cache of results and scans, such as 256MiB; 0 disables it
     #[arg(long, value_name = "BYTES")]
     pub host_cache: Option<String>,
-    /// The folder of the data set, or of the first of several
+    /// Directory of the first configured dataset
     #[arg(long, value_name = "DIR")]
     pub dataset_root: Option<PathBuf>,
 }
@@ -41,11 +41,14 @@ pub(super) fn family_help<'a>(what: &str, table: impl Iterator<Item = (&'a str, 
 }
 
 fn forwarding_help() -> String {
-    family_help("Who is asked in which order", forwarding::STRATEGIES.iter().map(|line| (line.name, line.help)))
+    family_help(
+        "Order in which next hops are contacted",
+        forwarding::STRATEGIES.iter().map(|line| (line.name, line.help)),
+    )
 }
 
 fn chunking_help() -> String {
-    family_help("How answers are cut", chunking::STRATEGIES.iter().map(|line| (line.name, line.help)))
+    family_help("How results are divided into chunks", chunking::STRATEGIES.iter().map(|line| (line.name, line.help)))
 }
 
 pub fn fairness_help() -> String {

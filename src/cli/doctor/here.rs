@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::finding::Finding;
 use super::probe::{Probe, ProbeAnswer, elsewhere};
 use crate::cli::arguments::Common;
+use crate::cli::own_folder;
 use crate::cli::table::bytes;
 use crate::cli::target::Target;
 use crate::config::{Config, ProcessConfig};
@@ -28,13 +29,13 @@ pub fn configuration(common: &Common, target: &Target, local: &[NodeId]) -> Vec<
     let links = config.links().links().count();
     let mut findings = vec![Finding::ok(format!(
         "{}: {}, {}, teams {teams}; fingerprint {}",
-        common.config.display(),
+        common.file().display(),
         many(config.processes.len(), "process", "processes"),
         many(links, "link", "links"),
         target.fingerprint,
     ))];
     for warning in config.warnings() {
-        findings.push(Finding::warning(warning, format!("change it in {}", common.config.display())));
+        findings.push(Finding::warning(warning, format!("change it in {}", common.file().display())));
     }
     let (here, elsewhere): (Vec<_>, Vec<_>) = config.processes.values().partition(|one| local.contains(&one.id));
     findings.push(match (here.as_slice(), elsewhere.as_slice()) {
@@ -128,7 +129,8 @@ fn can_bind(address: &str) -> io::Result<()> {
 
 /// Whether nodes can write what they must, and the space that is left for it.
 pub fn disks(config: &Config) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("logs", Path::new(log::LOG_DIR))]
+    let logs = own_folder::project().directory.join(log::LOG_DIR);
+    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("logs", logs.as_path())]
         .into_iter()
         .map(|(what, path)| match can_write(path) {
             Ok(()) => with_space(&format!("{what} {} can be written to", path.display()), path),

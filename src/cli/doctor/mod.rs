@@ -51,7 +51,7 @@ fn unusable(error: &ConfigError) -> Vec<Finding> {
     match error.problems() {
         [] => {
             let shown = CliError::of(Exit::USAGE, error).on_one_line();
-            vec![Finding::problem(shown, "run in the project's folder, or name a file with --config")]
+            vec![Finding::problem(shown, target::NO_CONFIGURATION_HINT)]
         }
         problems => {
             let each = problems.iter();

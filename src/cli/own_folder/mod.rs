@@ -4,8 +4,12 @@
 pub mod record;
 
 use std::fs;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use overlay_ingest::config_file::{Project, STATE_DIR};
 
 use super::error::{CliError, Exit};
 use crate::config::{Config, join_host_port};
@@ -15,14 +19,43 @@ use crate::node::state_dir;
 use crate::routing::{JoinedNodes, NodeId};
 use crate::transport::cluster_key::ClusterKey;
 
-/// Where all of it is kept: there is no file that could say otherwise.
-pub const STATE_DIR: &str = ".overlay";
 /// The cluster's key, for containers, where nobody copies files.
 const KEY_VARIABLE: &str = "OVERLAY_KEY";
 
+/// How long a connection on loopback may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+static PROJECT: OnceLock<Project> = OnceLock::new();
+
+/// Makes the nearest project the subject of this process's command, and returns its configuration file.
+pub fn discover() -> Option<PathBuf> {
+    PROJECT.get_or_init(|| Project::find().unwrap_or_default()).path()
+}
+
+/// Returns the discovered project, or the working directory if `--config` names a file or nothing was found.
+pub fn project() -> &'static Project {
+    PROJECT.get_or_init(Project::default)
+}
+
+/// Returns the state directory of nodes without a configuration file.
+pub fn state_path() -> PathBuf {
+    project().directory.join(STATE_DIR)
+}
+
+/// Returns whether a single node on loopback is stopped and another program, such as the node of another directory,
+/// listens on its port.
+pub fn is_displaced(config: &Config) -> bool {
+    let node = config.leader();
+    let is_taken = |ip| TcpStream::connect_timeout(&SocketAddr::new(ip, node.port), CONNECT_TIMEOUT).is_ok();
+    let is_stopped = || !state_dir::is_locked(config, &node.id);
+    let is_alone = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
+    // The node may have started in between, so the lock is checked again.
+    config.is_on_loopback() && is_stopped() && is_alone() && node.host.parse().is_ok_and(is_taken) && is_stopped()
+}
+
 /// The configuration of the overlay that began here, if one did.
 pub fn founded() -> PathBuf {
-    Path::new(STATE_DIR).join("overlay.json")
+    state_path().join("overlay.json")
 }
 
 /// The configuration of what runs here without a file of its own, for commands that name none.
@@ -60,7 +93,7 @@ pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resu
         eprintln!("replicas that {id} has not seen on other members are kept in {}", kept.display());
     }
     record::forget(id);
-    let is_founder = config.joined.is_none() && config.state_dir == Path::new(STATE_DIR);
+    let is_founder = config.joined.is_none() && config.state_dir == state_path();
     if is_founder && Config::load(&founded()).is_ok_and(|founded| founded.processes == config.processes) {
         fs::remove_file(founded()).map_err(failed)?;
     }
@@ -69,7 +102,7 @@ pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resu
 
 /// Renames the directory of a restarted node, whose name contains its port, after the port has changed.
 pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
-    let nodes = Path::new(STATE_DIR).join("nodes");
+    let nodes = state_path().join("nodes");
     let (previous, wanted) = (nodes.join(format!("{id}@{before}")), nodes.join(format!("{id}@{now}")));
     let prefix = format!("{id}@");
     let entries = fs::read_dir(&nodes).into_iter().flatten().flatten();
@@ -88,7 +121,7 @@ pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
 
 /// Returns the cluster key of the current directory; see [`key_in`].
 pub fn key() -> ClusterKey {
-    key_in(Path::new(STATE_DIR))
+    key_in(&state_path())
 }
 
 /// Returns the cluster key of a state directory, or else that of the environment. Without either, nodes reject the

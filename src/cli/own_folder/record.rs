@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use overlay_ingest::Disk;
 use serde::{Deserialize, Serialize};
 
-use super::{OwnAddress, STATE_DIR};
+use super::{OwnAddress, state_path};
 use crate::cli::error::{CliError, Exit};
 use crate::config::{Config, HttpPort, Newcomer, ProcessConfig, join_host_port};
 use crate::node::{cluster_key, state_dir};
@@ -41,7 +41,7 @@ impl JoinRecord {
             neighbors: self.neighbors.clone(),
             holds_data: true,
         };
-        let newcomer = Newcomer { process: &process, state_dir: Path::new(STATE_DIR), data };
+        let newcomer = Newcomer { process: &process, state_dir: &state_path(), data };
         Config::of_newcomer(&self.agreed, newcomer).map_err(|error| CliError::of(Exit::FAILED, &error))
     }
 
@@ -77,12 +77,12 @@ impl JoinRecord {
     /// Keeps it, with the cluster's key.
     pub fn keep(&self, key: Option<&str>) -> Result<(), CliError> {
         let failed = |error: &dyn std::error::Error| {
-            let what = format!("what {} was told cannot be kept below {STATE_DIR}", self.id);
+            let what = format!("what {} was told cannot be kept below {}", self.id, state_path().display());
             CliError::caused(Exit::FAILED, what, error)
         };
         if let Some(key) = key {
             // A key that is already here may predate a rotation.
-            cluster_key::replace(Path::new(STATE_DIR), key).map_err(|error| failed(&error))?;
+            cluster_key::replace(&state_path(), key).map_err(|error| failed(&error))?;
         }
         fs::create_dir_all(folder()).map_err(|error| failed(&error))?;
         let text = serde_json::to_vec_pretty(self).map_err(|error| failed(&error))?;
@@ -95,7 +95,7 @@ fn path_of(id: &NodeId) -> PathBuf {
 }
 
 fn folder() -> PathBuf {
-    Path::new(STATE_DIR).join("joined")
+    state_path().join("joined")
 }
 
 /// All of this host, by id.

@@ -4,14 +4,26 @@
 mod founding;
 mod joining;
 
-use std::path::Path;
-
 use super::arguments::NodeArgs;
 use super::error::{CliError, Exit};
-use super::own_folder::{self, STATE_DIR, record};
+use super::own_folder::{self, record, state_path};
 use super::target::{self, Target};
 use crate::config::is_name;
 use crate::routing::NodeId;
+
+/// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
+pub fn prepare() -> Result<(), CliError> {
+    if own_folder::founded().exists() {
+        return founding::move_if_displaced();
+    }
+    if record::any() {
+        let error = CliError::new(Exit::USAGE, "the node of this directory has joined another cluster");
+        return Err(error.hint("start it with `overlay node`"));
+    }
+    founding::create(&NodeArgs::default())?;
+    eprintln!("no configuration file found; starting a single node that stores its data in {}", state_path().display());
+    Ok(())
+}
 
 /// Which node this process is, where no file says so.
 pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
@@ -22,7 +34,7 @@ pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
         let shown: String = id.chars().take(64).collect();
         return Err(CliError::new(Exit::USAGE, format!("{shown:?} is no id of a node: 1 to 32 of A-Z a-z 0-9 _ -")));
     }
-    own_folder::keep_given_key(Path::new(STATE_DIR))?;
+    own_folder::keep_given_key(&state_path())?;
     let (mut config, id) = match &arguments.join {
         Some(invitation) => joining::join(arguments, Some(invitation))?,
         None if own_folder::founded().exists() => founding::found_again(arguments)?,

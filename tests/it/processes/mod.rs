@@ -10,6 +10,7 @@ mod crowded;
 mod demo;
 mod doctor;
 mod faults;
+mod first_run;
 mod front_ends;
 mod kills;
 mod leader_killed;

@@ -1,0 +1,108 @@
+//! Locates a cluster's configuration file and the directory that its relative paths start from.
+//!
+//! Both programs use this module, so that they agree on where the data and the cache are.
+
+use std::path::{Component, Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::commented_json::plain_json;
+
+/// The configuration that the source tree and the release archive include.
+pub const SHIPPED: &str = "configs/one_host.json";
+/// The state directory of a configuration that specifies none, and of a node without a configuration.
+pub const STATE_DIR: &str = ".overlay";
+
+/// The nearest directory that has a configuration file or the state of a node without one.
+#[derive(Debug, Default)]
+pub struct Project {
+    /// Relative to the working directory: empty, `..`, `../..` and so on.
+    pub directory: PathBuf,
+    /// Relative to `directory`; `None` for a node without a configuration file.
+    pub file: Option<&'static str>,
+}
+
+impl Project {
+    /// Searches the working directory, then its parents.
+    pub fn find() -> Option<Project> {
+        let depth = std::env::current_dir().map_or(1, |directory| directory.ancestors().count());
+        (0..depth).find_map(|level| {
+            let directory: PathBuf = std::iter::repeat_n("..", level).collect();
+            let has = |name: &str| directory.join(name).exists() && (level == 0 || is_trusted(&directory.join(name)));
+            let file = ["overlay.json", SHIPPED].into_iter().find(|name| has(name));
+            let has_node = || ["overlay.json", "joined"].iter().any(|name| has(&format!("{STATE_DIR}/{name}")));
+            (file.is_some() || has_node()).then_some(Project { directory, file })
+        })
+    }
+
+    /// Returns the configuration file, relative to the working directory.
+    pub fn path(&self) -> Option<PathBuf> {
+        Some(self.directory.join(self.file?))
+    }
+}
+
+/// Returns whether a file belongs to the owner of the working directory. Another user's file in a shared parent such
+/// as `/tmp` must not redirect commands.
+fn is_trusted(path: &Path) -> bool {
+    #[cfg(unix)]
+    let owner = |path: &Path| path.metadata().ok().map(|found| std::os::unix::fs::MetadataExt::uid(&found));
+    #[cfg(not(unix))]
+    let owner = |_: &Path| ();
+    owner(path) == owner(Path::new("."))
+}
+
+/// The directory that the relative paths of a configuration file start from.
+#[derive(Debug)]
+pub struct PathBase {
+    directory: PathBuf,
+    /// Whether the file was written for paths relative to the working directory, as in version 0.1.0.
+    pub is_legacy: bool,
+}
+
+impl PathBase {
+    /// Returns the base for the file at `path`, whose content is `text`.
+    ///
+    /// The base is the file's directory. If the nodes' state (or, before their first start, the data) exists only
+    /// where version 0.1.0 looked for it, that location is kept: an empty state directory would look like data loss.
+    pub fn of(path: &Path, text: &[u8]) -> PathBase {
+        let parent = path.parent().unwrap_or(Path::new(""));
+        let grandparent = parent.parent().unwrap_or(Path::new(""));
+        // The generated file of a node without a configuration describes the directory above it.
+        let is_generated = path.ends_with(Path::new(STATE_DIR).join("overlay.json"));
+        let base = PathBase { directory: if is_generated { grandparent } else { parent }.to_owned(), is_legacy: false };
+        let working = if path.ends_with(SHIPPED) && path.starts_with("..") { grandparent } else { Path::new("") };
+        let legacy = PathBase { directory: working.to_owned(), is_legacy: true };
+
+        let file: Value = serde_json::from_slice(&plain_json(text)).unwrap_or_default();
+        let nodes = Path::new(file["state_dir"].as_str().unwrap_or(STATE_DIR)).join("nodes");
+        let processes = file["processes"].as_object().into_iter().flatten();
+        let states = processes.flat_map(|(id, of)| [nodes.join(id), nodes.join(format!("{id}@{}", of["port"]))]);
+        let datasets = file["datasets"].as_array().into_iter().flatten().chain([&file["dataset"]]);
+        let data = datasets.flat_map(|of| [&of["root"], &of["cache"]]).filter_map(Value::as_str).map(PathBuf::from);
+        for paths in [states.collect::<Vec<_>>(), data.collect()] {
+            let exists_in =
+                |base: &PathBase| paths.iter().any(|path| path.is_relative() && base.resolve(path).exists());
+            if is_generated || exists_in(&base) {
+                break;
+            }
+            if exists_in(&legacy) {
+                return legacy;
+            }
+        }
+        base
+    }
+
+    /// Returns a path of the file as seen from the working directory; `configs/../data` becomes `data`.
+    pub fn resolve(&self, path: &Path) -> PathBuf {
+        let (mut directory, mut rest) = (self.directory.clone(), path);
+        while let Ok(below) = rest.strip_prefix("..")
+            && matches!(directory.components().next_back(), Some(Component::Normal(_)))
+            && !below.as_os_str().is_empty()
+            && !directory.is_symlink()
+        {
+            directory.pop();
+            rest = below;
+        }
+        directory.join(rest)
+    }
+}

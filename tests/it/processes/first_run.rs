@@ -1,0 +1,119 @@
+//! The first commands of a new user: `up` without a configuration, finding a configuration, and the help.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+
+use crate::program::{Place, Process, project};
+
+/// Runs a command in a subdirectory of the place, without `OVERLAY_CONFIG`, and returns its standard output.
+#[track_caller]
+fn check_in(place: &Place, directory: &str, arguments: &[&str], code: i32, words: &[&str]) -> String {
+    fs::create_dir_all(place.path(directory)).unwrap();
+    let mut command = place.command(arguments);
+    command.current_dir(place.path(directory)).env_remove("OVERLAY_CONFIG").stdin(Stdio::null());
+    let ended = Process::start(&mut command, arguments.join(" ")).end();
+    ended.check(code, words);
+    ended.text()
+}
+
+/// Stops the detached nodes of a place whose configuration is not at the usual path.
+struct StopOnDrop<'a>(&'a Place);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.command(&["down"]).env_remove("OVERLAY_CONFIG").output();
+    }
+}
+
+#[test]
+fn up_without_configuration_starts_a_node_that_keeps_its_data() {
+    let place = Place::new("embedded.json");
+    fs::remove_file(place.path("overlay.json")).unwrap();
+    place.generate();
+    let _stop = StopOnDrop(&place);
+    let check = |arguments: &[&str], code, words: &[&str]| check_in(&place, "a/b", arguments, code, words);
+    check(&["status"], 2, &["overlay up"]);
+    let shown = check_in(&place, "", &["up", "--detach"], 0, &[]);
+    assert!(shown.contains("127.0.0.1:") && shown.contains("overlay dataset add"), "{shown}");
+    check(&["up"], 1, &["overlay down"]);
+
+    check(&["dataset", "add", "fire", "../../data-set"], 0, &[]);
+    let rows = |arguments: &[&str]| check(arguments, 0, &[]).lines().count() - 1;
+    let all = rows(&["query", "--table", "fire"]);
+    assert!(all > 0);
+    assert_eq!((rows(&["query"]), rows(&["get", "--prefix", ""])), (all, all));
+    assert_eq!(check(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
+    check(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
+    check(&["dataset", "add", "smoke", "../../data-set"], 0, &[]);
+    check(&["query"], 2, &["fire, smoke", "--table"]);
+    check(&["dataset", "add", "observations", "../../data-set"], 0, &[]);
+    assert_eq!((rows(&["query"]), rows(&["sql", "SELECT utc FROM observations"])), (all, all));
+    check(&["down"], 0, &[]);
+    check(&["logs", "N1"], 0, &[]);
+
+    let config: Value = serde_json::from_slice(&fs::read(place.path(".overlay/overlay.json")).unwrap()).unwrap();
+    // If this fails, another program has taken the port, which has the same effect.
+    let _taken = TcpListener::bind(format!("127.0.0.1:{}", config["processes"]["N1"]["port"]));
+    check(&["query"], 4, &["overlay up"]);
+    check(&["up", "--detach"], 0, &[]);
+    check(&["status", "--wait", "60"], 0, &[]);
+    assert_eq!(rows(&["query"]), all);
+    assert_eq!(fs::read_dir(place.path("a/b")).unwrap().count(), 0);
+}
+
+#[test]
+fn shipped_configuration_is_found_from_a_subdirectory() {
+    let place = Place::new("embedded.json");
+    fs::remove_file(place.path("overlay.json")).unwrap();
+    place.generate();
+    for directory in ["configs", "datasets"] {
+        fs::create_dir(place.path(directory)).unwrap();
+    }
+    fs::rename(place.data_set(), place.path("datasets/2020-fire")).unwrap();
+    let shipped = fs::read_to_string(project().join("configs/embedded.json")).unwrap();
+    let mut config: Value = serde_json::from_str(&shipped).unwrap();
+    config["processes"]["A"]["port"] = json!(0);
+    fs::write(place.path("configs/one_host.json"), config.to_string()).unwrap();
+    let _stop = StopOnDrop(&place);
+    assert!(!check_in(&place, "a", &["up", "--detach"], 0, &[]).contains("--config"));
+    check_in(&place, "", &["query", "--limit", "1"], 0, &["1 row"]);
+    assert!(place.path(".overlay/nodes/A").exists() && place.path("logs/A.log").exists());
+    assert_eq!(fs::read_dir(place.path("a")).unwrap().count(), 0);
+}
+
+#[test]
+fn paths_relative_to_the_working_directory_keep_their_state() {
+    let place = Place::with_data("embedded.json");
+    place.check(&["up", "--detach"], 0, &[]);
+    fs::create_dir(place.path("configs")).unwrap();
+    for name in ["configs/old.json", "configs/one_host.json"] {
+        fs::copy(place.path("overlay.json"), place.path(name)).unwrap();
+    }
+    place.check(&["--config", "configs/old.json", "query", "--limit", "1"], 0, &["1 row"]);
+    check_in(&place, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
+    let checked = place.check(&["config", "check", "configs/old.json"], 0, &[]);
+    assert!(checked.contains("warning: paths are resolved against the working directory"), "{checked}");
+}
+
+#[test]
+fn up_fails_when_running_nodes_have_another_configuration() {
+    let place = Place::with_data("one_host.json");
+    place.check(&["up", "--detach"], 0, &[]);
+    place.check(&["down", "--only", "F"], 0, &[]);
+    place.change(|config| config["teams"]["pink"]["to"] = json!("20201231"));
+    place.check(&["up", "--only", "F", "--detach"], 1, &["teams.pink", "overlay down"]);
+    assert!(!place.running().contains(&"F".to_owned()));
+}
+
+#[test]
+fn short_help_has_examples_and_omits_rare_options() {
+    let place = Place::new("embedded.json");
+    let listing = place.check(&["--help"], 0, &[]);
+    assert!(listing.contains("\nQuery:\n  query ") && listing.contains("Examples:"), "{listing}");
+    let [short, long] = ["-h", "--help"].map(|flag| place.check(&["sql", flag], 0, &[]));
+    assert!(short.contains("Examples:") && !short.contains("--encoding"), "{short}");
+    assert!(long.contains("Examples:") && long.contains("--encoding"), "{long}");
+}
