@@ -25,6 +25,7 @@ mod batch_stats;
 pub mod cache;
 mod cache_writer;
 pub mod commented_json;
+pub mod config_file;
 pub mod copies;
 mod csv;
 pub mod csv_tree;
