@@ -1,10 +1,12 @@
 //! What somebody may have meant who wrote a name that there is not.
 
+use overlay_ingest::plural::agree;
+
 /// `did you mean X?`, or all there is to choose from.
 pub fn suggestion(written: &str, known: &[&str]) -> String {
     match closest(written, known) {
         Some(name) => format!("did you mean {name}?"),
-        None => format!("there {} {}", if known.len() == 1 { "is" } else { "are" }, known.join(", ")),
+        None => format!("there {} {}", agree(known.len(), "is", "are"), known.join(", ")),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::manifest::{Manifest, PartitionEntry, other_layout_version, path_in};
 use crate::parquet_file::decode;
 use crate::partition::Partition;
 use crate::partition_file::PartitionFile;
+use crate::plural::plural;
 use crate::schema::LAYOUT_VERSION;
 
 /// The Parquet cache of a data set, as it was committed last.
@@ -69,7 +70,11 @@ impl Cache {
         let corrupt = |reason: String| Error::CorruptPartition { path: self.folder.join(&entry.file), reason };
         let batch = decode(file).map_err(corrupt)?;
         if batch.num_rows() as u64 != entry.rows {
-            return Err(corrupt(format!("it has {} rows, the manifest says {}", batch.num_rows(), entry.rows)));
+            return Err(corrupt(format!(
+                "it has {}, the manifest says {}",
+                plural(batch.num_rows(), "row"),
+                entry.rows
+            )));
         }
         Ok(Partition {
             id: entry.id,

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::date::Date;
+use crate::plural::plural;
 
 /// Why a run, or the loading of a partition, was refused or failed. [`Error::hint`] says what to do about it.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +15,10 @@ pub enum Error {
     NotAFolder(PathBuf),
     #[error("{} has no data/ folder", .0.display())]
     NoDataFolder(PathBuf),
-    #[error("{} holds no CSV: no file data/YYYYMMDD/YYYYMMDD-HH.csv ({ignored} files of other names)", root.display())]
+    #[error(
+        "{} holds no CSV: no file data/YYYYMMDD/YYYYMMDD-HH.csv ({} of other names)",
+        root.display(), plural(ignored, "file")
+    )]
     NoCsv { root: PathBuf, ignored: usize },
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
@@ -47,7 +51,7 @@ pub enum Error {
     /// A data set is generated into a folder of its own.
     #[error("{} is not empty", .0.display())]
     NotEmpty(PathBuf),
-    #[error("cannot generate a data set of {days} days and {sites} sites: {reason}")]
+    #[error("cannot generate a data set of {} and {}: {reason}", plural(days, "day"), plural(sites, "site"))]
     Generate { days: u32, sites: u32, reason: String },
 }
 

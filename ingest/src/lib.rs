@@ -48,6 +48,7 @@ mod parquet_file;
 pub mod partition;
 pub mod partition_file;
 pub mod partition_id;
+pub mod plural;
 pub mod progress;
 pub mod receipt;
 mod records;

@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use overlay_ingest::generate::generate_with;
+use overlay_ingest::plural::plural;
 use overlay_ingest::progress::Bar;
 use overlay_ingest::receipt::Receipt;
 use overlay_ingest::run::run;
@@ -35,7 +36,12 @@ fn main() -> ExitCode {
     let outcome = match arguments.command() {
         Ok(Command::Generate { dir, options }) => generate_with(&dir, &options, &Bar::new()).map(|made| {
             let megabytes = made.bytes as f64 / 1e6;
-            print(&format!("{} files, {} rows, {megabytes:.1} MB in {}\n", made.files, made.rows, dir.display()));
+            print(&format!(
+                "{}, {}, {megabytes:.1} MB in {}\n",
+                plural(made.files, "file"),
+                plural(made.rows, "row"),
+                dir.display()
+            ));
             ExitCode::SUCCESS
         }),
         Ok(Command::Ingest(job)) => ingest(&job),

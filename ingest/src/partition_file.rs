@@ -33,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Error;
 use crate::parquet_file::in_unit_of;
+use crate::plural::plural;
 use crate::schema::{is_of_file, observations};
 
 /// A file whose digest was compared, ready to be read in pieces.
@@ -132,7 +133,7 @@ impl PartitionFile {
             .map_err(|_| corrupt("the Parquet decoder panicked".to_owned()))?
             .map_err(|error| corrupt(error.to_string()))?;
         if batch.num_rows() != rows {
-            return Err(corrupt(format!("{} rows of {} were found", batch.num_rows(), rows)));
+            return Err(corrupt(format!("found {} of {}", batch.num_rows(), plural(rows, "row"))));
         }
         let held =
             batch.columns().iter().zip(schema.fields()).map(|(column, field)| in_unit_of(column, field.data_type()));
@@ -186,7 +187,7 @@ fn read_footer(file: &Bytes, rows: u64, zone_rows: usize) -> Result<Footer, Stri
     let metadata = footer.metadata();
     let said = metadata.file_metadata().num_rows();
     if u64::try_from(said) != Ok(rows) {
-        return Err(format!("it has {said} rows, the manifest says {rows}"));
+        return Err(format!("it has {}, the manifest says {rows}", plural(said, "row")));
     }
     if rows == 0 {
         return Ok((footer, Vec::new(), Pages::new()));

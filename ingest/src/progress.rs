@@ -1,5 +1,6 @@
 //! How far a run is: told to whoever listens, drawn as a bar if that is a terminal.
 
+use crate::plural::plural;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// Hears of every file that is done. Called from several threads at once.
@@ -39,7 +40,12 @@ impl Bar {
     }
 
     fn show(&self, count: &Count) {
-        self.bar.set_message(format!("{}/{} files  {} rows", count.files, count.files_total, count.rows));
+        self.bar.set_message(format!(
+            "{}/{}  {}",
+            count.files,
+            plural(count.files_total, "file"),
+            plural(count.rows, "row")
+        ));
     }
 }
 

@@ -11,6 +11,7 @@ use crate::dataset::{Dataset, Refusal};
 use crate::date::{Date, DateRange};
 use crate::days;
 use crate::manifest::{SourceEntry, is_zero};
+use crate::plural::agree;
 use crate::rejects::Reason;
 use crate::run::Outcome;
 
@@ -191,12 +192,14 @@ impl fmt::Display for Receipt {
         let width = self.teams.iter().map(|team| team.name.chars().count()).max().unwrap_or(0).max(10);
         for (index, team) in self.teams.iter().enumerate() {
             let rows = count(totals.teams.get(&team.name).copied().unwrap_or(0));
+            let noun = agree(&rows, "row ", "rows");
             let gap = if index == 0 { "\n" } else { "" };
-            writeln!(f, "{gap}  {:width$}  {rows:>11} rows   {} to {}", team.name, team.range.from, team.range.to)?;
+            writeln!(f, "{gap}  {:width$}  {rows:>11} {noun}   {} to {}", team.name, team.range.from, team.range.to)?;
         }
         if !totals.no_team.is_empty() {
             let (rows, days) = (totals.no_team.values().sum(), days::ranges(totals.no_team.keys().copied()));
-            writeln!(f, "  {:width$}  {:>11} rows   {}", "no team", count(rows), days::named(&days))?;
+            let noun = agree(rows, "row ", "rows");
+            writeln!(f, "  {:width$}  {:>11} {noun}   {}", "no team", count(rows), days::named(&days))?;
             writeln!(f, "  {:width$}  no answer has them: give these days to a team of the configuration", "")?;
         }
         self.fmt_rejects(f)

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use overlay_ingest::DateRange;
+use overlay_ingest::plural::plural;
 
 use crate::columnar::encoding;
 use crate::routing::Team;
@@ -44,7 +45,7 @@ impl FromStr for BoundingBox {
             .map(|number| number.trim().parse::<f64>().map_err(|_| format!("{number:?} is not a number")))
             .collect::<Result<_, _>>()?;
         let [south, west, north, east] = numbers[..] else {
-            return Err(format!("{} numbers; write south,west,north,east", numbers.len()));
+            return Err(format!("{}; write south,west,north,east", plural(numbers.len(), "number")));
         };
         if numbers.iter().any(|number| !number.is_finite()) {
             return Err("the numbers must be finite".to_owned());

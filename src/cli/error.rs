@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
+use overlay_ingest::plural::{agree, plural};
+
 use crate::api::failure::Failure;
 pub use crate::api::reason::Exit;
 use crate::api::reason::{FailureKind, Reason};
@@ -95,7 +97,7 @@ impl CliError {
         if self.exit != Exit::INTERRUPTED {
             self.exit = Exit::FAILED;
         }
-        self.last = Some(format!("incomplete: {rows} rows were printed"));
+        self.last = Some(format!("incomplete: {} {} printed", plural(rows, "row"), agree(rows, "was", "were")));
         self
     }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use overlay_ingest::plural::plural;
+
 use crate::api::answer::NodeWork;
 use crate::api::answer::{Footer, QueryState};
 use crate::routing::{Link, NodeId};
@@ -14,14 +16,12 @@ pub fn render(footer: &Footer, local: bool) -> String {
     let coverage = &footer.coverage;
     let source = match footer.is_cached {
         true => "cached".to_owned(),
-        false => format!("scanned {} rows, {}", grouped(footer.rows_scanned()), bytes(footer.bytes_scanned())),
+        false => {
+            format!("scanned {}, {}", plural(grouped(footer.rows_scanned()), "row"), bytes(footer.bytes_scanned()))
+        }
     };
-    let mut text = format!(
-        "{} row{} in {:.3} s; {source}",
-        grouped(footer.rows),
-        if footer.rows == 1 { "" } else { "s" },
-        footer.elapsed.as_secs_f64(),
-    );
+    let mut text =
+        format!("{} in {:.3} s; {source}", plural(grouped(footer.rows), "row"), footer.elapsed.as_secs_f64());
     if footer.queued.as_millis() >= 1 {
         text.push_str(&format!("; queued {:.3} s", footer.queued.as_secs_f64()));
     }
@@ -44,7 +44,7 @@ pub fn render(footer: &Footer, local: bool) -> String {
     if !coverage.gaps.is_empty() {
         parts.push(format!("{} MISSING", coverage.gaps.len()));
     }
-    text.push_str(&format!("coverage: {} partitions: {}", coverage.partitions, parts.join(", ")));
+    text.push_str(&format!("coverage: {}: {}", plural(coverage.partitions, "partition"), parts.join(", ")));
     // What no Leader was asked for has none.
     if footer.id.0 != 0 {
         text.push_str(&format!("; query {}", footer.id));

@@ -1,5 +1,6 @@
 //! The days that no answer has, in words.
 
+use overlay_ingest::plural::plural;
 use overlay_ingest::{DateRange, days};
 
 use super::table::grouped;
@@ -19,8 +20,7 @@ pub fn lines(left_out: &[LeftOutDays]) -> Vec<(Option<&Team>, String)> {
             Some(team) => format!("in the dates of {team}, but none of its nodes has their files"),
         };
         let rows = match of_team().map(|days| days.rows).sum::<Option<u64>>() {
-            Some(1) => "1 row".to_owned(),
-            Some(rows) => format!("{} rows", grouped(rows)),
+            Some(rows) => plural(grouped(rows), "row"),
             None => "not counted".to_owned(),
         };
         let of_table = table.map(|table| format!(" of {table}")).unwrap_or_default();

@@ -1,5 +1,7 @@
 //! `overlay join-token`, `leave` and `key rotate`: who may take part in a running overlay.
 
+use overlay_ingest::plural::{agree, plural};
+
 use super::arguments::Common;
 use super::error::{CliError, Exit};
 use super::target;
@@ -31,7 +33,7 @@ pub fn token(common: &Common) -> Result<Exit, CliError> {
 /// Makes worthless what [`token`] printed and nobody has used.
 pub fn revoke_tokens(common: &Common) -> Result<Exit, CliError> {
     let (count, _) = asked(common, MemberConnection::revoke_tokens)?;
-    println!("{count} tokens let nobody in any more");
+    println!("revoked {}", plural(count, "token"));
     Ok(Exit::OK)
 }
 
@@ -39,11 +41,12 @@ pub fn revoke_tokens(common: &Common) -> Result<Exit, CliError> {
 pub fn leave(common: &Common, id: &str, force: bool) -> Result<Exit, CliError> {
     let node = NodeId::from(id);
     let (outcome, _) = asked(common, async |members| members.remove(&node, force).await)?;
-    println!("{id} has left; others hold the {} partitions that it held", outcome.partitions);
+    println!("{id} has left; others hold the {} that it held", plural(outcome.partitions, "partition"));
     if outcome.abandoned > 0 {
         eprintln!(
-            "warning: {} partitions were abandoned; add their rows again, or join from the state directory of {id}",
-            outcome.abandoned
+            "warning: {} {} abandoned; add their rows again, or join from the state directory of {id}",
+            plural(outcome.abandoned, "partition"),
+            agree(outcome.abandoned, "was", "were")
         );
     }
     Ok(Exit::OK)
@@ -52,7 +55,11 @@ pub fn leave(common: &Common, id: &str, force: bool) -> Result<Exit, CliError> {
 /// Gives the cluster another key, and so shuts out who has the old one and is no member.
 pub fn rotate_key(common: &Common) -> Result<Exit, CliError> {
     let (rotation, _) = asked(common, MemberConnection::rotate_key)?;
-    println!("{} nodes have another key from now on; the one before lets nobody in", rotation.told.len());
+    println!(
+        "{} {} another key from now on; the one before lets nobody in",
+        plural(rotation.told.len(), "node"),
+        agree(rotation.told.len(), "has", "have")
+    );
     if rotation.untold.is_empty() {
         return Ok(Exit::OK);
     }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use overlay_ingest::plural::plural;
+
 use super::table::{TextTable, bytes, grouped};
 use crate::api::metrics::Metrics;
 
@@ -104,21 +106,21 @@ fn host_cache(figures: &[Metrics]) -> String {
 fn of_leader(metrics: &Metrics) -> String {
     let how = if metrics.async_forwarding { "async" } else { "blocking" };
     format!(
-        "{} results: {} of {} in memory, {} of {} on disk\n{} queries: {} admitted, {} refused, {:.1} ms on average\n\
+        "{}: {} of {} in memory, {} of {} on disk\n{}: {} admitted, {} refused, {:.1} ms on average\n\
          {} decides by {} ({how}), {}, {}\n",
-        metrics.results,
+        plural(metrics.results, "result"),
         bytes(metrics.result_bytes),
         bytes(metrics.result_bytes_max),
         bytes(metrics.result_disk_bytes),
         bytes(metrics.result_disk_bytes_max),
-        metrics.queries_admitted + metrics.queries_refused,
+        plural(metrics.queries_admitted + metrics.queries_refused, "query"),
         metrics.queries_admitted,
         metrics.queries_refused,
         metrics.avg_processing_time_ms,
         metrics.process_id,
         metrics.forwarding_strategy,
         metrics.chunking_strategy,
-        metrics.fairness_strategy,
+        metrics.fairness_strategy
     )
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use overlay_ingest::plural::{agree, plural};
+
 use super::arguments::{Common, ListArgs, ListFormat};
 use super::error::{CliError, Exit};
 use super::left_out;
@@ -79,7 +81,12 @@ fn matrix(status: &NodeStatus) -> String {
         wanted += partition.placed.len();
         there += partition.placed.iter().filter(|node| partition.holders.contains(node)).count();
     }
-    format!("{}{there} of {wanted} copies are where they should be\n", table.render())
+    format!(
+        "{}{there} of {} {} should be\n",
+        table.render(),
+        plural(wanted, "copy"),
+        agree(there, "is where it", "are where they")
+    )
 }
 
 /// What a member has to do with a partition; nothing, if it neither has it nor should.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use overlay_ingest::plural::{agree, plural};
 use serde::Serialize;
 
 use super::arguments::{Common, ListArgs, ListFormat, OverrideArgs};
@@ -136,7 +137,8 @@ pub fn transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
 
 fn summary(rows: &[LinkRow]) -> String {
     let count = |is_meant: fn(&LinkRow) -> bool| rows.iter().filter(|row| is_meant(row)).count();
-    let mut text = format!("{} of {} links are up", count(|row| row.state == "up"), rows.len());
+    let up = count(|row| row.state == "up");
+    let mut text = format!("{up} of {} {} up", plural(rows.len(), "link"), agree(up, "is", "are"));
     match count(|row| row.kind == "adopted") {
         0 => {}
         adopted => text.push_str(&format!("; {adopted} adopted by nodes that were cut off from the leader")),

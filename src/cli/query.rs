@@ -8,6 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::FutureExt;
 use overlay_ingest::DateRange;
+use overlay_ingest::plural::plural;
 
 use super::arguments::{AnswerArgs, Common, OverrideArgs, RangeArgs, RowFormat, SqlArgs};
 use super::error::{CliError, Exit};
@@ -394,7 +395,7 @@ fn no_answer(client: &Client) -> CliError {
 fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
     let rows = printer.writer.as_ref().map_or(0, RowWriter::rows);
     if let Some(counted) = footer.as_ref().map(|footer| footer.rows).filter(|counted| *counted != rows) {
-        let error = CliError::new(Exit::FAILED, format!("{rows} rows came, the footer counts {counted}"));
+        let error = CliError::new(Exit::FAILED, format!("{} came, the footer counts {counted}", plural(rows, "row")));
         return Err(printer.abandon(error.hint("do not use this answer, and report it")));
     }
     let Some(writer) = printer.writer else { return Ok(footer) };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use overlay_ingest::plural::plural;
 use overlay_ingest::{Date, days};
 
 use super::arguments::{Common, ListFormat, OverrideArgs, StatusArgs};
@@ -126,7 +127,7 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     let held = status.partitions.iter().filter(|partition| !partition.holders.is_empty());
     let rows: BTreeMap<&str, u64> = held.map(|held| (held.partition.as_str(), held.rows.unwrap_or(0))).collect();
     let known: BTreeSet<&str> = status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
-    text.push_str(&format!("{} rows in {} partitions", grouped(rows.values().sum()), known.len()));
+    text.push_str(&format!("{} in {}", plural(grouped(rows.values().sum()), "row"), plural(known.len(), "partition")));
     match not_ready(status) {
         None if status.left_out.is_empty() => text.push_str("; complete\n"),
         None if status.partitions.is_empty() => text.push_str("; there is nothing to hold\n"),
@@ -160,11 +161,7 @@ fn holes(status: &NodeStatus) -> String {
         } else {
             format!("last held by {}", routing::names(*last, " "))
         };
-        let count = if dates.len() == 1 {
-            "1 partition".to_owned()
-        } else {
-            format!("{} partitions", grouped(dates.len() as u64))
-        };
+        let count = plural(grouped(dates.len() as u64), "partition");
         let ranges = days::named(&days::ranges(dates.iter().copied()));
         text.push_str(&format!("hole: {ranges} ({count} of {table}, {held})\n"));
     }

@@ -12,6 +12,7 @@ use arrow::datatypes::SchemaRef;
 use clap::Args;
 use futures::StreamExt;
 use futures::future::join_all;
+use overlay_ingest::plural::plural;
 
 use super::arguments::seconds;
 use super::error::{CliError, Exit};
@@ -64,7 +65,7 @@ pub fn run(arguments: &TestArgs) -> Result<Exit, CliError> {
         println!("all is well");
         return Ok(Exit::OK);
     }
-    println!("{failed} {} failed", if failed == 1 { "test" } else { "tests" });
+    println!("{} failed", plural(failed, "test"));
     Ok(Exit::FAILED)
 }
 
@@ -133,10 +134,10 @@ impl Tester<'_> {
         let footer = answer.footer().cloned().ok_or("the answer has no footer")?;
         answer.cancel().await;
         if footer.rows != rows {
-            return Err(format!("{rows} rows came, the footer counts {}", footer.rows));
+            return Err(format!("{} came, the footer counts {}", plural(rows, "row"), footer.rows));
         }
         if rows > self.arguments.rows {
-            return Err(format!("{rows} rows came, at most {} were asked for", self.arguments.rows));
+            return Err(format!("{} came, at most {} were asked for", plural(rows, "row"), self.arguments.rows));
         }
         if !footer.coverage.is_complete() {
             return Err("the answer is not complete and does not say so".to_owned());
@@ -199,7 +200,11 @@ impl Tester<'_> {
             return Err("the stream ended without its footer".to_owned());
         }
         if (streamed.len() as u64, rows) != (chunks, records) {
-            return Err(format!("{} chunks of {rows} rows came, {chunks} of {records} were told", streamed.len()));
+            return Err(format!(
+                "{} of {} came, {chunks} of {records} were told",
+                plural(streamed.len(), "chunk"),
+                plural(rows, "row")
+            ));
         }
         let step = chunks.div_ceil(SINGLE_CHUNKS_MAX).max(1);
         let mut singly = 0;
@@ -219,7 +224,11 @@ impl Tester<'_> {
             Err(failure) => return Err(format!("past the end: {}", failure.message)),
             Ok(_) => return Err(format!("there is a chunk {chunks} of {chunks}")),
         }
-        Ok(format!("{chunks} chunks of {rows} rows without a gap; {singly} fetched singly are the same"))
+        Ok(format!(
+            "{} of {} without a gap; {singly} fetched singly are the same",
+            plural(chunks, "chunk"),
+            plural(rows, "row")
+        ))
     }
 
     /// Several at once, all of them with the rows of one alone.
@@ -238,13 +247,15 @@ impl Tester<'_> {
         .await;
         let mut wrong = answers.iter().filter_map(|answer| match answer {
             Ok(found) if *found == rows => None,
-            Ok(found) => Some(format!("{found} rows came, {rows} alone")),
+            Ok(found) => Some(format!("{} came, {rows} alone", plural(found, "row"))),
             Err(why) => Some(why.clone()),
         });
         match wrong.next() {
-            None => {
-                Ok(format!("{AT_ONCE} of {AT_ONCE} with {rows} rows each in {:.3} s", begun.elapsed().as_secs_f64()))
-            }
+            None => Ok(format!(
+                "{AT_ONCE} of {AT_ONCE} with {} each in {:.3} s",
+                plural(rows, "row"),
+                begun.elapsed().as_secs_f64()
+            )),
             Some(first) => Err(format!("{} of {AT_ONCE} went wrong; the first: {first}", wrong.count() + 1)),
         }
     }
@@ -290,7 +301,14 @@ struct Single {
 impl Display for Single {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Single { rows, chunks, took, hops } = self;
-        write!(f, "{rows} rows in {chunks} chunks in {:.3} s; routes {}", took.as_secs_f64(), hops.join(", "))
+        write!(
+            f,
+            "{} in {} in {:.3} s; routes {}",
+            plural(rows, "row"),
+            plural(chunks, "chunk"),
+            took.as_secs_f64(),
+            hops.join(", ")
+        )
     }
 }
 

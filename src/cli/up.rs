@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use overlay_ingest::plural::plural;
+
 use super::arguments::{Common, DownArgs, UpArgs};
 use super::error::{CliError, Exit};
 use super::left_out;
@@ -168,7 +170,7 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             if statuses.iter().any(|status| status.state == "loading") && progressed_at.elapsed() < STALLED_MAX {
                 idle_since = None;
                 if !has_reported && start.elapsed() > WAIT_MAX {
-                    eprintln!("still loading partitions; {} rows so far", grouped(rows));
+                    eprintln!("still loading partitions; {} so far", plural(grouped(rows), "row"));
                     has_reported = true;
                 }
             }

@@ -1,5 +1,7 @@
 //! Intervals as text, in PostgreSQL's default style (`IntervalStyle = postgres`).
 
+use overlay_ingest::plural::plural;
+
 const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// Formats an interval as PostgreSQL does: `1 year 2 mons`, `3 days 02:00:00`, `-01:30:00.5` or `00:00:00`.
@@ -11,8 +13,8 @@ pub fn interval_text(months: i32, days: i32, nanos: i64) -> String {
     let mut plus = "";
     for (count, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
         if count != 0 {
-            let (sign, plural) = (if count > 0 { plus } else { "" }, if count == 1 { "" } else { "s" });
-            fields.push(format!("{sign}{count} {unit}{plural}"));
+            let sign = if count > 0 { plus } else { "" };
+            fields.push(format!("{sign}{}", plural(count, unit)));
             plus = if count < 0 { "+" } else { "" };
         }
     }

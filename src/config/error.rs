@@ -5,6 +5,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::path::PathBuf;
 
+use overlay_ingest::plural::plural;
+
 /// One thing to put right.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
@@ -49,7 +51,7 @@ pub enum ConfigError {
     TooLarge { name: String, max: u64 },
     #[error("{name}:{line}:{column}: {what}")]
     Syntax { name: String, line: usize, column: usize, what: String },
-    #[error("{name}: {}{}", count(problems), list(problems))]
+    #[error("{name}: {}{}", plural(problems.len(), "problem"), list(problems))]
     Problems { name: String, problems: Vec<Problem> },
 }
 
@@ -60,13 +62,6 @@ impl ConfigError {
             ConfigError::Problems { problems, .. } => problems,
             _ => &[],
         }
-    }
-}
-
-fn count(problems: &[Problem]) -> String {
-    match problems.len() {
-        1 => "1 problem".to_string(),
-        count => format!("{count} problems"),
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use bytes::Bytes;
+use overlay_ingest::plural::plural;
 
 use crate::columnar::RowSlice;
 use crate::columnar::encoding::row_block::RowBlock;
@@ -182,7 +183,7 @@ impl SpilledBatch {
         }
         let block = RowBlock::open(bytes.into(), &self.schema)?;
         if block.rows() as u64 != self.rows {
-            return Err(SpillReadError::Damaged(format!("{} rows, written {}", block.rows(), self.rows)));
+            return Err(SpillReadError::Damaged(format!("{}, written {}", plural(block.rows(), "row"), self.rows)));
         }
         Ok(block.into())
     }
@@ -190,7 +191,7 @@ impl SpilledBatch {
 
 impl fmt::Debug for SpilledBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} rows in {} bytes from {}", self.rows, self.bytes, self.offset)
+        write!(f, "{} in {} bytes from {}", plural(self.rows, "row"), self.bytes, self.offset)
     }
 }
 

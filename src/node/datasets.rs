@@ -18,6 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use overlay_ingest::lengths::in_32_bits;
 use overlay_ingest::merge::{Merged, RowCounts, merge};
+use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{PartitionId, observations};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -194,7 +195,9 @@ impl DatasetKeeper {
             return Err(self.unknown_outcome("another node became the Leader"));
         };
         if stored < reachable.min(2) {
-            return Err(self.unknown_outcome(&format!("only {stored} of {reachable} nodes could write it to disk")));
+            return Err(
+                self.unknown_outcome(&format!("only {stored} of {} could write it to disk", plural(reachable, "node")))
+            );
         }
         Ok((receipt.summary.clone(), in_32_bits(stored)))
     }
@@ -257,7 +260,8 @@ impl DatasetKeeper {
         if keep.is_none() && !differing.is_empty() {
             let (rows, dates) = (differing.values().sum::<u64>(), differing.into_keys().collect::<Vec<_>>());
             let message = format!(
-                "the sides of dataset {name:?} have different values in {rows} rows, first on {}; choose one with --keep",
+                "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
+                plural(rows, "row"),
                 dates[0]
             );
             return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
@@ -376,9 +380,14 @@ impl DatasetKeeper {
                 (fewest, progressed) = (pending.len(), Instant::now());
             }
             if progressed.elapsed() >= HELD_MAX {
-                let wanted = least.map_or(String::new(), |least| format!(" by {least} nodes, as replicas_min wants"));
+                let wanted = least
+                    .map_or(String::new(), |least| format!(" by {}, as replicas_min wants", plural(least, "node")));
                 let held = ids.len() - pending.len();
-                let message = format!("nothing was added: {held} of {} days are held{wanted}", ids.len());
+                let message = format!(
+                    "nothing was added: {held} of {} {} held{wanted}",
+                    plural(ids.len(), "day"),
+                    agree(held, "is", "are")
+                );
                 let dates = pending.iter().map(|id| id.date.to_string()).collect();
                 return Err(Failure { dates, ..self.node.fail(Reason::NotHeld, message) });
             }

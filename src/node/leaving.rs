@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use overlay_ingest::PartitionId;
 use overlay_ingest::lengths::in_32_bits;
+use overlay_ingest::plural::{agree, plural};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -118,7 +119,11 @@ impl Departures {
             }
             self.wait(progressed, || match pending {
                 0 => "the members have not agreed on the dataset catalog".to_owned(),
-                _ => format!("{pending} of the {} partitions of {id} are not confirmed elsewhere", wanted.len()),
+                _ => format!(
+                    "{pending} of the {} of {id} {} not confirmed elsewhere",
+                    plural(wanted.len(), "partition"),
+                    agree(pending, "is", "are")
+                ),
             })
             .await?;
         };
@@ -208,9 +213,12 @@ impl Departures {
         let count = lost.len();
         let message = match is_running {
             _ if lost.is_empty() => return Ok(()),
-            true => format!("only {id} has the source files of {count} partitions; copy them to another host first"),
+            true => format!(
+                "only {id} has the source files of {}; copy them to another host first",
+                plural(count, "partition")
+            ),
             false => format!(
-                "{id} is unreachable, and {count} of its partitions are on no live member; start it again, or abandon \
+                "{id} is unreachable, and no live member has {count} of its partitions; start it again, or abandon \
                  them with `overlay leave {id} --force`"
             ),
         };
@@ -237,9 +245,11 @@ impl Departures {
             }
             if alive.len() < count {
                 let message = format!(
-                    "the partitions of {id} need {count} other members of team {team}, and {} are reachable; start or \
+                    "the partitions of {id} need {} of team {team}, and {} {} reachable; start or \
                      remove {} first",
+                    plural(count, "other member"),
                     alive.len(),
+                    agree(alive.len(), "is", "are"),
                     routing::names(absent, ", ")
                 );
                 return Err(self.node.fail(Reason::NotHeld, message));

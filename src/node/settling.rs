@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_ingest::PartitionId;
+use overlay_ingest::plural::agree;
 
 use super::membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use super::query_failure::{expired, plan_failure};
@@ -127,7 +128,7 @@ impl QueryRunner {
     fn unheard(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
         let first = members.first()?;
         let names = routing::names(members, ", ");
-        let verb = if members.len() == 1 { "has" } else { "have" };
+        let verb = agree(members.len(), "has", "have");
         let message = format!("{names} {verb} never announced, so nobody knows which dates are missing");
         let failure = self.node.fail(Reason::NeverAnnounced, message);
         // One that is heard lacks only its list, which was asked for already.

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use overlay_ingest::copies::ADDED;
+use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::progress::Bar;
 use overlay_ingest::run::{RunOptions, run as ingest};
 use overlay_ingest::{Cache, Dataset, DateRange, Error, Layout, PartitionEntry, PartitionId};
@@ -205,7 +206,11 @@ impl ParsedDirectory {
         let has_problems = !skipped.is_empty() || rejected > 0;
         if has_problems {
             let (files, rows, directory) = (skipped.len(), grouped(rejected), directory.display());
-            eprintln!("{files} files skipped, {rows} rows rejected; run `overlay-ingest {directory}` for details");
+            eprintln!(
+                "{} skipped, {} rejected; run `overlay-ingest {directory}` for details",
+                plural(files, "file"),
+                plural(&rows, "row")
+            );
         }
         has_problems
     }
@@ -226,20 +231,26 @@ fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, 
     let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
     println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
     if summary.is_unchanged() {
-        println!("{name} has all of it already: {days} days, {rows} rows, version {}", summary.version);
+        println!(
+            "{name} has all of it already: {}, {}, version {}",
+            plural(days, "day"),
+            plural(&rows, "row"),
+            summary.version
+        );
         return;
     }
-    println!("{name} is at version {}: {days} days, {rows} rows", summary.version);
+    println!("{name} is at version {}: {}, {}", summary.version, plural(days, "day"), plural(&rows, "row"));
     if outcome.nodes_told == 1 && outcome.copies > 0 {
         eprintln!("no other node has heard of it yet; look with `overlay{flag} status`");
     }
     println!(
-        "sent {} days, {}, in {:.1} s; each day is on {} nodes, {} nodes know of it",
-        sent.partitions.load(Ordering::Relaxed),
+        "sent {}, {}, in {:.1} s; each day is on {}, {} {} of it",
+        plural(sent.partitions.load(Ordering::Relaxed), "day"),
         bytes(sent.bytes.load(Ordering::Relaxed)),
         took.as_secs_f64(),
-        outcome.copies,
-        outcome.nodes_told,
+        plural(outcome.copies, "node"),
+        plural(outcome.nodes_told, "node"),
+        agree(outcome.nodes_told, "knows", "know")
     );
     if summary.rows_before == 0 {
         eprintln!("ask it: overlay{flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\"");

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use futures::{StreamExt, stream};
+use overlay_ingest::plural::plural;
 use overlay_ingest::{CopiedCache, CsvTree, Error, PartitionCopy};
 
 use super::super::error::{CliError, Exit};
@@ -56,6 +57,6 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
     }
     export.commit().map_err(written)?;
     let (days, rows, form) = (version.partitions.len(), grouped(version.rows()), if csv { "CSV" } else { "Parquet" });
-    println!("{days} days, {rows} rows, {} of {form} in {}", bytes(total), output.display());
+    println!("{}, {}, {} of {form} in {}", plural(days, "day"), plural(rows, "row"), bytes(total), output.display());
     Ok(Exit::OK)
 }

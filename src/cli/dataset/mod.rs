@@ -6,6 +6,7 @@ mod watch;
 
 use std::collections::BTreeSet;
 
+use overlay_ingest::plural::{agree, plural};
 use serde_json::{Value, json};
 
 use super::arguments::{Common, ListFormat};
@@ -79,7 +80,7 @@ async fn entries(client: &Client) -> Result<NamedEntries, CliError> {
 async fn edit(client: &Client, name: &str, edit: DatasetEdit, what: &str) -> Result<Exit, CliError> {
     let change = new_change_id().map_err(failed(client))?;
     let nodes = client.edit_dataset(name, &edit, change).await.map_err(failed(client))?;
-    println!("{name} {what}; {nodes} nodes know of it");
+    println!("{name} {what}; {} {} of it", plural(nodes, "node"), agree(nodes, "knows", "know"));
     Ok(Exit::OK)
 }
 

@@ -1,5 +1,6 @@
 //! The data set and the cache of this host, for the teams of the nodes that run here.
 
+use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{Cache, Date, DateRange, Error};
 use rayon::prelude::*;
 
@@ -58,7 +59,12 @@ fn of_team(
         return vec![Finding::warning(text, wrong_dates(team, of_no_team).unwrap_or_else(bring))];
     }
     let days = range.to.days() - range.from.days() + 1;
-    let mut text = format!("{team} ({ids}): {} of {days} days are on this host", dates.dates.len());
+    let mut text = format!(
+        "{team} ({ids}): {} of {} {} on this host",
+        dates.dates.len(),
+        plural(days, "day"),
+        agree(dates.dates.len(), "is", "are")
+    );
     if let (Some(first), Some(last)) = (dates.dates.first(), dates.dates.last()) {
         text.push_str(&format!(", {first} to {last}"));
     }
@@ -69,7 +75,7 @@ fn of_team(
         text.push_str(&format!("; not {}", few(&missing)));
     }
     if let Some(rows) = dates.rows {
-        text.push_str(&format!("; {} rows", grouped(rows)));
+        text.push_str(&format!("; {}", plural(grouped(rows), "row")));
     }
     let mut findings = vec![match dates.source {
         DataSource::Cache => Finding::ok(format!("{text}; the cache {} is fresh", dataset.cache.display())),

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 
+use overlay_ingest::plural::plural;
 use serde::Serialize;
 
 use crate::cli::error::{CliError, Exit};
@@ -106,8 +107,7 @@ impl DoctorReport {
         }
         let (ok, warnings, problems) =
             (self.count(Severity::Ok), self.count(Severity::Warning), self.count(Severity::Problem));
-        let many = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
-        let _ = writeln!(text, "{ok} ok, {}, {}", many(warnings, "warning"), many(problems, "problem"));
+        let _ = writeln!(text, "{ok} ok, {}, {}", plural(warnings, "warning"), plural(problems, "problem"));
         text
     }
 

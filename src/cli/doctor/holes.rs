@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use overlay_ingest::plural::{agree, plural};
+
 use super::finding::Finding;
 use super::nodes::hears;
 use super::probe::{Probe, elsewhere};
@@ -20,7 +22,7 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     if !status.unheard.is_empty() {
-        let verb = if status.unheard.len() == 1 { "has" } else { "have" };
+        let verb = agree(status.unheard.len(), "has", "have");
         let text = format!(
             "{} {verb} never announced: nobody knows their days, so queries on those of their teams fail",
             routing::names(&status.unheard, " ")
@@ -43,14 +45,18 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
         let last = routing::names(last.collect::<BTreeSet<_>>(), " ");
         let held = if last.is_empty() { String::new() } else { format!("; last held by {last}") };
         let (count, all) = (holes.len(), status.partitions.len());
-        let text = format!("nobody alive holds {count} of {all} days: {}{held}", few(&dates));
+        let text = format!("nobody alive holds {count} of {}: {}{held}", plural(all, "day"), few(&dates));
         findings.push(Finding::problem(
             text,
             format!("start who held them; see `overlay{flag} status` and {}/", log::LOG_DIR),
         ));
     } else if !status.partitions.is_empty() {
         let rows: u64 = status.partitions.iter().filter_map(|one| one.rows).sum();
-        let text = format!("{leader} knows {} days, {} rows; all are held", status.partitions.len(), grouped(rows));
+        let text = format!(
+            "{leader} knows {}, {}; all are held",
+            plural(status.partitions.len(), "day"),
+            plural(grouped(rows), "row")
+        );
         findings.push(Finding::ok(text));
     }
     findings

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use overlay_ingest::plural::{agree, plural};
+
 use super::clocks::shown;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeAnswer, elsewhere};
@@ -32,7 +34,7 @@ pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
         let ports = ports.collect::<Vec<_>>().join(" ");
         findings.push(match why {
             None => {
-                let verb = if those.len() == 1 { "does" } else { "do" };
+                let verb = agree(those.len(), "does", "do");
                 let text = format!("{ids} {verb} not run: {host} is there, and nothing listens at TCP {ports}");
                 Finding::warning(text, format!("type it on {host}: overlay{flag} up"))
             }
@@ -136,7 +138,7 @@ fn answers(target: &Target, probe: &Probe, status: &NodeStatus, clock: &ClockOff
     }
     let source = match status.data_source.as_str() {
         "" => "no data of its own".to_owned(),
-        source => format!("{} rows from {source}", grouped(status.rows)),
+        source => format!("{} from {source}", plural(grouped(status.rows), "row")),
     };
     Finding::ok(format!(
         "{id} {place} is {}: {source}; answers in {}; version {mine}, same configuration",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::select_ok;
+use overlay_ingest::plural::plural;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::failure::Failure;
@@ -103,7 +104,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             Some(before) => own_folder::follow_port(&record.id, before.listening_port(), record.listening_port())?,
             None => match restore_replicas(&record.config(None)?, &record.id) {
                 Ok(0) => {}
-                Ok(count) => eprintln!("{} brings {count} replicas of a removed node", record.id),
+                Ok(count) => eprintln!("{} brings {} of a removed node", record.id, plural(count, "replica")),
                 Err(error) => eprintln!("warning: the replicas of a removed node cannot be restored: {error}"),
             },
         }

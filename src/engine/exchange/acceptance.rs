@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use overlay_ingest::lengths::in_32_bits;
 use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{PartitionId, ZONE_ROWS};
 
 use crate::columnar::RowSlice;
@@ -32,14 +33,15 @@ pub enum Violation {
     WrongPartition { node: String, answered: PartitionId },
     #[error("{node} was asked for partition {asked} and scanned {answered}")]
     Swapped { node: String, asked: PartitionId, answered: PartitionId },
-    #[error("{node} says partition {partition} has {zones} zones and sent zone {zone}")]
+    #[error("{node} says partition {partition} has {} and sent zone {zone}", plural(zones, "zone"))]
     NoSuchZone { node: String, partition: PartitionId, zone: u32, zones: u32 },
-    #[error("{node} says partition {partition} has {said} zones, before it was {known}")]
+    #[error("{node} says partition {partition} has {}, before it was {known}", plural(said, "zone"))]
     ZoneCount { node: String, partition: PartitionId, said: u32, known: u32 },
-    #[error("{node} says partition {partition} has {zones} zones; it has {max} at the most")]
+    #[error("{node} says partition {partition} has {}; it has {max} at the most", plural(zones, "zone"))]
     TooManyZones { node: String, partition: PartitionId, zones: u32, max: u64 },
     #[error(
-        "{node} sent {rows} rows of {scanned} scanned in zone {zone} of partition {partition}, which has {max} at the most"
+        "{node} sent {} of {scanned} scanned in zone {zone} of partition {partition}, which has {max} at the most",
+        plural(rows, "row")
     )]
     TooManyRows { node: String, partition: PartitionId, zone: u32, rows: u64, scanned: u64, max: u64 },
     #[error("{node} sent zone {zone} of partition {partition} twice for one request")]
@@ -48,7 +50,11 @@ pub enum Violation {
     Overlap { node: String, partition: PartitionId, zone: u32 },
     #[error("{node} sent a state of several zones with a part of partition {partition}")]
     PartOfPartition { node: String, partition: PartitionId },
-    #[error("partition {partition}: {counted} rows were scanned, the manifest names {named}")]
+    #[error(
+        "partition {partition}: {} {} scanned, the manifest names {named}",
+        plural(counted, "row"),
+        agree(counted, "was", "were")
+    )]
     RowCount { partition: PartitionId, counted: u64, named: u64 },
 }
 

@@ -20,6 +20,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Par
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use overlay_ingest::PartitionId;
+use overlay_ingest::plural::plural;
 
 use super::estimate::{LeafRequest, leaf_statistics};
 use crate::api::answer::NodeWork;
@@ -172,7 +173,10 @@ impl OverlayScanExec {
         }
         let of_node = |work: &NodeWork| {
             let NodeWork { node, cpu, rows_scanned, bytes_scanned, bytes_sent, .. } = work;
-            format!("{node}: {rows_scanned} rows, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent")
+            format!(
+                "{node}: {}, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent",
+                plural(rows_scanned, "row")
+            )
         };
         work.iter().map(of_node).collect()
     }

@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn what_cannot_be_meant_is_refused() {
         let refused = |sql: &str, values: &[ArrayRef]| bind(sql, &row(values)).expect_err(sql).to_string();
-        assert!(refused("SELECT ?, ?", &[text("x")]).contains("2 parameters, and 1 values"));
+        assert!(refused("SELECT ?, ?", &[text("x")]).contains("2 parameters, and 1 value was"));
         assert!(refused("SELECT ?, $1", &[text("x")]).contains("either ? or $1"));
         assert!(refused("SELECT $name", &[text("x")]).contains("$name"));
         assert!(refused("SELECT $501", &[text("x")]).contains("$501"));

@@ -1,5 +1,7 @@
 //! What SQL is refused for, in words that say what to change, and the bounds that they name.
 
+use overlay_ingest::plural::{agree, plural};
+
 /// Longest statement. An order of magnitude above what people write by hand.
 pub const SQL_BYTES_MAX: usize = 64 * 1024;
 /// Most operators, and keywords that may stand inside one another. A flat chain of about 2,000 `+` ends a process with
@@ -82,7 +84,12 @@ pub enum SqlRefusal {
     SharedColumn(String),
     #[error("a natural RIGHT or FULL JOIN is not available here; name the columns with USING")]
     NaturalJoin,
-    #[error("the statement has {parameters} parameters, and {values} values were given")]
+    #[error(
+        "the statement has {}, and {} {} given",
+        plural(parameters, "parameter"),
+        plural(values, "value"),
+        agree(values, "was", "were")
+    )]
     Parameters { parameters: usize, values: usize },
     #[error("there is no parameter {0}; write ? for each value, or $1 for the first")]
     NamedParameter(String),

@@ -7,6 +7,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
+use overlay_ingest::plural::plural;
 
 use super::predicate::Matches;
 use super::zone_groups::ZoneGroups;
@@ -33,7 +34,11 @@ impl ZoneStage {
                 let columns = table.fields().len();
                 let is_known = top.order.iter().all(|order| order.column < columns);
                 if !is_known || top.order.is_empty() || top.order.len() > columns {
-                    return plan_err!("rows cannot be put in order by {:?} of {columns} columns", top.order);
+                    return plan_err!(
+                        "rows cannot be put in order by {:?} of {}",
+                        top.order,
+                        plural(columns, "column")
+                    );
                 }
                 Ok(ZoneStage::Top(top.clone()))
             }

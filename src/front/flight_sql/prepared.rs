@@ -13,6 +13,7 @@ use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use overlay_ingest::plural::plural;
 use prost::Message;
 use tonic::{Status, Streaming};
 
@@ -85,7 +86,7 @@ impl PreparedStatement {
             None => match service.number_parameters(&self.statement)?.1 {
                 0 => Ok(self.statement),
                 count => {
-                    let message = format!("the statement has {count} parameters, and no values were given");
+                    let message = format!("the statement has {}, and no values were given", plural(count, "parameter"));
                     Err(Failure::new(Reason::Query, message))
                 }
             },

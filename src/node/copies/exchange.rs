@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::plural::plural;
 use overlay_ingest::{CopyHead, PartitionCopy, PartitionId};
 
 use super::super::context::NodeContext;
@@ -347,7 +348,7 @@ impl CopyExchange {
         let (entry, catalog) = (head.entry(), self.node.membership.catalog());
         let counted = catalog.entry(&id).and_then(|entry| entry.known.stats.as_ref()).map(|stats| stats.rows);
         if entry.id != id || counted.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
-            let said = format!("{} with {} rows and {} bytes", entry.id, entry.rows, entry.file_bytes);
+            let said = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);
             return Err(self.damaged(&format!("{said} came, where {id} was asked for")));
         }
         Ok(head)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use overlay_ingest::lengths::in_32_bits;
+use overlay_ingest::plural::{agree, plural};
 
 use crate::moment::Moment;
 
@@ -15,7 +16,10 @@ const RETRY_AFTER: std::ops::RangeInclusive<Duration> = Duration::from_millis(10
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// It cannot start now and there is no place to wait.
-    #[error("{queued} queries are waiting and {active} running; try again in {} ms", retry_after.as_millis())]
+    #[error(
+        "{} {} waiting and {active} running; try again in {} ms",
+        plural(queued, "query"), agree(queued, "is", "are"), retry_after.as_millis()
+    )]
     QueueFull {
         /// Queries waiting: all places.
         queued: usize,
@@ -27,9 +31,8 @@ pub enum Refusal {
     /// It waited, but its team or client has more than its share of a full queue, and a query of another needed the
     /// place.
     #[error(
-        "{queued} queries are waiting and {active} running, and others have fewer of them; try again in {} ms",
-        retry_after.as_millis()
-    )]
+        "{} {} waiting and {active} running, and others have fewer of them; try again in {} ms",
+        plural(queued, "query"), agree(queued, "is", "are"), retry_after.as_millis())]
     Displaced {
         /// Queries waiting: all places.
         queued: usize,

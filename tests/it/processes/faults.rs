@@ -188,7 +188,7 @@ fn a_full_queue_refuses_with_5() {
     };
     eventually("the second waits", || (figure("queue_size") == 1).then_some(()));
     // The client comes back when it was told to, as long as its own time lasts.
-    let refused = place.check(&["query", "--timeout", "3"], 5, &["queries are waiting", "hint: try again in about"]);
+    let refused = place.check(&["query", "--timeout", "3"], 5, &[" waiting and ", "hint: try again in about"]);
     assert_eq!(refused, "");
     assert_eq!((figure("queue_peak"), figure("active_peak")), (1, 1));
     assert!(figure("queries_refused") >= 1);

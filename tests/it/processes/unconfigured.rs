@@ -197,7 +197,7 @@ fn removing_a_member_never_destroys_a_last_replica() {
     });
 
     kill(joined);
-    first.check(&["leave", "N2"], 1, &["on no live member", "--force"]);
+    first.check(&["leave", "N2"], 1, &["no live member has", "--force"]);
     first.check(&["leave", "N2", "--force"], 0, &["abandoned"]);
     first.until_listed(&[("N1", &address)]);
 

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use overlay_bench::board::{Board, Shown};
 use overlay_bench::latency::Latencies;
+use overlay_ingest::plural::plural;
 
 use crate::api::metrics::Metrics;
 use crate::api::status::{MemberStatus, NodeStatus};
@@ -114,14 +115,14 @@ fn plain(line: &str) -> String {
 fn line(elapsed: Duration, shown: &Shown) -> String {
     let latencies: Latencies = shown.latencies_ms.iter().copied().collect();
     format!(
-        "{:.1} s: {} requests, {} ok, {} refused, {} failed; p50 {:.1} ms, p99 {:.1} ms\n",
+        "{:.1} s: {}, {} ok, {} refused, {} failed; p50 {:.1} ms, p99 {:.1} ms\n",
         elapsed.as_secs_f64(),
-        shown.total,
+        plural(shown.total, "request"),
         shown.ok,
         shown.refused,
         shown.failed,
         latencies.percentile(50.0),
-        latencies.percentile(99.0),
+        latencies.percentile(99.0)
     )
 }
 
@@ -176,11 +177,11 @@ pub fn render(look: &LiveSnapshot) -> String {
     // Writing to a string does not fail.
     let _ = writeln!(
         text,
-        "\n{seconds:.0} s: {} requests, {} ok, {} failed, {} refused, {success:.1} % success",
-        grouped(shown.total),
+        "\n{seconds:.0} s: {}, {} ok, {} failed, {} refused, {success:.1} % success",
+        plural(grouped(shown.total), "request"),
         grouped(shown.ok),
         grouped(shown.failed),
-        grouped(shown.refused),
+        grouped(shown.refused)
     );
     let _ = writeln!(
         text,
@@ -203,7 +204,12 @@ pub fn render(look: &LiveSnapshot) -> String {
     let all: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
         let part = 100.0 * rows as f64 / all.max(1) as f64;
-        let _ = writeln!(text, "data on {host}: {partitions} partitions, {} rows, {part:.0} %", grouped(rows));
+        let _ = writeln!(
+            text,
+            "data on {host}: {}, {}, {part:.0} %",
+            plural(partitions, "partition"),
+            plural(grouped(rows), "row")
+        );
     }
     for (id, lines) in &look.logs {
         for line in lines {

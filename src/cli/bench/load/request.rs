@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use overlay_bench::record::Status;
+use overlay_ingest::plural::plural;
 
 use crate::api::answer::QueryState;
 use crate::api::failure::Failure;
@@ -110,7 +111,9 @@ pub async fn send(client: &Client, question: &MixQuery, team: Option<Team>, mann
         (Err(failure), _) => (status_of(&failure), Some(failure.message)),
         // How many rows a partial answer has, nobody can know.
         (Ok(QueryState::Partial), _) => (Status::Partial, None),
-        (Ok(_), Some(expected)) => (Status::Wrong, Some(format!("{} rows came, {expected} were expected", sent.rows))),
+        (Ok(_), Some(expected)) => {
+            (Status::Wrong, Some(format!("{} came, expected {expected}", plural(sent.rows, "row"))))
+        }
         (Ok(_), None) => (Status::Ok, None),
     };
     if let Some(mut answer) = answer {
@@ -128,7 +131,7 @@ async fn read(answer: &mut Answer, sent: &mut RequestOutcome) -> Result<QuerySta
     let broken = |what: String| Failure::new(Reason::Damaged, what);
     let footer = answer.footer().ok_or_else(|| broken("the answer has no footer".into()))?;
     if footer.rows != sent.rows {
-        return Err(broken(format!("{} rows came, the footer counts {}", sent.rows, footer.rows)));
+        return Err(broken(format!("{} came, the footer counts {}", plural(sent.rows, "row"), footer.rows)));
     }
     sent.run = footer.elapsed.saturating_sub(footer.queued);
     Ok(footer.state)

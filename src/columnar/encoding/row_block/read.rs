@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, StringArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
+use overlay_ingest::plural::plural;
 
 use super::input::Input;
 use super::numbers::Numbers;
@@ -75,7 +76,7 @@ fn find<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<(Head, Vec<ColumnV
     }
     let (rows, run_count) = (input.count()?, input.count()?);
     if rows > BLOCK_ROWS_MAX || run_count > rows {
-        return Err(format!("{rows} rows in {run_count} runs"));
+        return Err(format!("{} in {run_count} runs", plural(rows, "row")));
     }
     if u64::from_le_bytes(input.array()?) != columns_digest(schema) {
         return Err("its columns are others".to_owned());
@@ -83,7 +84,7 @@ fn find<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<(Head, Vec<ColumnV
     let runs: Vec<u32> = Numbers::take(&mut input, run_count)?.to_vec();
     let together: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
     if run_count > 0 && together != rows as u64 {
-        return Err(format!("{rows} rows, its runs have {together}"));
+        return Err(format!("{}, its runs have {together}", plural(rows, "row")));
     }
     let head = Head { rows, runs };
     let columns = schema.fields().iter().map(|field| ColumnView::take(&mut input, field, &head));
@@ -123,7 +124,7 @@ impl<'a> ColumnView<'a> {
                 let texts = input.count()?;
                 // A text takes no byte if it is empty, but then there is one such.
                 if texts > count {
-                    return Err(format!("{texts} texts for {count} values"));
+                    return Err(format!("{} for {}", plural(texts, "text"), plural(count, "value")));
                 }
                 let lengths = Numbers::take(input, texts)?;
                 let together = lengths.to_vec::<u32>().iter().map(|length| u64::from(*length)).sum::<u64>();

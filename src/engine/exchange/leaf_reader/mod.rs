@@ -15,6 +15,7 @@ use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Schema, SchemaRef};
 use futures::StreamExt;
 use overlay_ingest::PartitionId;
+use overlay_ingest::plural::plural;
 
 use super::acceptance::{Acceptance, Interest};
 use super::coverage::{Gap, LeafEnd, PartitionOutcome};
@@ -359,7 +360,10 @@ impl Reader {
             ZonePayload::Packed { answers: expected, .. } | ZonePayload::Block { answers: expected, .. } => {
                 let is_alone = |answer: &ZoneAnswer| matches!(answer.payload, ZonePayload::None);
                 if answers.len() != *expected as usize || !others.iter().all(is_alone) {
-                    return Err(wrong(format!("its rows are shared with {} answers of {expected}", answers.len())));
+                    return Err(wrong(format!(
+                        "its rows are shared with {} of {expected}",
+                        plural(answers.len(), "answer")
+                    )));
                 }
                 let block = self.block(&answer.payload).map_err(wrong)?;
                 if Some(block.rows() as u64) != rows {
@@ -377,7 +381,7 @@ impl Reader {
                 RecordBatch::try_new_with_options(Arc::clone(&self.spec.schema), Vec::new(), &options)
                     .map_err(|error| error.to_string())?
             }
-            ZonePayload::None => return Err(wrong(format!("{} rows without data", answer.rows))),
+            ZonePayload::None => return Err(wrong(format!("{} without data", plural(answer.rows, "row")))),
         };
         if Some(batch.num_rows() as u64) != rows || batch.schema().fields() != self.spec.schema.fields() {
             return Err(other_rows());

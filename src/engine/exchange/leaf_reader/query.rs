@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{Date, PartitionId, PartitionStats};
 
 use crate::api::query_id::QueryId;
@@ -159,10 +160,7 @@ pub enum ReadError {
 }
 
 fn describe_gaps(gaps: &[(PartitionId, Gap)]) -> String {
-    let mut text = match gaps.len() {
-        1 => "1 partition is missing".to_owned(),
-        n => format!("{n} partitions are missing"),
-    };
+    let mut text = format!("{} {} missing", plural(gaps.len(), "partition"), agree(gaps.len(), "is", "are"));
     let mut by_cause: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for (id, gap) in gaps {
         let route = routing::names(&gap.route, " → ");
