@@ -11,7 +11,7 @@ use crate::dataset::{Dataset, Refusal};
 use crate::date::{Date, DateRange};
 use crate::days;
 use crate::manifest::{SourceEntry, is_zero};
-use crate::plural::agree;
+use crate::plural::{agree, plural};
 use crate::rejects::Reason;
 use crate::run::Outcome;
 
@@ -223,6 +223,15 @@ impl Receipt {
         list(f, "files with rows of other hours, which were taken", &other_hours)?;
         let refused: Vec<String> = self.refused().collect();
         list(f, "refused files", &refused)?;
+        // Refused files, which include empty ones, are already listed above.
+        let without_rows = self.files.iter().filter(|(_, file)| file.ok == 0 && file.refused.is_none());
+        let without_rows: Vec<String> = without_rows
+            .map(|(path, file)| {
+                let reasons: Vec<String> = file.reasons.keys().map(Reason::to_string).collect();
+                format!("{path}: {} rejected ({})", plural(count(file.rejected), "row"), reasons.join(", "))
+            })
+            .collect();
+        list(f, "files without a valid row", &without_rows)?;
         list(f, "ignored files", &self.ignored)
     }
 }

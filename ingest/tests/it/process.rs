@@ -191,3 +191,21 @@ fn the_configuration_names_its_data_set_whatever_the_folder_is_called() {
     );
     assert_eq!(name(serde_json::json!({ "name": "fire", "root": root })), "fire");
 }
+
+#[test]
+fn report_names_files_without_rows_on_every_run() {
+    let tree = Tree::empty();
+    tree.write("20200810/20200810-01.csv", row("a"));
+    tree.write("20200810/20200810-02.csv", "");
+    // Each of these files only repeats the row of the first file.
+    for hour in 3..24 {
+        tree.write(&format!("20200810/20200810-{hour:02}.csv"), row("a"));
+    }
+    for partitions in ["1 written", "1 up to date"] {
+        let report = check(&[text(&tree.root())], 0, &[]);
+        for line in [partitions, "20200810-02.csv", "valid row: 21\n", "-03.csv: 1 row rejected (", "and 1 more"] {
+            assert!(report.contains(line), "{line:?} is not in {report}");
+        }
+        assert!(!report.contains("20200810-01.csv"), "{report}");
+    }
+}
