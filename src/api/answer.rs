@@ -97,6 +97,7 @@ pub struct CoverageSummary {
     /// The digest of the pinned manifest, 32 hexadecimal digits.
     pub manifest_version: String,
     pub partitions: u64,
+    /// Partitions that were read completely, or that contributed rows before a limit was reached.
     pub answered: u64,
     pub pruned: u64,
     pub not_needed: u64,

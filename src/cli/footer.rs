@@ -5,7 +5,7 @@ use std::time::Duration;
 use overlay_ingest::plural::plural;
 
 use crate::api::answer::NodeWork;
-use crate::api::answer::{Footer, QueryState};
+use crate::api::answer::{CoverageSummary, Footer, QueryState};
 use crate::routing::{Link, NodeId};
 
 use super::left_out;
@@ -35,16 +35,7 @@ pub fn render(footer: &Footer, local: bool) -> String {
             text.push_str(&format!("routes: {}{key}\n", routes.join(", ")));
         }
     }
-    let mut parts = vec![format!("{} answered", coverage.answered)];
-    for (count, name) in [(coverage.pruned, "pruned"), (coverage.not_needed, "not needed")] {
-        if count > 0 {
-            parts.push(format!("{count} {name}"));
-        }
-    }
-    if !coverage.gaps.is_empty() {
-        parts.push(format!("{} MISSING", coverage.gaps.len()));
-    }
-    text.push_str(&format!("coverage: {}: {}", plural(coverage.partitions, "partition"), parts.join(", ")));
+    text.push_str(&format!("coverage: {}", coverage_counts(coverage)));
     // What no Leader was asked for has none.
     if footer.id.0 != 0 {
         text.push_str(&format!("; query {}", footer.id));
@@ -58,6 +49,20 @@ pub fn render(footer: &Footer, local: bool) -> String {
         text.push_str("PARTIAL: rows of the missing partitions are not in this answer\n");
     }
     text
+}
+
+/// Formats the number of partitions and each outcome that occurred: `24 partitions: 22 answered, 2 pruned`.
+pub fn coverage_counts(coverage: &CoverageSummary) -> String {
+    let counts = [
+        (coverage.answered, "answered"),
+        (coverage.pruned, "pruned"),
+        (coverage.not_needed, "not needed"),
+        (coverage.gaps.len() as u64, "MISSING"),
+    ];
+    let parts: Vec<String> =
+        counts.iter().filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
+    let separator = if parts.is_empty() { "" } else { ": " };
+    format!("{}{separator}{}", plural(coverage.partitions, "partition"), parts.join(", "))
 }
 
 /// How an answer came to this client, from asking on: connecting, receiving and printing included.

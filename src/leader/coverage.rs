@@ -56,7 +56,7 @@ pub fn judge(
     for id in read.into_iter().flat_map(|dataset| ids(dataset, tables)) {
         summary.partitions += 1;
         match worst.get(&id) {
-            Some(PartitionOutcome::Answered { .. }) => summary.answered += 1,
+            Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
             Some(PartitionOutcome::Pruned) => summary.pruned += 1,
             Some(PartitionOutcome::Missing(gap)) => summary.gaps.push(missing(&id, gap)),
             Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
@@ -84,7 +84,7 @@ pub fn missing(id: &PartitionId, gap: &Gap) -> MissingPartition {
 
 fn outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<PartitionOutcome, Failure> {
     if let Some(outcome) = report.outcomes.get(id)
-        && (report.may_stop || *outcome != PartitionOutcome::NotNeeded)
+        && (report.may_stop || !matches!(outcome, PartitionOutcome::NotNeeded | PartitionOutcome::PartlyRead))
     {
         return Ok(outcome.clone());
     }
@@ -104,7 +104,7 @@ fn rank(outcome: &PartitionOutcome) -> u8 {
     match outcome {
         PartitionOutcome::Pruned => 0,
         PartitionOutcome::NotNeeded => 1,
-        PartitionOutcome::Answered { .. } => 2,
+        PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead => 2,
         PartitionOutcome::Missing(_) => 3,
     }
 }
@@ -164,6 +164,9 @@ mod tests {
         let both = [(1, answered(5)), (2, answered(6))];
         check(false, Some(LeafEnd::Ended), &both, Ok((2, 1, 0)));
         check(false, None, &[], Err("was never executed"));
+        let partly = [(1, PartitionOutcome::PartlyRead)];
+        check(true, Some(LeafEnd::Dropped), &partly, Ok((1, 1, 1)));
+        check(false, Some(LeafEnd::Dropped), &partly, Err("was dropped before its end: partition 20200801"));
         check(true, None, &[], Ok((0, 1, 2)));
         check(false, Some(LeafEnd::Dropped), &both[..1], Err("was dropped before its end: partition 20200802"));
         check(true, Some(LeafEnd::Dropped), &both[..1], Ok((1, 1, 1)));

@@ -94,6 +94,8 @@ struct Progress {
     open: usize,
     rows_scanned: u64,
     how: Option<How>,
+    /// Whether an accepted zone contributed a row.
+    has_rows: bool,
     /// Accepted rows that wait for the rest of the partition.
     held: Vec<RowSlice>,
 }
@@ -316,6 +318,14 @@ impl Acceptance {
             .map(|(id, progress)| (*id, progress.rows_scanned, progress.how.unwrap_or(How::ZoneMap)))
     }
 
+    /// Returns the partitions that have released rows but still have unread zones.
+    pub fn partly_read(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        self.partitions
+            .iter()
+            .filter(|(_, progress)| progress.open > 0 && progress.has_rows && progress.held.is_empty())
+            .map(|(id, _)| *id)
+    }
+
     fn fills_limit(&self, answer: &ZoneAnswer) -> bool {
         self.limit.is_some_and(|limit| self.accepted_rows + answer.rows >= limit)
     }
@@ -374,6 +384,7 @@ impl Acceptance {
         }
         let wanted = left.map_or(answer.rows, |left| left.min(answer.rows));
         self.accepted_rows += wanted;
+        progress.has_rows |= wanted > 0;
         let rows = first_rows(rows, wanted as usize);
         if !self.whole_partitions {
             return Ok(rows);

@@ -18,6 +18,8 @@ use crate::routing::{DatasetId, NodeId};
 pub enum PartitionOutcome {
     /// Every zone was accepted; the rows were counted from the batches when they were scanned.
     Answered { rows: u64, how: How },
+    /// It contributed rows, and the query finished without its remaining zones. Valid only if the leaf may stop early.
+    PartlyRead,
     /// Its statistics show that no row can match.
     Pruned,
     /// The query had all it needed before.
@@ -109,7 +111,7 @@ impl CoverageSink {
         self.leaves.lock().insert(leaf, report);
     }
 
-    /// A leaf came to its end. Of several executions of one leaf, the outcomes that say less stand.
+    /// A leaf came to its end. A gap from an earlier execution of the same leaf is kept.
     pub fn ended(
         &self,
         leaf: u32,
@@ -121,8 +123,13 @@ impl CoverageSink {
         let Some(report) = leaves.get_mut(&leaf) else { return };
         report.end = if report.end == LeafEnd::Dropped { LeafEnd::Dropped } else { end };
         for (id, outcome) in outcomes {
-            let known_gap = matches!(report.outcomes.get(&id), Some(PartitionOutcome::Missing(_)));
-            if !known_gap {
+            let keeps_known = match report.outcomes.get(&id) {
+                Some(PartitionOutcome::Missing(_)) => true,
+                // An earlier execution may have returned rows of this partition.
+                Some(_) => report.may_stop && outcome == PartitionOutcome::NotNeeded,
+                None => false,
+            };
+            if !keeps_known {
                 report.outcomes.insert(id, outcome);
             }
         }

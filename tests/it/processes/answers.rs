@@ -347,3 +347,11 @@ fn rows_of(batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>) -> Ve
         (0..batch.num_rows()).map(row).collect::<Vec<_>>()
     }))
 }
+
+#[test]
+fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
+    let place = Place::with_data("one_host.json");
+    let one_day = ["query", "--local", "--from", "20200820", "--to", "20200820", "--limit", "1"];
+    let rows = place.check(&one_day, 0, &["1 row in ", " partitions: 1 answered, "]);
+    assert_eq!(rows.lines().count(), 2);
+}

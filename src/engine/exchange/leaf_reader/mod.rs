@@ -468,8 +468,7 @@ impl Reader {
                 false => ReadError::Missing(missing),
             });
         }
-        let mut outcomes: BTreeMap<PartitionId, PartitionOutcome> =
-            self.acceptance.answered().map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how })).collect();
+        let mut outcomes = self.read_outcomes();
         for partition in &self.spec.partitions {
             outcomes.entry(partition.id).or_insert(PartitionOutcome::NotNeeded);
         }
@@ -477,6 +476,12 @@ impl Reader {
         let work = self.all_work();
         self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Ended, outcomes, work);
         Ok(())
+    }
+
+    /// Returns the outcomes of the partitions that were read completely or contributed rows.
+    fn read_outcomes(&self) -> BTreeMap<PartitionId, PartitionOutcome> {
+        let answered = self.acceptance.answered().map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how }));
+        answered.chain(self.acceptance.partly_read().map(|id| (id, PartitionOutcome::PartlyRead))).collect()
     }
 
     fn all_work(&mut self) -> Vec<NodeWork> {
@@ -501,8 +506,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         if !self.ended {
-            let answered = self.acceptance.answered();
-            let outcomes = answered.map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how })).collect();
+            let outcomes = self.read_outcomes();
             let work = self.all_work();
             self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
         }
