@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use console::Term;
 use overlay_ingest::plural::plural;
 
 use crate::api::answer::NodeWork;
@@ -9,7 +10,7 @@ use crate::api::answer::{CoverageSummary, Footer, QueryState};
 use crate::routing::{Link, NodeId};
 
 use super::left_out;
-use super::table::{TextTable, bytes, grouped};
+use super::table::{TextTable, bytes, grouped, terminal_width};
 
 /// A few lines: rows, time, what was scanned and by whom, coverage, the query's id.
 pub fn render(footer: &Footer, local: bool) -> String {
@@ -76,6 +77,7 @@ pub struct Reading {
 
 /// Where the time went: by stage, each drawn where it lies in the whole, then by node.
 pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
+    let width = terminal_width(&Term::stderr());
     let planned = footer.queued + footer.planned;
     let mut stages = vec![
         ("queued", Duration::ZERO, footer.queued),
@@ -92,7 +94,7 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
     for (name, start, end) in stages {
         table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, whole)]);
     }
-    let mut text = table.render();
+    let mut text = table.render_within(width);
     let mut work: Vec<&NodeWork> = footer.work.iter().collect();
     work.sort_by(|a, b| a.route.cmp(&b.route));
     let cpu_max = work.iter().map(|work| work.cpu).max().unwrap_or_default();
@@ -105,7 +107,8 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
             bytes(work.bytes_scanned),
             bytes(work.bytes_sent),
             millis(work.cpu),
-            bar(Duration::ZERO, work.cpu, cpu_max),
+            // Half the usual length, so that the table fits 80 columns.
+            bar(Duration::ZERO, work.cpu, cpu_max.saturating_mul(2)),
         ]);
     }
     if work.len() > 1 {
@@ -122,7 +125,7 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
     }
     if !work.is_empty() {
         text.push('\n');
-        text.push_str(&table.render());
+        text.push_str(&table.render_within(width));
     }
     text
 }

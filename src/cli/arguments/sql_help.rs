@@ -35,7 +35,7 @@ fn listed<'a>(heading: &str, entries: impl Iterator<Item = (&'a str, &'a str)> +
     for (name, text) in entries {
         table.row(vec![String::new(), name.to_owned(), wrap(text, WIDTH - INDENT - widest - 2).join("\n")]);
     }
-    let rows = table.render();
+    let rows = table.render_within(None);
     // The header is empty.
     format!("{heading}:\n{}", rows.split_once('\n').map_or("", |(_, rows)| rows))
 }

@@ -12,12 +12,14 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use arrow::ipc::writer::{FileWriter, StreamWriter};
 use arrow::json::writer::LineDelimited;
+use console::Term;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use overlay_ingest::plural::plural;
 use parquet::errors::ParquetError;
 
 use super::place::{self, PartFile};
-use super::table::{TextTable, grouped};
+use super::table::{TextTable, grouped, terminal_width};
 use crate::columnar::growing_dictionaries::GrowingDictionaries;
 use crate::columnar::parquet_rows::ParquetRows;
 use crate::columnar::plain_texts::{in_schema, with_plain_texts};
@@ -31,8 +33,8 @@ pub use form::{FileForm, RowForm};
 
 /// Rows shown of a table at a terminal that nobody asked for by name.
 const TERMINAL_ROWS_MAX: usize = 40;
-/// Widest cell of a table at a terminal that nobody asked for by name.
-const CELL_CHARS_MAX: usize = 50;
+/// How to get the rows, columns and text that the default table omits.
+const REMEDY: &str = "use --format table, --format csv or -o FILE to see everything";
 
 /// Rows could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -301,7 +303,7 @@ fn unbuffered(sink: Sink) -> Result<Out, WriteError> {
     Ok(out)
 }
 
-/// Writes rows as a table: all of them, or where somebody looks at a terminal the first few, with long texts cut.
+/// Writes the first `shown_max` of `rows` rows, fitted to the terminal. Without `shown_max` the table is complete.
 pub fn write_table(
     out: &mut dyn Write,
     schema: &SchemaRef,
@@ -310,20 +312,20 @@ pub fn write_table(
     rows: u64,
 ) -> Result<(), WriteError> {
     let columns = schema.fields().iter().map(|field| (field.name().clone(), field.data_type().is_numeric()));
-    let mut table = TextTable::of_columns(columns);
+    let mut table = TextTable::of_columns(columns, REMEDY);
     let mut left = shown_max.unwrap_or(usize::MAX);
     for batch in batches {
         let shown = batch.slice(0, batch.num_rows().min(left));
-        for row in cells(&shown)? {
-            // Long texts are cut only where nobody asked for the table by name.
-            table.row(row.into_iter().map(|text| if shown_max.is_some() { cut(text) } else { text }).collect());
-        }
+        cells(&shown)?.into_iter().for_each(|row| table.row(row));
         left -= shown.num_rows();
     }
-    out.write_all(table.render().as_bytes())?;
-    if shown_max.is_some_and(|max| rows > max as u64) {
-        let max = shown_max.unwrap_or_default();
-        writeln!(out, "… {} more rows (--format table, csv, json or -o FILE gives all)", grouped(rows - max as u64))?;
+    out.write_all(table.render_within(shown_max.and_then(|_| terminal_width(&Term::stdout()))).as_bytes())?;
+    if let Some(max) = shown_max.filter(|max| rows > *max as u64) {
+        writeln!(
+            out,
+            "… {} (--format table, csv or -o FILE shows all)",
+            plural(grouped(rows - max as u64), "more row")
+        )?;
     }
     Ok(())
 }
@@ -334,15 +336,6 @@ pub fn cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError> {
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
     let row = |row: usize| columns.iter().map(|column| column.value(row).try_to_string()).collect();
     (0..batch.num_rows()).map(row).collect()
-}
-
-fn cut(text: String) -> String {
-    if text.contains('\n') || text.chars().count() <= CELL_CHARS_MAX {
-        return text;
-    }
-    let mut cut: String = text.chars().take(CELL_CHARS_MAX - 1).collect();
-    cut.push('…');
-    cut
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 
 use crate::csv_text::{self, CONCENTRATION, FULL_AQS_ID, HEADER, PARAMETER, UTC, assert_same, concentration};
-use crate::program::Place;
+use crate::program::{Place, Process};
 
 /// Whether a row in normal form has a parameter and a concentration within bounds.
 fn within(row: &[String], parameter: &str, min: f64, max: f64) -> bool {
@@ -354,4 +354,22 @@ fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
     let one_day = ["query", "--local", "--from", "20200820", "--to", "20200820", "--limit", "1"];
     let rows = place.check(&one_day, 0, &["1 row in ", " partitions: 1 answered, "]);
     assert_eq!(rows.lines().count(), 2);
+}
+
+/// Uses `script` from util-linux to give the program a terminal.
+#[cfg(target_os = "linux")]
+#[test]
+fn table_fits_a_terminal_and_is_complete_in_a_pipe() {
+    let place = Place::with_data("one_host.json");
+    let run = |shell: &str| {
+        let mut command = place.command_after(shell, &["query", "--local", "--limit", "3", "--format", "table"]);
+        let ended = Process::start(command.env("COLUMNS", "80").stdin(Stdio::null()), shell.to_owned()).end();
+        ended.check(0, &[]);
+        ended.text()
+    };
+    let terminal = run(r#"exec script -qec "COLUMNS=80 '$0' query --local --limit 3 -q" /dev/null"#);
+    assert!(terminal.lines().all(|line| line.chars().count() <= 80), "{terminal}");
+    assert!(terminal.contains("columns not shown (") && terminal.contains("--format"), "{terminal}");
+    let pipe = run("true");
+    assert!(pipe.contains("full_aqs_id") && !pipe.contains('…'), "{pipe}");
 }

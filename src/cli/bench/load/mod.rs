@@ -31,7 +31,7 @@ use super::super::arguments::Common;
 use super::super::error::{CliError, Exit};
 use super::super::interrupt::{Interrupt, interrupted};
 use super::super::output::cells;
-use super::super::table::grouped;
+use super::super::table::{grouped, terminal_width};
 use super::super::target;
 use crate::api::failure::Failure;
 use crate::api::request::Ask;
@@ -117,10 +117,10 @@ async fn measure(common: &Common, arguments: &LoadArgs, client: &Client, mut eno
         generator_cores: meter.cores_used().map(|(generator, _)| generator),
         failures: failures(&board.look()),
     };
-    let text = report.render();
+    let text = report.render(terminal_width(&console::Term::stdout()));
     let json = serde_json::to_string_pretty(&report)
         .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
-    keep(arguments, &text, &json, &records)?;
+    keep(arguments, &report.render(None), &json, &records)?;
     println!("{}", if arguments.json { &json } else { &text });
     if is_interrupted {
         eprintln!("interrupted: these figures are of what was sent until then");

@@ -26,15 +26,15 @@ pub struct LoadReport {
 }
 
 impl LoadReport {
-    /// The report as text.
-    pub fn render(&self) -> String {
+    /// Renders the report, with its table fitted to `width` if given.
+    pub fn render(&self, width: Option<usize>) -> String {
         let mut text = String::new();
         for (name, value) in self.about.iter().chain(&self.settings) {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             text += &format!("{name}: {value}\n");
         }
         text.push('\n');
-        text += &render(&self.figures);
+        text += &render(&self.figures, width);
         for (what, count) in &self.failures {
             text += &format!("{count} {what}\n");
         }
@@ -49,7 +49,7 @@ impl LoadReport {
     }
 }
 
-fn render(figures: &Breakdown) -> String {
+fn render(figures: &Breakdown, width: Option<usize>) -> String {
     let mut table = TextTable::new(&[
         "",
         ">total",
@@ -95,7 +95,7 @@ fn render(figures: &Breakdown) -> String {
             row(&format!("{what} {name}"), part);
         }
     }
-    let mut text = table.render();
+    let mut text = table.render_within(width);
     let of = &figures.all;
     let apart = [
         ("with gaps that were allowed", of.partial),
@@ -137,7 +137,7 @@ mod tests {
             generator_cores: Some(0.25),
             failures: vec![("wrong: # rows came".to_owned(), 1)],
         };
-        let text = report.render();
+        let text = report.render(None);
         for words in
             ["version: 1.2.3", "team green", "query scan", "1 with wrong row counts", "0.25 cores", "1 wrong: #"]
         {
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn one_part_is_not_repeated() {
-        let text = render(&figures(&[("none", "q", "ok")]));
+        let text = render(&figures(&[("none", "q", "ok")]), None);
         assert!(!text.contains("team") && !text.contains("query") && text.starts_with(' '), "{text}");
     }
 }
