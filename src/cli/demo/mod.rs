@@ -10,13 +10,13 @@
 //! Invariant: however the demo ends (its end, a failure, Ctrl-C, a closed terminal or pipe), no process and no folder
 //! of it is left, unless `--keep` was given and it came to its end.
 
-mod acts;
-mod asking;
-mod going_on;
-mod picture;
-mod place;
-mod stage;
-mod telling;
+mod diagram;
+mod next_commands;
+mod printer;
+mod queries;
+mod sandbox;
+mod steps;
+mod summary;
 
 use std::io;
 use std::time::Instant;
@@ -26,10 +26,10 @@ use super::error::{CliError, Exit};
 use super::spawn::Lifetime;
 use super::target;
 use crate::node::os;
-use acts::DemoQuestion;
-use going_on::Invocation;
-use place::Sandbox;
-use stage::{Stage, Style};
+use next_commands::Invocation;
+use printer::{Stage, Style};
+use sandbox::Sandbox;
+use steps::DemoQuestion;
 
 /// Why the play broke off.
 enum Broken {
@@ -92,25 +92,25 @@ async fn play(arguments: &DemoArgs, typed: &Invocation, place: &mut Sandbox) -> 
     let mut stage = Stage::stdout();
     stage.title("overlay demo", "an overlay of six processes answers, fails honestly, and recovers")?;
     let made = place.make(arguments.days, arguments.seed).await?;
-    acts::a_data_set(&mut stage, &made)?;
+    steps::a_data_set(&mut stage, &made)?;
     let status = place.start().await?;
-    acts::six_processes(&mut stage, place, &status)?;
+    steps::six_processes(&mut stage, place, &status)?;
 
     let client = place.client()?;
     let question = DemoQuestion::over(&made);
-    let whole = acts::a_range(&mut stage, &client, &question).await?;
-    acts::some_sql(&mut stage, &client).await?;
+    let whole = steps::a_range(&mut stage, &client, &question).await?;
+    steps::some_sql(&mut stage, &client).await?;
     place.check_alive()?;
 
-    let victims = acts::victims(&status)?;
-    acts::a_worker_dies(&mut stage, place, &client, &question, &victims[0], &whole).await?;
-    acts::another_dies(&mut stage, place, &question, &status, &victims).await?;
-    acts::with_gaps(&mut stage, place, &question, &whole).await?;
-    acts::it_heals(&mut stage, place, &client, &question, &victims, &whole).await?;
+    let victims = steps::victims(&status)?;
+    steps::a_worker_dies(&mut stage, place, &client, &question, &victims[0], &whole).await?;
+    steps::another_dies(&mut stage, place, &question, &status, &victims).await?;
+    steps::with_gaps(&mut stage, place, &question, &whole).await?;
+    steps::it_heals(&mut stage, place, &client, &question, &victims, &whole).await?;
     let leader = place.leader()?;
-    acts::the_leader_dies(&mut stage, place, &client, &question, &status, &leader).await?;
+    steps::the_leader_dies(&mut stage, place, &client, &question, &status, &leader).await?;
     let gone = [&[leader], &victims[..]].concat();
-    acts::they_come_back(&mut stage, place, &client, &question, &gone, &whole).await?;
+    steps::they_come_back(&mut stage, place, &client, &question, &gone, &whole).await?;
     place.check_alive()?;
 
     if arguments.keep {

@@ -3,7 +3,7 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
-use super::picture::DEAD;
+use super::diagram::DEAD;
 use crate::cli::table::wrap;
 
 /// Columns of a line, margin included.

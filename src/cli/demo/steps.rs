@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use super::super::error::{CliError, Exit};
 use super::super::table::{TextTable, bytes, grouped};
 use super::Broken;
-use super::asking::{BegunAnswer, FullAnswer, ask, run_as_shell};
-use super::place::{DemoData, Sandbox};
-use super::stage::{Stage, Style};
-use super::{picture, telling};
+use super::printer::{Stage, Style};
+use super::queries::{BegunAnswer, FullAnswer, ask, run_as_shell};
+use super::sandbox::{DemoData, Sandbox};
+use super::{diagram, summary};
 use crate::api::failure::Failure;
 use crate::api::request::Ask;
 use crate::api::request::RangeFilter;
@@ -113,7 +113,7 @@ pub fn six_processes(stage: &mut Stage, place: &Sandbox, status: &NodeStatus) ->
             pid,
         ]);
     }
-    stage.verbatim(Style::Plain, &picture::beside(&picture::overlay(&[]), &table.render()))?;
+    stage.verbatim(Style::Plain, &diagram::beside(&diagram::overlay(&[]), &table.render()))?;
     Ok(())
 }
 
@@ -126,14 +126,14 @@ pub async fn a_range(stage: &mut Stage, client: &Client, question: &DemoQuestion
     )?;
     stage.command(&question.command(&["--columns", &COLUMNS.join(",")]))?;
     let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    stage.verbatim(Style::Plain, &telling::first_rows(&asked, ROWS_SHOWN)?)?;
+    stage.verbatim(Style::Plain, &summary::first_rows(&asked, ROWS_SHOWN)?)?;
     stage.plain("")?;
-    stage.fact("answer", &telling::answer(&asked))?;
-    for (index, line) in telling::routes(&asked).lines().enumerate() {
+    stage.fact("answer", &summary::answer(&asked))?;
+    for (index, line) in summary::routes(&asked).lines().enumerate() {
         stage.fact(if index == 0 { "routes" } else { "" }, line)?;
     }
-    stage.fact("coverage", &telling::coverage(&asked))?;
-    stage.fact("chunks", &telling::chunks(&asked))?;
+    stage.fact("coverage", &summary::coverage(&asked))?;
+    stage.fact("chunks", &summary::chunks(&asked))?;
     Ok(asked.rows_as_text()?)
 }
 
@@ -144,9 +144,9 @@ pub async fn some_sql(stage: &mut Stage, client: &Client) -> Result<(), Broken> 
     )?;
     stage.command(&["sql", SQL])?;
     let asked = asked(client, Ask::Sql(SQL.to_owned())).await?;
-    stage.verbatim(Style::Plain, &telling::first_rows(&asked, asked.footer.rows as usize)?)?;
+    stage.verbatim(Style::Plain, &summary::first_rows(&asked, asked.footer.rows as usize)?)?;
     stage.plain("")?;
-    stage.fact("answer", &telling::answer(&asked))?;
+    stage.fact("answer", &summary::answer(&asked))?;
     Ok(())
 }
 
@@ -163,7 +163,7 @@ pub async fn a_worker_dies(
     stage.command_text(&format!("kill -9 {}", place.kill(victim)?))?;
     stage.plain("")?;
     let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    stage.fact("asked again", &telling::answer(&asked))?;
+    stage.fact("asked again", &summary::answer(&asked))?;
     compare(stage, &asked, whole)
 }
 
@@ -191,7 +191,7 @@ pub async fn another_dies(
         lost.len(),
         in_lines(&lost, 5)
     );
-    stage.verbatim(Style::Plain, &picture::beside(&picture::overlay(victims), &gone))?;
+    stage.verbatim(Style::Plain, &diagram::beside(&diagram::overlay(victims), &gone))?;
     stage.plain("")?;
     let arguments = question.command(&["-o", ROWS_FILE]);
     stage.command(&arguments)?;

@@ -4,7 +4,7 @@ use super::super::error::{CliError, Exit};
 use super::super::footer;
 use super::super::output;
 use super::super::table::{TextTable, bytes, grouped};
-use super::asking::FullAnswer;
+use super::queries::FullAnswer;
 
 /// The first rows as a table, and how many more there are.
 pub fn first_rows(asked: &FullAnswer, shown_max: usize) -> Result<String, CliError> {

@@ -11,7 +11,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 
 use super::super::error::{CliError, Exit};
 use super::super::output::cells;
-use super::place::Sandbox;
+use super::sandbox::Sandbox;
 use crate::api::answer::Footer;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
