@@ -62,6 +62,9 @@ pub struct DemoArgs {
     /// Leave it running at the end, and say how to go on
     #[arg(long)]
     pub keep: bool,
+    /// Wait for Enter before each step
+    #[arg(long)]
+    pub step: bool,
     /// Days of data to generate, a third of them the first team's
     #[arg(long, default_value_t = 24, value_name = "N", value_parser = clap::value_parser!(u32).range(6..=46))]
     pub days: u32,

@@ -1,8 +1,8 @@
-//! The overlay as text. The links are those of `configs/one_host.json`, which the demo runs with.
+//! Draws the demo's cluster, whose links are those of `configs/one_host.json`.
 
 use crate::routing::NodeId;
 
-const OVERLAY: &str = "\
+const CLUSTER: &str = "\
 A ──── B ──── C
 │      │
 │      │
@@ -11,16 +11,16 @@ E ──── D
 F
 ";
 
-/// Stands for a node that is dead.
+/// Marks a killed node.
 pub const DEAD: &str = "✗";
 
-/// The nodes and their links. Dead ones are crossed out.
-pub fn overlay(dead: &[NodeId]) -> String {
-    dead.iter().fold(OVERLAY.to_owned(), |picture, node| picture.replace(node.as_str(), DEAD))
+/// Draws the nodes and their links, with the `dead` nodes crossed out.
+pub fn cluster(dead: &[NodeId]) -> String {
+    dead.iter().fold(CLUSTER.to_owned(), |diagram, node| diagram.replace(node.as_str(), DEAD))
 }
 
-/// Two blocks of text side by side.
-pub fn beside(left: &str, right: &str) -> String {
+/// Joins two blocks of text horizontally.
+pub fn side_by_side(left: &str, right: &str) -> String {
     const GAP: usize = 4;
     let width = left.lines().map(|line| line.chars().count()).max().unwrap_or(0) + GAP;
     let (mut left, mut right) = (left.lines(), right.lines());
@@ -42,16 +42,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_stand_side_by_side() {
-        assert_eq!(beside("a\nbbb\n", "x\ny\nz\n"), "a      x\nbbb    y\n       z\n");
-        assert_eq!(beside("a\nb\n", "x\n"), "a    x\nb\n");
+    fn joins_blocks_of_different_heights() {
+        assert_eq!(side_by_side("a\nbbb\n", "x\ny\nz\n"), "a      x\nbbb    y\n       z\n");
+        assert_eq!(side_by_side("a\nb\n", "x\n"), "a    x\nb\n");
     }
 
     #[test]
-    fn the_picture_is_that_of_the_shipped_configuration() {
+    fn draws_each_node_once_and_marks_dead_nodes() {
         for id in ["A", "B", "C", "D", "E", "F"] {
-            assert_eq!(OVERLAY.matches(id).count(), 1, "{id}");
+            assert_eq!(CLUSTER.matches(id).count(), 1, "{id}");
         }
-        assert!(overlay(&["D".into(), "F".into()]).ends_with("E ──── ✗\n│\n✗\n"));
+        assert!(cluster(&["D".into(), "F".into()]).ends_with("E ──── ✗\n│\n✗\n"));
     }
 }

@@ -1,4 +1,4 @@
-//! How the demo looks: numbered acts, a margin, lines of at most 80 columns, colour only where a terminal takes it.
+//! Prints the demo as numbered steps of at most 80 columns, with colour on a terminal, and implements `--step`.
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -6,143 +6,149 @@ use std::io::{self, IsTerminal, Write};
 use super::diagram::DEAD;
 use crate::cli::table::wrap;
 
-/// Columns of a line, margin included.
+/// Maximum line width, including the margin.
 const WIDTH: usize = 79;
 const MARGIN: &str = "   ";
-/// Columns of a fact's name.
-const NAME_WIDTH: usize = 12;
+const LABEL_WIDTH: usize = 12;
 
-/// What a piece of text is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
     Plain,
-    /// Headings, and what is typed.
-    Strong,
-    /// Explanations and names.
-    Quiet,
-    Bad,
+    /// Headings and commands.
+    Bold,
+    /// Explanations and labels.
+    Dim,
+    Error,
 }
 
 impl Style {
     fn code(self) -> &'static str {
         match self {
             Style::Plain => "",
-            Style::Strong => "\x1b[1m",
-            Style::Quiet => "\x1b[2m",
-            Style::Bad => "\x1b[31m",
+            Style::Bold => "\x1b[1m",
+            Style::Dim => "\x1b[2m",
+            Style::Error => "\x1b[31m",
         }
     }
 }
 
-/// Where the demo is shown.
-pub struct Stage {
-    out: io::Stdout,
+/// Writes the demo's output to stdout.
+pub struct Printer {
     colour: bool,
-    acts: u32,
+    steps: u32,
+    /// Whether to wait for Enter before each step.
+    is_stepping: bool,
+    /// The output of each step since [`Printer::defer`].
+    deferred: Option<Vec<String>>,
 }
 
-impl Stage {
-    pub fn stdout() -> Stage {
-        let out = io::stdout();
-        // https://no-color.org: set and not empty means no colour.
-        let refused = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+impl Printer {
+    pub fn new(is_stepping: bool) -> Printer {
+        // See https://no-color.org.
+        let no_colour = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let colour = out.is_terminal() && !refused && !dumb;
-        Stage { out, colour, acts: 0 }
+        Printer { colour: io::stdout().is_terminal() && !no_colour && !dumb, steps: 0, is_stepping, deferred: None }
     }
 
-    fn line(&mut self, style: Style, text: &str) -> io::Result<()> {
+    /// Starts a step: waits for Enter if requested, then prints the heading and the explanation.
+    pub async fn step(&mut self, title: &str, explanation: &str) -> io::Result<()> {
+        match &mut self.deferred {
+            Some(steps) => steps.push(String::new()),
+            None => self.wait_for_enter().await?,
+        }
+        self.steps += 1;
+        self.blank()?;
+        self.line(Style::Bold, &format!("{}  {title}", self.steps))?;
+        self.block(Style::Dim, &wrap(explanation, WIDTH - MARGIN.len()).join("\n"))?;
+        if self.deferred.is_some() {
+            self.block(Style::Dim, "(Recorded right after the first kill, before the cluster could repair.)")?;
+        }
+        self.blank()
+    }
+
+    /// With `--step`, lets the following steps run without waiting, and buffers their output.
+    pub fn defer(&mut self) {
+        self.deferred = self.is_stepping.then(Vec::new);
+    }
+
+    /// Prints the buffered steps, waiting for Enter before each.
+    pub async fn show_deferred(&mut self) -> io::Result<()> {
+        for step in self.deferred.take().unwrap_or_default() {
+            self.wait_for_enter().await?;
+            io::stdout().write_all(step.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a line on stdin. Once stdin is closed, the demo continues without waiting.
+    async fn wait_for_enter(&mut self) -> io::Result<()> {
+        if self.is_stepping {
+            self.blank()?;
+            self.block(Style::Dim, "Press Enter to continue, or Ctrl-C to quit.")?;
+            // The runtime waits for `spawn_blocking` tasks at shutdown, so Ctrl-C would hang until Enter.
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            std::thread::Builder::new().spawn(move || sender.send(io::stdin().read_line(&mut String::new())))?;
+            self.is_stepping = matches!(receiver.await, Ok(Ok(1..)));
+        }
+        Ok(())
+    }
+
+    /// Prints one line without a margin.
+    pub fn line(&mut self, style: Style, text: &str) -> io::Result<()> {
         let text = text.trim_end();
         let line = match style {
             _ if !self.colour || text.is_empty() => text.to_owned(),
-            Style::Plain => text.replace(DEAD, &format!("{}{DEAD}\x1b[0m", Style::Bad.code())),
+            Style::Plain => text.replace(DEAD, &format!("{}{DEAD}\x1b[0m", Style::Error.code())),
             _ => format!("{}{text}\x1b[0m", style.code()),
-        };
-        let mut out = self.out.lock();
-        writeln!(out, "{line}")?;
-        // Each line when it is true, not when a buffer is full.
-        out.flush()
+        } + "\n";
+        match self.deferred.as_mut().and_then(|steps| steps.last_mut()) {
+            Some(step) => step.push_str(&line),
+            None => io::stdout().write_all(line.as_bytes())?,
+        }
+        io::stdout().flush()
     }
 
-    /// The first line.
-    pub fn title(&mut self, name: &str, what: &str) -> io::Result<()> {
-        self.line(Style::Strong, &format!("{name}: {what}"))
-    }
-
-    /// Opens an act: its number, its name, and why it is worth seeing.
-    pub fn act(&mut self, name: &str, why: &str) -> io::Result<()> {
-        self.acts += 1;
-        self.line(Style::Plain, "")?;
-        let number = self.acts;
-        self.line(Style::Strong, &format!("{number}  {name}"))?;
-        self.paragraph(Style::Quiet, why)?;
+    pub fn blank(&mut self) -> io::Result<()> {
         self.line(Style::Plain, "")
     }
 
-    /// A text, broken into lines.
-    pub fn paragraph(&mut self, style: Style, text: &str) -> io::Result<()> {
-        for line in wrap(text, WIDTH - MARGIN.len()) {
-            self.line(style, &format!("{MARGIN}{line}"))?;
-        }
-        Ok(())
-    }
-
-    /// A line as it is, without a margin.
-    pub fn plain(&mut self, text: &str) -> io::Result<()> {
-        self.line(Style::Plain, text)
-    }
-
-    /// Lines as they are.
-    pub fn verbatim(&mut self, style: Style, text: &str) -> io::Result<()> {
+    /// Prints lines behind the margin without wrapping them.
+    pub fn block(&mut self, style: Style, text: &str) -> io::Result<()> {
         text.lines().try_for_each(|line| self.line(style, &format!("{MARGIN}{line}")))
     }
 
-    /// A word about the line that follows.
+    /// Prints a shell comment.
     pub fn note(&mut self, text: &str) -> io::Result<()> {
-        if text.is_empty() { Ok(()) } else { self.line(Style::Quiet, &format!("{MARGIN}# {text}")) }
+        wrap(text, WIDTH - MARGIN.len() - 2).iter().try_for_each(|line| self.block(Style::Dim, &format!("# {line}")))
     }
 
-    /// A name and what there is to say, which hangs below itself where it is long.
-    pub fn fact(&mut self, name: &str, text: &str) -> io::Result<()> {
-        let hanging = " ".repeat(NAME_WIDTH);
-        for (index, line) in wrap(text, WIDTH - MARGIN.len() - NAME_WIDTH).iter().enumerate() {
-            let name = if index == 0 { format!("{name:NAME_WIDTH$}") } else { hanging.clone() };
-            let name = if self.colour { format!("{}{name}\x1b[0m", Style::Quiet.code()) } else { name };
-            self.line(Style::Plain, &format!("{MARGIN}{name}{line}"))?;
+    /// Prints a label and a value, which is wrapped with a hanging indent.
+    pub fn field(&mut self, label: &str, value: &str) -> io::Result<()> {
+        for (index, line) in value.lines().flat_map(|line| wrap(line, WIDTH - MARGIN.len() - LABEL_WIDTH)).enumerate() {
+            let label = format!("{:LABEL_WIDTH$}", if index == 0 { label } else { "" });
+            let label = if self.colour { format!("{}{label}\x1b[0m", Style::Dim.code()) } else { label };
+            self.block(Style::Plain, &format!("{label}{line}"))?;
         }
         Ok(())
     }
 
-    /// What is typed, as an `overlay` command.
-    pub fn command(&mut self, arguments: &[&str]) -> io::Result<()> {
-        let quoted =
-            arguments.iter().map(|word| if word.contains(' ') { format!("\"{word}\"") } else { (*word).to_owned() });
-        self.command_text(&format!("overlay {}", quoted.collect::<Vec<_>>().join(" ")))
+    /// Prints an `overlay` command, quoting arguments that contain spaces.
+    pub fn overlay_command(&mut self, arguments: &[String]) -> io::Result<()> {
+        let quoted = arguments.iter().map(|word| if word.contains(' ') { format!("\"{word}\"") } else { word.clone() });
+        self.command(&format!("overlay {}", quoted.collect::<Vec<_>>().join(" ")))
     }
 
-    /// What is typed.
-    pub fn command_text(&mut self, text: &str) -> io::Result<()> {
-        let lines = wrap(text, WIDTH - MARGIN.len() - 6);
-        for (index, line) in lines.iter().enumerate() {
-            let prompt = if index == 0 { "$ " } else { "    " };
-            let goes_on = if index + 1 == lines.len() { "" } else { " \\" };
-            self.line(Style::Strong, &format!("{MARGIN}{prompt}{line}{goes_on}"))?;
-        }
-        Ok(())
+    /// Prints a shell command, continued with backslashes if it is long.
+    pub fn command(&mut self, text: &str) -> io::Result<()> {
+        self.block(Style::Bold, &format!("$ {}", wrap(text, WIDTH - MARGIN.len() - 6).join(" \\\n    ")))
     }
 
-    /// What a command said on stderr.
-    pub fn shell_says(&mut self, text: &str) -> io::Result<()> {
-        for said in text.lines() {
-            let style = if ["error", "missing", "PARTIAL"].iter().any(|word| said.starts_with(word)) {
-                Style::Bad
-            } else {
-                Style::Plain
-            };
-            for (index, line) in wrap(said, WIDTH - MARGIN.len() - 2).iter().enumerate() {
-                let hanging = if index == 0 { "" } else { "  " };
-                self.line(style, &format!("{MARGIN}{hanging}{line}"))?;
-            }
+    /// Prints the stderr of a command and highlights its errors.
+    pub fn command_output(&mut self, text: &str) -> io::Result<()> {
+        for line in text.lines() {
+            let is_error = ["error", "missing", "PARTIAL"].iter().any(|word| line.starts_with(word));
+            let style = if is_error { Style::Error } else { Style::Plain };
+            self.block(style, &wrap(line, WIDTH - MARGIN.len() - 2).join("\n  "))?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Two ways to ask: through the client, chunk by chunk; and as a shell does, which sees an exit code.
+//! Runs the demo's queries, either through the client library or as a child process with an exit code.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -9,122 +9,121 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 
-use super::super::error::{CliError, Exit};
-use super::super::output::cells;
 use super::sandbox::Sandbox;
 use crate::api::answer::Footer;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::cells;
 use crate::client::{Answer, Client};
 
-/// A command that takes longer hangs.
+/// A command that runs longer is assumed to hang.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A whole answer.
-pub struct FullAnswer {
+/// A complete query result.
+pub struct QueryResult {
     pub schema: SchemaRef,
-    /// One for each chunk, as they were cut at the Leader.
+    /// One batch per chunk.
     pub batches: Vec<RecordBatch>,
     pub footer: Footer,
-    /// How many Leaders died over it.
-    pub leaders_lost: u32,
+    /// The number of times the query resumed on another Leader.
+    pub failovers: u32,
 }
 
-impl FullAnswer {
-    /// Every row as one text, sorted: equal for equal answers in whatever order they came.
-    pub fn rows_as_text(&self) -> Result<Vec<String>, CliError> {
-        let shown = |error| CliError::caused(Exit::FAILED, "the rows cannot be shown", &error);
+impl QueryResult {
+    /// Returns the rows as sorted strings, so that results can be compared regardless of row order.
+    pub fn sorted_rows(&self) -> Result<Vec<String>, CliError> {
+        let failed = |error| CliError::caused(Exit::FAILED, "cannot format the rows", &error);
         let mut rows = Vec::new();
         for batch in &self.batches {
-            rows.extend(cells(batch).map_err(shown)?.into_iter().map(|row| row.join("\t")));
+            rows.extend(cells(batch).map_err(failed)?.into_iter().map(|row| row.join("\t")));
         }
         rows.sort_unstable();
         Ok(rows)
     }
 }
 
-/// An answer of which the first rows are there.
-pub struct BegunAnswer {
-    answer: Answer,
+/// A query whose first chunk has arrived.
+pub struct RunningQuery {
+    stream: Answer,
     batches: Vec<RecordBatch>,
 }
 
-impl BegunAnswer {
-    /// Asks the Leader, as `overlay query` and `overlay sql` do.
-    pub async fn to(client: &Client, ask: Ask) -> Result<BegunAnswer, Failure> {
-        let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::of(ask) };
-        let mut answer = client.open(spec).await?;
-        let first = answer.next().await.transpose()?;
-        Ok(BegunAnswer { answer, batches: first.into_iter().collect() })
+impl RunningQuery {
+    /// Submits a query and waits for its first chunk.
+    pub async fn start(client: &Client, query: Ask) -> Result<RunningQuery, CliError> {
+        let failed = |failure: Failure| CliError::from_failure(&failure, client.address());
+        let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::of(query) };
+        let mut stream = client.open(spec).await.map_err(failed)?;
+        let first = stream.next().await.transpose().map_err(failed)?;
+        Ok(RunningQuery { stream, batches: first.into_iter().collect() })
     }
 
+    /// Returns the number of rows received so far.
     pub fn rows(&self) -> u64 {
         self.batches.iter().map(|batch| batch.num_rows() as u64).sum()
     }
 
-    /// Reads the others, and keeps the chunks apart.
-    pub async fn finish(self) -> Result<FullAnswer, Failure> {
-        let BegunAnswer { mut answer, mut batches } = self;
-        while let Some(batch) = answer.next().await {
-            batches.push(batch?);
+    /// Reads the remaining chunks.
+    pub async fn finish(self, client: &Client) -> Result<QueryResult, CliError> {
+        let failed = |failure: Failure| CliError::from_failure(&failure, client.address());
+        let RunningQuery { mut stream, mut batches } = self;
+        while let Some(batch) = stream.next().await {
+            batches.push(batch.map_err(failed)?);
         }
-        let schema = answer.schema().cloned().unwrap_or_else(|| Arc::new(Schema::empty()));
-        let (footer, leaders_lost) = (answer.footer().cloned(), answer.times_resumed());
-        answer.cancel().await;
-        let footer = footer.ok_or_else(|| Failure::new(Reason::NoFooter, "the answer ended without its footer"))?;
-        Ok(FullAnswer { schema, batches, footer, leaders_lost })
+        let schema = stream.schema().cloned().unwrap_or_else(|| Arc::new(Schema::empty()));
+        let (footer, failovers) = (stream.footer().cloned(), stream.times_resumed());
+        stream.cancel().await;
+        let footer = footer.ok_or_else(|| failed(Failure::new(Reason::NoFooter, "the result has no footer")))?;
+        Ok(QueryResult { schema, batches, footer, failovers })
     }
 }
 
-/// Asks, and reads the whole answer.
-pub async fn ask(client: &Client, ask: Ask) -> Result<FullAnswer, Failure> {
-    BegunAnswer::to(client, ask).await?.finish().await
-}
-
-/// How a command ended.
+/// The outcome of a child process.
 pub struct CommandResult {
     pub code: i32,
     pub stderr: String,
-    /// Rows in the file that it should write; `None` if there is no file.
+    /// The number of rows in the output file, or `None` if the file does not exist.
     pub rows: Option<u64>,
 }
 
-/// Ends the command if the demo is given up meanwhile.
+/// Kills the child process if the demo is interrupted.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // An error here means that it ended.
+        // An error means that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Runs this program in the demo's folder, with arguments that make it write a CSV file.
-pub async fn run_as_shell(place: &Sandbox, arguments: &[&str], file: &str) -> Result<CommandResult, CliError> {
-    let failed = |error: std::io::Error| CliError::caused(Exit::FAILED, "a command cannot be run", &error);
-    let stderr = place.folder().join("stderr");
+/// Runs this program in the demo's directory. The arguments must make it write CSV to `file`.
+pub async fn run_command(sandbox: &Sandbox, arguments: &[String], file: &str) -> Result<CommandResult, CliError> {
+    let failed = |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot run the query command", &error);
+    let stderr = sandbox.directory().join("stderr");
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    command.args(arguments).arg("--config").arg(place.config()).current_dir(place.folder());
+    command.args(arguments).arg("--config").arg(sandbox.config()).current_dir(sandbox.directory());
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&stderr).map_err(failed)?);
     let mut running = ChildGuard(command.spawn().map_err(failed)?);
     let start = Instant::now();
     let code = loop {
         match running.0.try_wait().map_err(failed)? {
-            // A signal leaves no code; a shell counts on from 128.
+            // A process killed by a signal has no exit code. Shells report 128 or more.
             Some(status) => break status.code().unwrap_or(128),
             None if start.elapsed() > COMMAND_MAX => {
-                let what = format!("`overlay {}` did not end in {} s", arguments.join(" "), COMMAND_MAX.as_secs());
-                return Err(CliError::new(Exit::FAILED, what));
+                let message =
+                    format!("`overlay {}` did not finish within {} s", arguments.join(" "), COMMAND_MAX.as_secs());
+                return Err(CliError::new(Exit::FAILED, message));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    let rows = match fs::read_to_string(place.folder().join(file)) {
-        // No field of the data set has a line break; the first line is the header.
+    let rows = match fs::read_to_string(sandbox.directory().join(file)) {
+        // Generated fields contain no line breaks, so each line after the header is a row.
         Ok(table) => Some(table.lines().count().saturating_sub(1) as u64),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(failed(error)),

@@ -1,6 +1,6 @@
-//! The demo's temporary folder: data set, cache, configuration, state and logs; and the processes that run from it.
+//! Manages the demo's node processes and the temporary directory with their data, configuration, state and logs.
 //!
-//! Invariant: dropping a [`Sandbox`] ends its processes and removes its folder, unless it was kept.
+//! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
 
 use std::env;
 use std::fs;
@@ -15,56 +15,56 @@ use overlay_ingest::{Dataset, Date, DateRange, Layout};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::super::arguments::{Common, OverrideArgs};
-use super::super::error::{CliError, Exit};
-use super::super::spawn::{self, Lifetime, NodeProcess};
-use super::super::status::not_ready;
-use super::super::target::Target;
 use crate::api::status::{NodeStatus, PartitionStatus};
+use crate::cli::arguments::{Common, OverrideArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::spawn::{self, Lifetime, NodeProcess};
+use crate::cli::status::not_ready;
+use crate::cli::target::Target;
 use crate::client::Client;
 use crate::node::os;
 use crate::routing::{self, NodeId};
 
-/// The overlay of the demo, but for its ports and folders.
+/// The demo's configuration, except for its ports and paths.
 const SHIPPED: &str = include_str!("../../../configs/one_host.json");
-const DATA_SET: &str = "demo";
-const CONFIG: &str = "overlay.json";
-/// The first day of the shipped configuration's second team; of three days, two are its.
+const DATASET: &str = "demo";
+pub const CONFIG: &str = "overlay.json";
+/// The first date of the second team in the shipped configuration.
 const SECOND_TEAM: (u16, u8, u8) = (2020, 8, 21);
 const FIRST_TEAM_DAYS_MAX: u32 = 11;
 const SITES: u32 = 60;
-/// How long the overlay may take to be complete. It takes about a second.
-const COMPLETE_MAX: Duration = Duration::from_secs(60);
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for the cluster to start or repair itself. Starting takes about a second.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the demo lives in; empty at first.
+/// The demo's directory and node processes.
 pub struct Sandbox {
     /// Whether the nodes may outlive the demo.
     lifetime: Lifetime,
     processes: DemoProcesses,
     /// The configuration, once it is written.
     cluster: Option<(Common, Target)>,
-    folder: Option<TempDir>,
-    /// Where the program was started.
-    home: Option<PathBuf>,
+    directory: Option<TempDir>,
+    /// The working directory at startup.
+    original_directory: Option<PathBuf>,
 }
 
-/// Those that run, or died by themselves. Dropped, they are killed.
+/// The nodes that the demo has started and not killed. Dropping this kills them.
 #[derive(Default)]
 struct DemoProcesses(Vec<NodeProcess>);
 
 impl Drop for DemoProcesses {
     fn drop(&mut self) {
         for process in &mut self.0 {
-            // An error here means that it ended.
+            // An error means that the process has already exited.
             let _ = process.child.kill();
             let _ = process.child.wait();
         }
     }
 }
 
-/// What was generated and ingested.
+/// Statistics of the generated and ingested dataset.
 pub struct DemoData {
     pub generated: Generated,
     pub dates: Vec<Date>,
@@ -73,28 +73,34 @@ pub struct DemoData {
 }
 
 impl Sandbox {
-    /// Nothing yet; what will be started in it lives so long.
+    /// Returns an empty sandbox whose nodes will have the given lifetime.
     pub fn new(lifetime: Lifetime) -> Sandbox {
-        Sandbox { lifetime, processes: DemoProcesses::default(), cluster: None, folder: None, home: None }
+        Sandbox {
+            lifetime,
+            processes: DemoProcesses::default(),
+            cluster: None,
+            directory: None,
+            original_directory: None,
+        }
     }
 
-    /// Makes the folder, the data set, the cache and the configuration.
-    pub async fn make(&mut self, days: u32, seed: u64) -> Result<DemoData, CliError> {
-        let failed = |what: &'static str| move |error: io::Error| CliError::caused(Exit::FAILED, what, &error);
-        let folder = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
-        let folder = folder.map_err(failed("no temporary folder can be made"))?;
-        let path = fs::canonicalize(folder.path()).map_err(failed("the temporary folder cannot be found"))?;
-        self.folder = Some(folder);
-        // What processes write beside themselves, such as logs, goes where they are started.
-        self.home = env::current_dir().ok();
-        env::set_current_dir(&path).map_err(failed("the temporary folder cannot be entered"))?;
+    /// Creates the directory, the configuration, the dataset and its Parquet cache.
+    pub async fn create(&mut self, days: u32, seed: u64) -> Result<DemoData, CliError> {
+        let failed = |message: &'static str| move |error: io::Error| CliError::caused(Exit::FAILED, message, &error);
+        let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
+        let directory = directory.map_err(failed("cannot create a temporary directory"))?;
+        let path = fs::canonicalize(directory.path()).map_err(failed("cannot resolve the temporary directory"))?;
+        self.directory = Some(directory);
+        // Nodes inherit the working directory and write their logs there.
+        self.original_directory = env::current_dir().ok();
+        env::set_current_dir(&path).map_err(failed("cannot enter the temporary directory"))?;
         let config = path.join(CONFIG);
-        fs::write(&config, config_text(&path)).map_err(failed("the configuration cannot be written"))?;
+        fs::write(&config, config_text(&path)).map_err(failed("cannot write the configuration"))?;
         let common = Common { config, leader: Vec::new() };
         let target = Target::read(&common, &OverrideArgs::default())?;
         self.cluster = Some((common, target));
-        let made = tokio::task::spawn_blocking(move || make_data(&path, days, seed)).await;
-        made.map_err(|error| CliError::caused(Exit::FAILED, "generating was interrupted", &error))?
+        let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
+        data.map_err(|error| CliError::caused(Exit::FAILED, "data generation was interrupted", &error))?
             .map_err(|error| CliError::of(Exit::FAILED, &error))
     }
 
@@ -102,68 +108,68 @@ impl Sandbox {
         self.cluster.as_ref().ok_or_else(|| CliError::new(Exit::FAILED, "there is no configuration yet"))
     }
 
-    /// The folder; empty before [`Sandbox::make`].
-    pub fn folder(&self) -> &Path {
+    /// Returns the directory, or an empty path before [`Sandbox::create`].
+    pub fn directory(&self) -> &Path {
         self.cluster.as_ref().and_then(|(common, _)| common.config.parent()).unwrap_or(Path::new(""))
     }
 
-    /// The configuration file.
+    /// Returns the path of the configuration file.
     pub fn config(&self) -> PathBuf {
-        self.folder().join(CONFIG)
+        self.directory().join(CONFIG)
     }
 
-    /// Who leads at first.
+    /// Returns the configured Leader.
     pub fn leader(&self) -> Result<NodeId, CliError> {
         Ok(self.cluster()?.1.config.leader().id.clone())
     }
 
-    /// A client of whoever leads. To be made within the runtime on which its connections live.
+    /// Returns a client that follows the current Leader. Call this inside the runtime that will use it.
     pub fn client(&self) -> Result<Client, CliError> {
         self.cluster()?.1.client()
     }
 
-    /// Where the Leader listens.
+    /// Returns the address of the configured Leader.
     pub fn leader_address(&self) -> Result<String, CliError> {
         let (_, target) = self.cluster()?;
         target.address(&target.config.leader().id)
     }
 
-    /// The process id of a node that was started.
+    /// Returns the process id of a running node.
     pub fn pid(&self, id: &NodeId) -> Option<u32> {
         self.processes.0.iter().find(|process| process.id == *id).map(|process| process.child.id())
     }
 
-    /// Starts every process of the configuration and waits until the Leader says that the overlay is complete.
+    /// Starts every configured node and waits until all replicas are loaded.
     pub async fn start(&mut self) -> Result<NodeStatus, CliError> {
         let ids: Vec<NodeId> = self.cluster()?.1.config.processes.keys().cloned().collect();
         for id in &ids {
             self.spawn(id)?;
         }
-        self.until_complete().await
+        self.wait_for_replicas().await
     }
 
-    /// Starts processes that were killed, and waits until the overlay is complete with the new ones.
-    pub async fn start_again(&mut self, ids: &[NodeId]) -> Result<(), CliError> {
+    /// Restarts killed nodes and waits until the Leader reports them as ready.
+    pub async fn restart(&mut self, ids: &[NodeId]) -> Result<(), CliError> {
         for id in ids {
             self.spawn(id)?;
         }
-        // The Leader may still believe in the old processes.
+        // The Leader may still list the killed processes, so compare incarnation numbers.
         let mut incarnations = Vec::new();
         for id in ids {
             let pid = self.pid(id);
             let address = |place: &Sandbox| place.cluster().and_then(|(_, target)| target.address(id));
             let is_new = |status: &NodeStatus| Some(status.pid) == pid && status.state == "ready";
             let missing = |status: &NodeStatus| (!is_new(status)).then(|| format!("{id} is not ready"));
-            incarnations.push((id, self.until(id.as_str(), address, missing).await?.incarnation));
+            incarnations.push((id, self.wait_for_status(id.as_str(), address, missing).await?.incarnation));
         }
         let missing = |status: &NodeStatus| {
             let is_old = |(id, incarnation): &&(&NodeId, u64)| {
                 !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
             };
-            let unheard = incarnations.iter().find(is_old).map(|(id, _)| format!("the Leader has not heard {id}"));
-            unheard.or_else(|| not_ready(status))
+            let absent = incarnations.iter().find(is_old).map(|(id, _)| format!("node {id} has not rejoined"));
+            absent.or_else(|| not_ready(status))
         };
-        self.until("the Leader", Sandbox::leader_address, missing).await.map(drop)
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
     }
 
     fn spawn(&mut self, id: &NodeId) -> Result<(), CliError> {
@@ -173,145 +179,145 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Waits until every partition is held by somebody else than these.
-    pub async fn until_held_without(&mut self, gone: &[NodeId]) -> Result<(), CliError> {
+    /// Waits until every partition has a replica outside the `killed` nodes.
+    pub async fn wait_for_repair(&mut self, killed: &[NodeId]) -> Result<(), CliError> {
         let missing = |status: &NodeStatus| {
-            let is_hole = |partition: &&PartitionStatus| partition.holders.iter().all(|holder| gone.contains(holder));
-            let hole = status.partitions.iter().find(is_hole);
-            hole.map(|partition| format!("nobody else holds {}", partition.date))
+            let is_lost = |partition: &&PartitionStatus| partition.holders.iter().all(|holder| killed.contains(holder));
+            let lost = status.partitions.iter().find(is_lost);
+            lost.map(|partition| format!("partition {} has no live replica", partition.date))
         };
-        self.until("the Leader", Sandbox::leader_address, missing).await.map(drop)
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
     }
 
-    async fn until_complete(&mut self) -> Result<NodeStatus, CliError> {
+    async fn wait_for_replicas(&mut self) -> Result<NodeStatus, CliError> {
         let missing = |status: &NodeStatus| {
             let is_held =
                 |partition: &&PartitionStatus| partition.placed.iter().all(|node| partition.holders.contains(node));
             let lacking = status.partitions.iter().find(|partition| !is_held(partition));
-            not_ready(status).or_else(|| lacking.map(|partition| format!("a copy of {} is missing", partition.date)))
+            not_ready(status).or_else(|| lacking.map(|partition| format!("a replica of {} is missing", partition.date)))
         };
-        self.until("the Leader", Sandbox::leader_address, missing).await
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await
     }
 
-    /// Looks at a node until nothing is missing, in its own words.
-    async fn until(
+    /// Polls a node's status until `missing`, which describes an unmet condition, returns `None`.
+    async fn wait_for_status(
         &mut self,
-        who: &str,
+        node: &str,
         address: impl Fn(&Sandbox) -> Result<String, CliError>,
         missing: impl Fn(&NodeStatus) -> Option<String>,
     ) -> Result<NodeStatus, CliError> {
         let start = Instant::now();
         loop {
             self.check_alive()?;
-            let mut why = format!("{who} has no address yet");
+            let mut reason = format!("{node} has no address yet");
             if let Ok(address) = address(self) {
-                match Client::new(&address).status(LOOK_TIMEOUT).await {
+                match Client::new(&address).status(STATUS_TIMEOUT).await {
                     Ok(status) => match missing(&status) {
                         None => return Ok(status),
-                        Some(missing) => why = missing,
+                        Some(missing) => reason = missing,
                     },
-                    Err(failure) => why = failure.message,
+                    Err(failure) => reason = failure.message,
                 }
             }
-            if start.elapsed() > COMPLETE_MAX {
-                let what = format!("the overlay is not complete after {} s: {why}", COMPLETE_MAX.as_secs());
-                return Err(CliError::new(Exit::FAILED, what));
+            if start.elapsed() > WAIT_MAX {
+                let message = format!("the cluster is not ready after {} s: {reason}", WAIT_MAX.as_secs());
+                return Err(CliError::new(Exit::FAILED, message));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Kills a process as a power cut would, and gives the id it had.
+    /// Kills a node without a graceful shutdown and returns its process id.
     pub fn kill(&mut self, id: &NodeId) -> Result<u32, CliError> {
         let index = self.processes.0.iter().position(|process| process.id == *id);
-        let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("{id} does not run")))?;
+        let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("node {id} is not running")))?;
         let mut process = self.processes.0.remove(index);
         let killed = process.child.kill().and_then(|()| process.child.wait());
-        killed.map_err(|error| CliError::caused(Exit::FAILED, format!("{id} cannot be killed"), &error))?;
+        killed.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
         Ok(process.child.id())
     }
 
-    /// Has a process stand still, or go on. Where the system cannot, it just goes on.
-    pub fn pause(&self, id: &NodeId, stands_still: bool) -> Result<(), CliError> {
-        let Some(pid) = self.pid(id) else { return Err(CliError::new(Exit::FAILED, format!("{id} does not run"))) };
-        match os::pause(pid, stands_still) {
+    /// Pauses or resumes a node. Does nothing on platforms that cannot pause a process.
+    pub fn set_paused(&self, id: &NodeId, is_paused: bool) -> Result<(), CliError> {
+        let Some(pid) = self.pid(id) else {
+            return Err(CliError::new(Exit::FAILED, format!("node {id} is not running")));
+        };
+        match os::pause(pid, is_paused) {
             Err(error) if error.kind() != ErrorKind::Unsupported => {
-                Err(CliError::caused(Exit::FAILED, format!("{id} cannot be paused"), &error))
+                Err(CliError::caused(Exit::FAILED, format!("cannot pause node {id}"), &error))
             }
             _ => Ok(()),
         }
     }
 
-    /// The first process that ended by itself, with what it said last.
-    pub fn dead(&mut self) -> Option<CliError> {
-        let ended =
-            |process: &mut NodeProcess| process.child.try_wait().ok().flatten().map(|code| (process.id.clone(), code));
-        let (id, code) = self.processes.0.iter_mut().find_map(ended)?;
-        let words = spawn::last_words(&id);
-        Some(CliError::new(Exit::FAILED, format!("{id} ended by itself ({code})\n  {words}").trim_end()))
-    }
-
-    /// Whether all processes run that should.
+    /// Fails with the last log lines of the first node that exited unexpectedly.
     pub fn check_alive(&mut self) -> Result<(), CliError> {
-        self.dead().map_or(Ok(()), Err)
+        let exited =
+            |process: &mut NodeProcess| process.child.try_wait().ok().flatten().map(|code| (process.id.clone(), code));
+        let Some((id, code)) = self.processes.0.iter_mut().find_map(exited) else { return Ok(()) };
+        let log = spawn::last_words(&id);
+        Err(CliError::new(Exit::FAILED, format!("node {id} exited unexpectedly ({code})\n  {log}").trim_end()))
     }
 
-    /// Ends all processes in order, and says how that went.
-    pub async fn end(&mut self) -> Result<String, CliError> {
+    /// Stops all nodes gracefully and returns their names.
+    pub async fn stop(&mut self) -> Result<String, CliError> {
         let (_, target) = self.cluster()?;
         let ids: Vec<NodeId> = self.processes.0.iter().map(|process| process.id.clone()).collect();
-        let ended = spawn::end(target, &ids).await;
-        let odd: Vec<String> =
-            ended.iter().filter(|(_, how)| *how != "ended").map(|(id, how)| format!("{id} {how}")).collect();
-        // What was asked to end has; what was not heard is killed here.
+        let outcomes = spawn::end(target, &ids).await;
+        let failures: Vec<String> = outcomes
+            .iter()
+            .filter(|(_, outcome)| *outcome != "ended")
+            .map(|(id, outcome)| format!("{id} {outcome}"))
+            .collect();
+        // Kill any node that did not respond to the shutdown request.
         drop(std::mem::take(&mut self.processes));
-        match odd.as_slice() {
+        match failures.as_slice() {
             [] => {
                 let mut ids = ids;
                 ids.sort();
                 Ok(routing::names(&ids, " "))
             }
-            odd => Err(CliError::new(Exit::FAILED, odd.join("; "))),
+            failures => Err(CliError::new(Exit::FAILED, failures.join("; "))),
         }
     }
 
-    /// Removes the folder; its processes have ended.
+    /// Removes the directory. The nodes must have exited.
     pub fn remove(&mut self) -> io::Result<()> {
-        self.go_home();
-        self.folder.take().map_or(Ok(()), TempDir::close)
+        self.leave_directory();
+        self.directory.take().map_or(Ok(()), TempDir::close)
     }
 
-    /// Leaves everything as it is, for the user to end.
+    /// Leaves the nodes running and the directory in place.
     pub fn keep(mut self) {
         std::mem::take(&mut self.processes.0);
-        if let Some(folder) = self.folder.take() {
-            let _path = folder.keep();
+        if let Some(directory) = self.directory.take() {
+            let _path = directory.keep();
         }
     }
 
-    /// Some systems do not remove a folder that a process is in.
-    fn go_home(&mut self) {
-        if let Some(home) = self.home.take() {
-            // Gone, or not to be entered any more: then the folder's parent, which exists.
-            let _ = env::set_current_dir(home).or_else(|_| env::set_current_dir(env::temp_dir()));
+    /// Restores the working directory, because some platforms cannot remove a directory that is in use.
+    fn leave_directory(&mut self) {
+        if let Some(original_directory) = self.original_directory.take() {
+            // The original directory may have been removed or become inaccessible.
+            let _ = env::set_current_dir(original_directory).or_else(|_| env::set_current_dir(env::temp_dir()));
         }
     }
 }
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        // First nobody writes, then nobody is in the folder, then it goes, with the field that holds it.
+        // Stop the writers and leave the directory before dropping its field removes it.
         drop(std::mem::take(&mut self.processes));
-        self.go_home();
+        self.leave_directory();
     }
 }
 
-fn make_data(folder: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_ingest::Error> {
-    let root = folder.join(DATA_SET);
+fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_ingest::Error> {
+    let root = directory.join(DATASET);
     let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
     let generated = generate(&root, &options)?;
     let dataset = Dataset::open(&root)?;
-    let cache = folder.join("cache");
+    let cache = directory.join("cache");
     let options = RunOptions { cache, range: DateRange::ALL, layout: Layout::default(), force: false };
     let manifest = run(&dataset, &options, &Silent)?.manifest;
     Ok(DemoData {
@@ -322,23 +328,23 @@ fn make_data(folder: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_in
     })
 }
 
-/// So that a third of the days, eleven at most, are the first team's.
+/// Returns the start date that gives the first team a third of the days, up to its maximum.
 fn first_day(days: u32) -> Date {
     const DAY_SECONDS: i64 = 86_400;
     let (year, month, day) = SECOND_TEAM;
-    let second = Date::new(year, month, day).expect("a day of the calendar");
+    let second = Date::new(year, month, day).expect("SECOND_TEAM is a valid date");
     let before = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
-    Date::of_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("a few days before a day of 2020")
+    Date::of_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("the date is in 2020")
 }
 
-fn config_text(folder: &Path) -> String {
-    let mut config: Value = serde_json::from_str(SHIPPED).expect("a file of this project, which a test reads");
-    let path = |name: &str| json!(folder.join(name).display().to_string());
-    config["dataset"]["name"] = json!(DATA_SET);
-    config["dataset"]["root"] = path(DATA_SET);
+fn config_text(directory: &Path) -> String {
+    let mut config: Value = serde_json::from_str(SHIPPED).expect("the shipped configuration is valid JSON");
+    let path = |name: &str| json!(directory.join(name).display().to_string());
+    config["dataset"]["name"] = json!(DATASET);
+    config["dataset"]["root"] = path(DATASET);
     config["dataset"]["cache"] = path("cache");
     config["state_dir"] = path("state");
-    // Long enough to show what is missing before it is whole again.
+    // Long enough to show the missing partitions before repair restores them.
     config["repair_after_s"] = json!(2);
     config["lessons"] = json!(true);
     for process in config["processes"].as_object_mut().into_iter().flat_map(|processes| processes.values_mut()) {
@@ -353,15 +359,15 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn the_configuration_is_the_shipped_one_in_a_folder_of_its_own() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(CONFIG);
-        fs::write(&path, config_text(folder.path())).unwrap();
+    fn configuration_uses_own_directory_and_covers_all_dates() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(CONFIG);
+        fs::write(&path, config_text(directory.path())).unwrap();
         let config = Config::load(&path).unwrap();
         let teams: Vec<DateRange> = config.teams.values().filter_map(|team| team.range).collect();
         assert!(config.processes.values().all(|process| process.port == 0));
-        assert!(config.state_dir.starts_with(folder.path()) && config.dataset().root.starts_with(folder.path()));
-        // Whatever the number of days, both teams have some, and none is outside.
+        assert!(config.state_dir.starts_with(directory.path()) && config.dataset().root.starts_with(directory.path()));
+        // For any number of days, both teams have data and every date belongs to a team.
         for days in [6, 7, 24, 46] {
             let first = first_day(days);
             let mut dates = vec![first];

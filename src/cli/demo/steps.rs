@@ -1,360 +1,315 @@
-//! The acts of the play, one function each: says what it shows and why, does it, and shows what came of it.
+//! The steps of the demo. Each explains its purpose, acts on the cluster and prints the outcome.
 
 use std::time::{Duration, Instant};
 
-use super::super::error::{CliError, Exit};
-use super::super::table::{TextTable, bytes, grouped};
-use super::Broken;
-use super::printer::{Stage, Style};
-use super::queries::{BegunAnswer, FullAnswer, ask, run_as_shell};
+use overlay_ingest::DateRange;
+use overlay_ingest::plural::plural;
+
+use super::printer::{Printer, Style};
+use super::queries::{QueryResult, RunningQuery, run_command};
 use super::sandbox::{DemoData, Sandbox};
-use super::{diagram, summary};
-use crate::api::failure::Failure;
-use crate::api::request::Ask;
-use crate::api::request::RangeFilter;
+use super::{DemoError, diagram, summary};
+use crate::api::request::{Ask, RangeFilter};
 use crate::api::status::{MemberStatus, NodeStatus};
+use crate::cli::arguments::DemoArgs;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::table::{TextTable, bytes, grouped, wrap};
 use crate::client::Client;
 use crate::routing::{NodeId, Role};
 
-/// What is asked throughout: air that is good to moderate, the classic question of the data set.
+/// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";
 const MIN: f64 = 5.0;
 const MAX: f64 = 35.0;
 const COLUMNS: [&str; 4] = ["utc", "site_name", "concentration", "aqi"];
-/// The first days are left out of the question, so that there is something to prune.
-const DAYS_LEFT_OUT: usize = 2;
+/// The range query excludes the first days, so that some partitions are pruned.
+const DAYS_SKIPPED: usize = 2;
 const ROWS_SHOWN: usize = 4;
-/// How long a node may stand still before others give it up: less than half of it.
+/// Longest pause of a node: less than half the time after which it is declared down.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Where the shell's answers go.
-const ROWS_FILE: &str = "rows.csv";
+const OUTPUT_FILE: &str = "rows.csv";
 const SQL: &str = "SELECT parameter, count(*) AS readings, \
     round(avg(concentration), 1) AS mean, max(concentration) AS highest \
     FROM observations GROUP BY parameter ORDER BY readings DESC";
 
-/// The question of the demo in its two forms.
-pub struct DemoQuestion {
-    filter: RangeFilter,
-    from: String,
+pub async fn generate_data(
+    out: &mut Printer,
+    sandbox: &mut Sandbox,
+    arguments: &DemoArgs,
+) -> Result<DemoData, DemoError> {
+    let text = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
+                Parquet partition.";
+    out.step("Generate and ingest data", text).await?;
+    let data = sandbox.create(arguments.days, arguments.seed).await?;
+    let dates = format!("{} to {}", data.dates[0], data.dates[data.dates.len() - 1]);
+    let (csv, files) = (&data.generated, plural(grouped(data.generated.files), "CSV file"));
+    out.field("generated", &format!("{} in {files}, {}, {dates}", summary::rows(csv.rows), bytes(csv.bytes)))?;
+    let (partitions, rejected) = (plural(data.dates.len(), "partition"), summary::rows(data.rows_rejected));
+    out.field("ingested", &format!("{partitions}, {}, {rejected} rejected", bytes(data.parquet_bytes)))?;
+    Ok(data)
 }
 
-impl DemoQuestion {
-    /// About the days of this data set.
-    pub fn over(made: &DemoData) -> DemoQuestion {
-        let from = made.dates[DAYS_LEFT_OUT.min(made.dates.len() - 1)];
-        let filter = RangeFilter {
-            table: None,
-            parameter: Some(PARAMETER.to_owned()),
-            min: Some(MIN),
-            max: Some(MAX),
-            dates: Some(overlay_ingest::DateRange { from, ..overlay_ingest::DateRange::ALL }),
-            columns: COLUMNS.map(str::to_owned).to_vec(),
-            ..RangeFilter::default()
-        };
-        DemoQuestion { filter, from: from.to_string() }
-    }
-
-    /// The same about all days.
-    fn of_all_days(&self) -> Ask {
-        Ask::Range(RangeFilter { dates: None, ..self.filter.clone() })
-    }
-
-    /// As it is typed.
-    pub fn command<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
-        [&["query", PARAMETER, "5", "35", "--from", &self.from], more].concat()
-    }
-}
-
-pub fn a_data_set(stage: &mut Stage, made: &DemoData) -> Result<(), Broken> {
-    stage.act(
-        "A data set",
-        "Hourly air-quality readings, made up just now, as skewed and dirty as a real fire season. Ingest turns each \
-         day into one checksummed partition.",
-    )?;
-    let dates = format!("{} to {}", made.dates[0], made.dates[made.dates.len() - 1]);
-    let partitions = made.dates.len();
-    stage.fact(
-        "generated",
-        &format!(
-            "{} rows in {} CSV files, {}, {dates}",
-            grouped(made.generated.rows),
-            grouped(made.generated.files),
-            bytes(made.generated.bytes),
-        ),
-    )?;
-    stage.fact(
-        "ingested",
-        &format!(
-            "{partitions} partitions, {}, {} rows rejected",
-            bytes(made.parquet_bytes),
-            grouped(made.rows_rejected),
-        ),
-    )?;
-    Ok(())
-}
-
-pub fn six_processes(stage: &mut Stage, place: &Sandbox, status: &NodeStatus) -> Result<(), Broken> {
-    stage.act(
-        "Six processes",
-        "One program, six times; each talks to its neighbours only and holds some days in \
-         memory, except A, the Leader, which takes the questions.",
-    )?;
-    let mut table = TextTable::new(&["id", "role", "team", ">days", ">rows", ">port", ">pid"]);
+pub async fn start_cluster(out: &mut Printer, sandbox: &mut Sandbox) -> Result<NodeStatus, DemoError> {
+    let text = "Each node is a process that sends queries only to its neighbours. A is the Leader, which coordinates \
+                queries. The other nodes form two teams, and each team stores two replicas of its partitions.";
+    out.step("Start six nodes", text).await?;
+    let status = sandbox.start().await?;
+    let mut table = TextTable::new(&["id", "role", "team", ">partitions", ">rows", ">port", ">pid"]);
     for member in &status.members {
-        let port = member.address.rsplit(':').next().unwrap_or_default().to_owned();
-        let pid = place.pid(&member.process_id).map(|pid| pid.to_string()).unwrap_or_default();
         table.row(vec![
             member.process_id.to_string(),
             member.role.to_string(),
             member.team.to_string(),
             member.partitions.to_string(),
             grouped(member.rows),
-            port,
-            pid,
+            member.address.rsplit(':').next().unwrap_or_default().to_owned(),
+            sandbox.pid(&member.process_id).map(|pid| pid.to_string()).unwrap_or_default(),
         ]);
     }
-    stage.verbatim(Style::Plain, &diagram::beside(&diagram::overlay(&[]), &table.render()))?;
-    Ok(())
+    out.block(Style::Plain, &diagram::side_by_side(&diagram::cluster(&[]), &table.render_within(None)))?;
+    Ok(status)
 }
 
-/// Asks, shows and gives the rows as sorted text, to compare later answers with.
-pub async fn a_range(stage: &mut Stage, client: &Client, question: &DemoQuestion) -> Result<Vec<String>, Broken> {
-    stage.act(
-        "A range query",
-        "The Leader finds which days can match and asks the holder of each. All scan at \
-         once; rows come back over the same route, in chunks.",
-    )?;
-    stage.command(&question.command(&["--columns", &COLUMNS.join(",")]))?;
-    let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    stage.verbatim(Style::Plain, &summary::first_rows(&asked, ROWS_SHOWN)?)?;
-    stage.plain("")?;
-    stage.fact("answer", &summary::answer(&asked))?;
-    for (index, line) in summary::routes(&asked).lines().enumerate() {
-        stage.fact(if index == 0 { "routes" } else { "" }, line)?;
+/// The state shared by the steps that use the running cluster.
+pub struct Demo<'a> {
+    out: &'a mut Printer,
+    sandbox: &'a mut Sandbox,
+    client: Client,
+    /// The Leader's status before any node was killed.
+    status: NodeStatus,
+    filter: RangeFilter,
+    /// The first date of `filter`, as a command-line argument.
+    from: String,
+}
+
+impl<'a> Demo<'a> {
+    pub fn new(
+        out: &'a mut Printer,
+        sandbox: &'a mut Sandbox,
+        status: NodeStatus,
+        data: &DemoData,
+    ) -> Result<Demo<'a>, CliError> {
+        let from = data.dates[DAYS_SKIPPED.min(data.dates.len() - 1)];
+        let filter = RangeFilter {
+            parameter: Some(PARAMETER.to_owned()),
+            min: Some(MIN),
+            max: Some(MAX),
+            dates: Some(DateRange { from, ..DateRange::ALL }),
+            columns: COLUMNS.map(str::to_owned).to_vec(),
+            ..RangeFilter::default()
+        };
+        Ok(Demo { out, client: sandbox.client()?, sandbox, status, filter, from: from.to_string() })
     }
-    stage.fact("coverage", &summary::coverage(&asked))?;
-    stage.fact("chunks", &summary::chunks(&asked))?;
-    Ok(asked.rows_as_text()?)
-}
 
-pub async fn some_sql(stage: &mut Stage, client: &Client) -> Result<(), Broken> {
-    stage.act(
-        "The same data in SQL",
-        "Columns and filters travel to the nodes, rows come back, the Leader aggregates.",
-    )?;
-    stage.command(&["sql", SQL])?;
-    let asked = asked(client, Ask::Sql(SQL.to_owned())).await?;
-    stage.verbatim(Style::Plain, &summary::first_rows(&asked, asked.footer.rows as usize)?)?;
-    stage.plain("")?;
-    stage.fact("answer", &summary::answer(&asked))?;
-    Ok(())
-}
-
-/// Kills the first victim.
-pub async fn a_worker_dies(
-    stage: &mut Stage,
-    place: &mut Sandbox,
-    client: &Client,
-    question: &DemoQuestion,
-    victim: &NodeId,
-    whole: &[String],
-) -> Result<(), Broken> {
-    stage.act("A worker dies", "Every day is on two nodes, so one may go at any moment, and nobody misses a row.")?;
-    stage.command_text(&format!("kill -9 {}", place.kill(victim)?))?;
-    stage.plain("")?;
-    let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    stage.fact("asked again", &summary::answer(&asked))?;
-    compare(stage, &asked, whole)
-}
-
-/// Kills the second one, before others have taken the place of the first.
-pub async fn another_dies(
-    stage: &mut Stage,
-    place: &mut Sandbox,
-    question: &DemoQuestion,
-    status: &NodeStatus,
-    victims: &[NodeId; 2],
-) -> Result<(), Broken> {
-    stage.act(
-        "Another one, at once",
-        "Now some days are nowhere. An answer without them would look just like a right one. So there is none: the \
-         command fails and names the node, the route and the days.",
-    )?;
-    let pid = place.kill(&victims[1])?;
-    stage.command_text(&format!("kill -9 {pid}"))?;
-    stage.plain("")?;
-    let lost = dates_held_by_these_alone(status, victims);
-    let gone = format!(
-        "{} and {} are gone, and with them all copies of {} days:\n{}",
-        victims[0],
-        victims[1],
-        lost.len(),
-        in_lines(&lost, 5)
-    );
-    stage.verbatim(Style::Plain, &diagram::beside(&diagram::overlay(victims), &gone))?;
-    stage.plain("")?;
-    let arguments = question.command(&["-o", ROWS_FILE]);
-    stage.command(&arguments)?;
-    let ended = run_as_shell(place, &arguments, ROWS_FILE).await?;
-    stage.shell_says(&ended.stderr)?;
-    stage.plain("")?;
-    stage.fact("exit code", &ended.code.to_string())?;
-    if ended.code != i32::from(Exit::FAILED.0) || ended.rows.is_some() {
-        return Err(unexpected("a query without two nodes was not refused", &ended.stderr).into());
+    /// Returns the command-line arguments of the range query, followed by `options`.
+    pub fn command(&self, options: &[&str]) -> Vec<String> {
+        ["query", PARAMETER, "5", "35", "--from", &self.from].iter().chain(options).map(|&word| word.into()).collect()
     }
-    stage.fact(ROWS_FILE, "does not exist: a file appears only when its answer is complete")?;
-    Ok(())
-}
 
-pub async fn with_gaps(
-    stage: &mut Stage,
-    place: &Sandbox,
-    question: &DemoQuestion,
-    whole: &[String],
-) -> Result<(), Broken> {
-    stage.act(
-        "What there is",
-        "Who can live with gaps says so, and gets all other rows and the gaps by name. Scripts see it by the exit code.",
-    )?;
-    let arguments = question.command(&["--allow-partial", "-o", ROWS_FILE]);
-    stage.command(&arguments)?;
-    let ended = run_as_shell(place, &arguments, ROWS_FILE).await?;
-    stage.shell_says(&ended.stderr)?;
-    stage.plain("")?;
-    stage.fact("exit code", &ended.code.to_string())?;
-    let rows = ended.rows.filter(|_| ended.code == i32::from(Exit::PARTIAL.0));
-    let rows = rows.ok_or_else(|| unexpected("a partial answer did not end as one", &ended.stderr))?;
-    stage.fact(ROWS_FILE, &format!("{} of the {} rows", grouped(rows), grouped(whole.len() as u64)))?;
-    Ok(())
-}
+    /// Runs the range query. Later results are compared with the one returned here.
+    pub async fn range_query(&mut self) -> Result<QueryResult, DemoError> {
+        let text = "The Leader prunes the partitions that cannot match and assigns each of the others to one replica. \
+                    The nodes scan in parallel, and the client receives the rows in chunks.";
+        self.out.step("Run a range query", text).await?;
+        self.out.overlay_command(&self.command(&["--columns", &COLUMNS.join(",")]))?;
+        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        self.out.block(Style::Plain, &summary::first_rows(&result, ROWS_SHOWN)?)?;
+        self.out.blank()?;
+        self.out.field("result", &summary::totals(&result))?;
+        self.out.field("routes", &summary::routes(&result))?;
+        self.out.field("coverage", &summary::coverage(&result))?;
+        self.out.field("chunks", &summary::chunks(&result))?;
+        Ok(result)
+    }
 
-pub async fn it_heals(
-    stage: &mut Stage,
-    place: &mut Sandbox,
-    client: &Client,
-    question: &DemoQuestion,
-    victims: &[NodeId; 2],
-    whole: &[String],
-) -> Result<(), Broken> {
-    stage.act("It heals", "Nobody is started again. Those who are left see who is gone, and take over its days.")?;
-    let start = Instant::now();
-    place.until_held_without(victims).await?;
-    stage.fact("healed", &format!("after {:.1} s more; every day is held again", start.elapsed().as_secs_f64()))?;
-    let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    compare(stage, &asked, whole)
-}
+    pub async fn sql_query(&mut self) -> Result<(), DemoError> {
+        let text = "The Leader plans the statement and decides which part of it runs on the nodes that store the data. \
+                    EXPLAIN shows the plan.";
+        self.out.step("Run a SQL query", text).await?;
+        self.out.overlay_command(&["sql", SQL].map(String::from))?;
+        let result = self.query(Ask::Sql(SQL.to_owned())).await?;
+        let plan = self.query(Ask::Sql(format!("EXPLAIN {SQL}"))).await?.sorted_rows()?.concat();
+        self.out.block(Style::Plain, &summary::first_rows(&result, usize::MAX)?)?;
+        self.out.blank()?;
+        self.out.field("result", &summary::totals(&result))?;
+        self.out.field("plan", &summary::plan(&plan, &result))?;
+        Ok(self.sandbox.check_alive()?)
+    }
 
-/// Kills the Leader when the first rows of an answer are there. One of those who have the others stands still until
-/// then.
-pub async fn the_leader_dies(
-    stage: &mut Stage,
-    place: &mut Sandbox,
-    client: &Client,
-    question: &DemoQuestion,
-    status: &NodeStatus,
-    leader: &NodeId,
-) -> Result<(), Broken> {
-    stage.act(
-        "The Leader dies",
-        "In the middle of an answer. The next in succession takes its place, is asked the same, and the client leaves \
-         out what it has.",
-    )?;
-    // Some of its rows are elsewhere, however few days there are.
-    let question = question.of_all_days();
-    let whole = asked(client, question.clone()).await?.rows_as_text()?;
-    let holder = last_holder(status, place)?;
-    place.pause(&holder, true)?;
-    stage.command(&["query", PARAMETER, "5", "35"])?;
-    let shown = |failure: Failure| CliError::from_failure(&failure, client.address());
-    let mut opening = std::pin::pin!(BegunAnswer::to(client, question));
-    let begun = match tokio::time::timeout(PAUSE_MAX, &mut opening).await {
-        Ok(begun) => begun,
-        // Of few days the others have less than a chunk, which waits for the rest.
-        Err(_) => {
-            place.pause(&holder, false)?;
-            opening.await
+    /// Chooses a worker that served `baseline` and a second worker, so that the two share the most partitions.
+    pub fn choose_workers(&self, baseline: &QueryResult) -> Result<[NodeId; 2], CliError> {
+        let workers = || self.status.members.iter().filter(|member| member.role == Role::Worker);
+        let has_served = |member: &&MemberStatus| {
+            baseline.footer.work.iter().any(|work| work.node == member.process_id && work.rows_scanned > 0)
+        };
+        let pairs = workers()
+            .filter(has_served)
+            .flat_map(|first| workers().map(move |second| [first.process_id.clone(), second.process_id.clone()]));
+        let pair = pairs.max_by_key(|pair| self.dates_stored_only_on(pair).len());
+        pair.filter(|pair| !self.dates_stored_only_on(pair).is_empty()).ok_or_else(|| {
+            CliError::new(Exit::FAILED, "no worker that served the query shares a partition with another worker")
+                .hint("use a larger --days or another --seed")
+        })
+    }
+
+    /// Kills both workers in turn, showing failover, a failed query and a partial result.
+    pub async fn kill_workers(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
+        let text = format!(
+            "{} served part of the range query. Each of its partitions has a second replica, so the same query \
+             succeeds without it.",
+            workers[0]
+        );
+        self.out.step("Kill a worker", &text).await?;
+        self.kill(&workers[0])?;
+        self.out.blank()?;
+        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        self.out.field("before", &summary::routes(baseline))?;
+        self.out.field("after", &summary::routes(&result))?;
+        self.verify(&result, baseline)?;
+
+        // The next two steps must finish before repair does, so with `--step` they run now and are shown later.
+        self.out.defer();
+        let outcome = self.kill_second_worker(workers, baseline).await;
+        self.out.show_deferred().await?;
+        outcome
+    }
+
+    async fn kill_second_worker(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
+        let text = "Some partitions now have no live replica. An incomplete result would look correct, so the query \
+                    fails and reports the node, the route and the missing dates.";
+        self.out.step("Kill a second worker before repair starts", text).await?;
+        self.kill(&workers[1])?;
+        self.out.blank()?;
+        let ([first, second], lost) = (workers, self.dates_stored_only_on(workers));
+        let (count, dates) = (plural(lost.len(), "partition"), wrap(&lost.join(" "), 50).join("\n"));
+        let caption = format!("{first} and {second} had both replicas of {count}:\n{dates}");
+        self.out.block(Style::Plain, &diagram::side_by_side(&diagram::cluster(workers), &caption))?;
+        self.out.blank()?;
+        if self.export(&[], Exit::FAILED).await?.is_some() {
+            return Err(unexpected("a failed query created its output file").into());
         }
-    };
-    let begun = begun.map_err(shown)?;
-    stage.fact("first rows", &grouped(begun.rows()))?;
-    stage.command_text(&format!("kill -9 {}", place.kill(leader)?))?;
-    place.pause(&holder, false)?;
-    let start = Instant::now();
-    let asked = begun.finish().await.map_err(shown)?;
-    let next = asked.footer.work.iter().find_map(|work| work.route.first()).map(NodeId::to_string).unwrap_or_default();
-    let went_on = match asked.leaders_lost {
-        0 => "without anybody: the rest was on its way already".to_owned(),
-        _ => format!("with {next}, {:.1} s later", start.elapsed().as_secs_f64()),
-    };
-    stage.fact("went on", &went_on)?;
-    compare(stage, &asked, &whole)
-}
+        self.out.field(OUTPUT_FILE, "not created, because the query failed")?;
 
-pub async fn they_come_back(
-    stage: &mut Stage,
-    place: &mut Sandbox,
-    client: &Client,
-    question: &DemoQuestion,
-    victims: &[NodeId],
-    whole: &[String],
-) -> Result<(), Broken> {
-    stage
-        .act("They come back", "Started again, they find their copies in their folders, and take their places back.")?;
-    for victim in victims {
-        stage.command(&["node", "--id", victim.as_str()])?;
+        let text = "With --allow-partial, the query returns the available rows and lists the missing partitions. \
+                    Scripts can detect this from the exit code.";
+        self.out.step("Accept a partial result", text).await?;
+        let rows = self.export(&["--allow-partial"], Exit::PARTIAL).await?;
+        let rows = rows.ok_or_else(|| unexpected("a partial query did not create its output file"))?;
+        Ok(self.out.field(OUTPUT_FILE, &format!("{} of {}", grouped(rows), summary::rows(baseline.footer.rows)))?)
     }
-    place.start_again(victims).await?;
-    let asked = asked(client, Ask::Range(question.filter.clone())).await?;
-    compare(stage, &asked, whole)
-}
 
-/// Says that these are the rows of the first answer, or fails.
-fn compare(stage: &mut Stage, asked: &FullAnswer, whole: &[String]) -> Result<(), Broken> {
-    let rows = asked.rows_as_text()?;
-    if rows != whole {
-        return Err(unexpected("the answer is another one than before", "").into());
+    pub async fn repair(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
+        let text = "The cluster detects both failures. The rest of the team reloads the lost partitions from the \
+                    ingested files, without an operator.";
+        self.out.step("Wait for repair", text).await?;
+        let start = Instant::now();
+        self.sandbox.wait_for_repair(workers).await?;
+        let seconds = start.elapsed().as_secs_f64();
+        self.out.field("repaired", &format!("every partition has a live replica (waited {seconds:.1} s)"))?;
+        self.query_again(baseline).await.map(drop)
     }
-    stage.fact("compared", &format!("all {} rows are as before", grouped(rows.len() as u64)))?;
-    Ok(())
+
+    /// Kills the Leader after the first chunk of a result has arrived, and returns its id.
+    pub async fn kill_leader(&mut self) -> Result<NodeId, DemoError> {
+        let text = "The next node in the order of succession becomes the Leader. The client repeats the query there \
+                    and skips the rows that it has already received.";
+        self.out.step("Kill the Leader during a query", text).await?;
+        // Query all dates, so that both teams have rows even with a small `--days`.
+        let query = Ask::Range(RangeFilter { dates: None, ..self.filter.clone() });
+        let expected = self.query(query.clone()).await?;
+        // Pausing one node keeps the query from finishing before the Leader is killed.
+        let has_data = |member: &&MemberStatus| member.partitions > 0 && self.sandbox.pid(&member.process_id).is_some();
+        let paused = self.status.members.iter().rfind(has_data).map(|member| member.process_id.clone());
+        let paused = paused.ok_or_else(|| unexpected("no running node stores a partition"))?;
+        self.sandbox.set_paused(&paused, true)?;
+        self.out.overlay_command(&["query", PARAMETER, "5", "35"].map(String::from))?;
+        let client = self.sandbox.client()?;
+        let mut starting = std::pin::pin!(RunningQuery::start(&client, query));
+        let running = match tokio::time::timeout(PAUSE_MAX, &mut starting).await {
+            Ok(running) => running?,
+            // With few days, the other nodes cannot fill the first chunk.
+            Err(_) => {
+                self.sandbox.set_paused(&paused, false)?;
+                starting.await?
+            }
+        };
+        self.out.field("received", &summary::rows(running.rows()))?;
+        let leader = self.sandbox.leader()?;
+        self.kill(&leader)?;
+        self.sandbox.set_paused(&paused, false)?;
+        let start = Instant::now();
+        let result = running.finish(&client).await?;
+        let resumed = match summary::longest_route(&result).first().filter(|_| result.failovers > 0) {
+            Some(next) => format!("on {next}; finished after {:.1} s", start.elapsed().as_secs_f64()),
+            None => "not needed: the Leader had already sent every row".to_owned(),
+        };
+        self.out.field("resumed", &resumed)?;
+        self.verify(&result, &expected)?;
+        Ok(leader)
+    }
+
+    /// Restarts the killed nodes and returns the result of the range query on the complete cluster.
+    pub async fn restart(&mut self, nodes: &[NodeId], baseline: &QueryResult) -> Result<QueryResult, DemoError> {
+        let text = "The nodes load their replicas from disk and rejoin the cluster in their previous roles.";
+        self.out.step("Restart the killed nodes", text).await?;
+        for node in nodes {
+            self.out.command(&format!("overlay node --id {node}"))?;
+        }
+        self.out.blank()?;
+        self.sandbox.restart(nodes).await?;
+        let result = self.query_again(baseline).await?;
+        self.sandbox.check_alive()?;
+        Ok(result)
+    }
+
+    async fn query(&self, query: Ask) -> Result<QueryResult, CliError> {
+        RunningQuery::start(&self.client, query).await?.finish(&self.client).await
+    }
+
+    /// Repeats the range query, prints its routes and verifies its rows.
+    async fn query_again(&mut self, baseline: &QueryResult) -> Result<QueryResult, DemoError> {
+        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        self.out.field("routes", &summary::routes(&result))?;
+        self.verify(&result, baseline)?;
+        Ok(result)
+    }
+
+    /// Runs the range query as a command that writes a file, and checks its exit code. Returns the file's row count.
+    async fn export(&mut self, options: &[&str], expected: Exit) -> Result<Option<u64>, DemoError> {
+        let arguments = self.command(&[options, &["-o", OUTPUT_FILE]].concat());
+        self.out.overlay_command(&arguments)?;
+        let result = run_command(self.sandbox, &arguments, OUTPUT_FILE).await?;
+        self.out.command_output(&result.stderr)?;
+        self.out.blank()?;
+        self.out.field("exit code", &result.code.to_string())?;
+        if result.code != i32::from(expected.0) {
+            return Err(unexpected(&format!("the query exited with {}, expected {}", result.code, expected.0)).into());
+        }
+        Ok(result.rows)
+    }
+
+    fn kill(&mut self, node: &NodeId) -> Result<(), DemoError> {
+        let pid = self.sandbox.kill(node)?;
+        Ok(self.out.command(&format!("kill -9 {pid}  # node {node}"))?)
+    }
+
+    fn verify(&mut self, result: &QueryResult, expected: &QueryResult) -> Result<(), DemoError> {
+        if result.sorted_rows()? != expected.sorted_rows()? {
+            return Err(unexpected("the query returned different rows after a node failure").into());
+        }
+        Ok(self
+            .out
+            .field("verified", &format!("{}, identical to the earlier result", summary::rows(result.footer.rows)))?)
+    }
+
+    fn dates_stored_only_on(&self, nodes: &[NodeId; 2]) -> Vec<String> {
+        let is_lost = |holders: &[NodeId]| !holders.is_empty() && holders.iter().all(|holder| nodes.contains(holder));
+        let lost = self.status.partitions.iter().filter(|partition| is_lost(&partition.holders));
+        lost.map(|partition| partition.date.clone()).collect()
+    }
 }
 
-async fn asked(client: &Client, question: Ask) -> Result<FullAnswer, CliError> {
-    ask(client, question).await.map_err(|failure: Failure| CliError::from_failure(&failure, client.address()))
-}
-
-/// What the demo promised did not come true: a defect, or a machine too slow to tell.
-fn unexpected(what: &str, said: &str) -> CliError {
-    let detail = said.trim();
-    let gap = if detail.is_empty() { "" } else { "; it said:\n" };
-    CliError::new(Exit::FAILED, format!("{what}{gap}{detail}")).hint("report this; --seed and --days repeat it")
-}
-
-/// Whom to kill: the last worker that holds anything, so that the others are not behind it, and the worker with which
-/// it shares most.
-pub fn victims(status: &NodeStatus) -> Result<[NodeId; 2], CliError> {
-    let none = |what: &str| CliError::new(Exit::FAILED, what).hint("give it more --days");
-    let workers = || status.members.iter().filter(|member| member.role == Role::Worker && member.partitions > 0);
-    let first = workers().next_back().ok_or_else(|| none("no worker holds anything"))?.process_id.clone();
-    let shared = |other: &NodeId| dates_held_by_these_alone(status, &[first.clone(), other.clone()]).len();
-    let others = workers().map(|member| &member.process_id).filter(|other| **other != first);
-    let second = others.max_by_key(|other| shared(other)).filter(|other| shared(other) > 0).cloned();
-    let second = second.ok_or_else(|| none("no two workers hold the same days"))?;
-    Ok([first, second])
-}
-
-/// The last node that runs and holds anything.
-fn last_holder(status: &NodeStatus, place: &Sandbox) -> Result<NodeId, CliError> {
-    let holds = |member: &&MemberStatus| member.partitions > 0 && place.pid(&member.process_id).is_some();
-    let last = status.members.iter().rfind(holds).map(|member| member.process_id.clone());
-    last.ok_or_else(|| CliError::new(Exit::FAILED, "nobody holds anything"))
-}
-
-fn in_lines(words: &[String], per_line: usize) -> String {
-    words.chunks(per_line).map(|line| line.join(" ")).collect::<Vec<_>>().join("\n")
-}
-
-fn dates_held_by_these_alone(status: &NodeStatus, nodes: &[NodeId; 2]) -> Vec<String> {
-    let is_theirs = |holders: &[NodeId]| !holders.is_empty() && holders.iter().all(|holder| nodes.contains(holder));
-    let held = status.partitions.iter().filter(|partition| is_theirs(&partition.holders));
-    held.map(|partition| partition.date.clone()).collect()
+/// Reports an outcome that indicates a bug, or a machine too slow for the demo's timing.
+fn unexpected(message: &str) -> CliError {
+    CliError::new(Exit::FAILED, message).hint("please report this, with the values of --seed and --days")
 }

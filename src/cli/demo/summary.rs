@@ -1,81 +1,84 @@
-//! Answers in the demo's words: rows, time, routes, coverage, chunks.
+//! Formats the rows, plan, routes, coverage and chunks of a query result.
 
-use super::super::error::{CliError, Exit};
-use super::super::footer;
-use super::super::output;
-use super::super::table::{TextTable, bytes, grouped};
-use super::queries::FullAnswer;
+use std::collections::BTreeMap;
 
-/// The first rows as a table, and how many more there are.
-pub fn first_rows(asked: &FullAnswer, shown_max: usize) -> Result<String, CliError> {
-    let mut text = Vec::new();
-    output::write_table(&mut text, &asked.schema, &asked.batches, Some(shown_max), 0)
-        .map_err(|error| CliError::caused(Exit::FAILED, "the rows cannot be shown", &error))?;
-    let more = asked.footer.rows.saturating_sub(shown_max as u64);
-    let mut text = String::from_utf8_lossy(&text).into_owned();
-    if more > 0 {
-        text.push_str(&format!("… and {} more rows\n", grouped(more)));
-    }
-    Ok(text)
+use overlay_ingest::plural::plural;
+
+use super::queries::QueryResult;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::table::{TextTable, bytes, grouped};
+use crate::cli::{footer, output};
+use crate::routing::NodeId;
+
+/// Formats a row count: `1,200 rows`.
+pub fn rows(count: u64) -> String {
+    plural(grouped(count), "row")
 }
 
-/// What came, and what was looked at for it.
-pub fn answer(asked: &FullAnswer) -> String {
-    let footer = &asked.footer;
+/// Formats the first rows as a table, followed by the number of remaining rows.
+pub fn first_rows(result: &QueryResult, shown_max: usize) -> Result<String, CliError> {
+    let mut text = Vec::new();
+    output::write_table(&mut text, &result.schema, &result.batches, Some(shown_max), 0)
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot format the rows", &error))?;
+    let table = String::from_utf8_lossy(&text);
+    Ok(match result.footer.rows.saturating_sub(shown_max as u64) {
+        0 => table.into_owned(),
+        more => format!("{table}… {}\n", plural(grouped(more), "more row")),
+    })
+}
+
+/// Formats the row count, the elapsed time and the amount of data scanned.
+pub fn totals(result: &QueryResult) -> String {
+    let footer = &result.footer;
     format!(
-        "{} rows in {:.0} ms; {} rows ({}) were looked at",
-        grouped(footer.rows),
+        "{} in {:.0} ms; scanned {} ({})",
+        rows(footer.rows),
         footer.elapsed.as_secs_f64() * 1e3,
-        grouped(footer.rows_scanned()),
+        rows(footer.rows_scanned()),
         bytes(footer.bytes_scanned()),
     )
 }
 
-/// One line for each node that scanned: the way to it, what it did.
-pub fn routes(asked: &FullAnswer) -> String {
-    let mut lines: Vec<(String, u64, f64)> = Vec::new();
-    for work in &asked.footer.work {
-        let (route, milliseconds) = (footer::route(&asked.footer, &work.route), work.cpu.as_secs_f64() * 1e3);
-        match lines.iter_mut().find(|line| line.0 == route) {
-            Some(line) => (line.1, line.2) = (line.1 + work.rows_scanned, line.2 + milliseconds),
-            None => lines.push((route, work.rows_scanned, milliseconds)),
-        }
+/// Describes where an aggregation ran, given the statement's `EXPLAIN` output.
+pub fn plan(explain: &str, result: &QueryResult) -> String {
+    const PUSHDOWN: &str = "stage=partial aggregate";
+    let sent = bytes(result.footer.work.iter().map(|work| work.bytes_sent).sum());
+    match explain.contains(PUSHDOWN) {
+        true => format!("each node aggregated its own rows ({PUSHDOWN}); the Leader merged {sent} of partial results"),
+        false => format!("the nodes sent {sent} of rows, and the Leader aggregated them"),
     }
-    lines.sort_by(|a, b| a.0.cmp(&b.0));
+}
+
+/// Formats one line for each route to a node that scanned rows.
+pub fn routes(result: &QueryResult) -> String {
+    let mut routes: BTreeMap<String, (u64, f64)> = BTreeMap::new();
+    for work in result.footer.work.iter().filter(|work| work.rows_scanned > 0) {
+        let (scanned, cpu_ms) = routes.entry(footer::route(&result.footer, &work.route)).or_default();
+        *scanned += work.rows_scanned;
+        *cpu_ms += work.cpu.as_secs_f64() * 1e3;
+    }
     let mut table = TextTable::new(&["", ">", ">"]);
-    for (route, rows, milliseconds) in lines.into_iter().filter(|line| line.1 > 0) {
-        table.row(vec![route, format!("{} rows scanned", grouped(rows)), format!("{milliseconds:.1} ms of CPU")]);
+    for (route, (scanned, cpu_ms)) in routes {
+        table.row(vec![route, format!("{} scanned", rows(scanned)), format!("{cpu_ms:.1} ms of CPU")]);
     }
-    // Without the header, which has no names.
-    table.render().split_once('\n').map(|(_, rows)| rows.to_owned()).unwrap_or_default()
+    // Drop the empty header line.
+    table.render_within(None).split_once('\n').map(|(_, rows)| rows.to_owned()).unwrap_or_default()
 }
 
-/// What became of every partition.
-pub fn coverage(asked: &FullAnswer) -> String {
-    let coverage = &asked.footer.coverage;
-    let mut parts = vec![format!("{} answered", coverage.answered)];
-    for (count, name) in [
-        (coverage.pruned, "pruned by date"),
-        (coverage.not_needed, "not needed"),
-        (coverage.gaps.len() as u64, "MISSING"),
-    ] {
-        if count > 0 {
-            parts.push(format!("{count} {name}"));
-        }
-    }
-    if coverage.is_complete() {
-        parts.push("none missing".to_owned());
-    }
-    format!("{} partitions: {}", coverage.partitions, parts.join(", "))
+/// Returns the longest route from the Leader to a node that scanned rows.
+pub fn longest_route(result: &QueryResult) -> &[NodeId] {
+    let served = result.footer.work.iter().filter(|work| work.rows_scanned > 0);
+    served.map(|work| work.route.as_slice()).max_by_key(|route| route.len()).unwrap_or_default()
 }
 
-/// The first few chunks and the last.
-pub fn chunks(asked: &FullAnswer) -> String {
-    const SHOWN: usize = 6;
-    let rows: Vec<String> = asked.batches.iter().map(|batch| grouped(batch.num_rows() as u64)).collect();
-    match rows.as_slice() {
-        [one] => format!("1, of {one} rows"),
-        few if few.len() <= SHOWN + 1 => format!("{}, of {} rows", few.len(), few.join(" + ")),
-        many => format!("{}, of {} … + {} rows", many.len(), many[..SHOWN].join(" + "), many[many.len() - 1]),
-    }
+/// Formats the number of partitions with each outcome.
+pub fn coverage(result: &QueryResult) -> String {
+    let coverage = &result.footer.coverage;
+    footer::coverage_counts(coverage) + if coverage.is_complete() { ", none missing" } else { "" }
+}
+
+/// Formats the number of chunks and the size of the largest.
+pub fn chunks(result: &QueryResult) -> String {
+    let largest = result.batches.iter().map(|batch| batch.num_rows() as u64).max().unwrap_or(0);
+    format!("{} of up to {}", plural(result.batches.len(), "chunk"), rows(largest))
 }

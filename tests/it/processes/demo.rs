@@ -1,6 +1,7 @@
 //! `overlay demo`, run as a newcomer does, in folders of its own, and broken off in every way.
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -108,48 +109,52 @@ fn the_demo_says_what_the_files_say_and_can_be_gone_on_with() {
     let wide = shown.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>();
     // Only the paths of this test's folders are longer.
     assert!(wide.iter().all(|line| line.contains("overlay-demo-")), "{wide:?}");
-    assert!(shown.lines().count() <= 155, "{} lines", shown.lines().count());
+    assert!(shown.lines().count() <= 170, "{} lines", shown.lines().count());
 
     let data_set = folder.join("demo");
     let from = shown.split_once("--from ").unwrap().1.split_whitespace().next().unwrap();
     let whole = rows(&data_set, from, &[]);
     assert!(whole > 1000, "{whole} rows are worth asking for");
-    assert_eq!(number(&fact(&shown, "A range query", "answer")), whole);
-    let chunks = fact(&shown, "A range query", "chunks");
+    assert_eq!(number(&fact(&shown, "Run a range query", "result")), whole);
+    let chunks = fact(&shown, "Run a range query", "chunks");
     assert!(number(&chunks.replace(',', " ")) > 1, "{chunks}");
     assert!(shown.contains("A → B ") && shown.contains("A → E"), "{shown}");
 
     // The victims' days are those that they alone hold; the killed processes are those that were shown.
-    let (before, gone) = shown.split_once(" are gone, and with them").unwrap();
+    let (before, gone) = shown.split_once(" had both replicas of").unwrap();
     let victims: Vec<&str> = before.split_whitespace().rev().take(3).filter(|word| *word != "and").collect();
     let gone = gone.split_once("$ overlay").unwrap().0.split_whitespace();
     let held: Vec<&str> = gone.filter(|word| word.len() == 8 && word.starts_with("2020")).collect();
     assert!(!held.is_empty(), "{shown}");
     for victim in victims {
         let pid = pids(&shown).into_iter().find(|(id, _)| id == victim).unwrap().1;
-        assert!(shown.contains(&format!("$ kill -9 {}\n", pid.as_raw_nonzero())), "{shown}");
+        assert!(shown.contains(&format!("$ kill -9 {}  # node {victim}\n", pid.as_raw_nonzero())), "{shown}");
     }
-    assert_eq!(number(&fact(&shown, "A worker dies", "asked again")), whole);
-    assert_eq!(fact(&shown, "Another one, at once", "exit code"), "1");
-    assert!(fact(&shown, "Another one, at once", "rows.csv").starts_with("does not exist"));
-    for act in ["Another one, at once", "What there is"] {
+    let killed = shown.split_once("  # node ").unwrap().1.lines().next().unwrap();
+    let serves = |node: &str, step, label| fact(&shown, step, label).contains(&format!("→ {node}  "));
+    assert!(serves(killed, "Kill a worker", "before") && !serves(killed, "Kill a worker", "after"), "{shown}");
+    assert!(fact(&shown, "Run a SQL query", "plan").starts_with("each node aggregated"), "{shown}");
+    assert_eq!(fact(&shown, "Kill a second worker", "exit code"), "1");
+    assert!(fact(&shown, "Kill a second worker", "rows.csv").starts_with("not created"));
+    for act in ["Kill a second worker", "Accept a partial result"] {
         let said =
             shown.split_once(act).unwrap().1.split_once("-o rows.csv").unwrap().1.split_once("exit code").unwrap().0;
         let named: Vec<&str> =
             said.split_whitespace().filter(|word| word.len() == 8 && word.starts_with("2020")).collect();
         assert_eq!(named, held, "{said}");
     }
-    assert_eq!(fact(&shown, "What there is", "exit code"), "3");
-    assert_eq!(number(&fact(&shown, "What there is", "rows.csv")), rows(&data_set, from, &held));
-    assert!(fact(&shown, "The Leader dies", "went on").starts_with("with B, "), "{shown}");
+    assert_eq!(fact(&shown, "Accept a partial result", "exit code"), "3");
+    assert_eq!(number(&fact(&shown, "Accept a partial result", "rows.csv")), rows(&data_set, from, &held));
+    assert!(fact(&shown, "Kill the Leader", "resumed").starts_with("on B; "), "{shown}");
     let all_days = rows(&data_set, "20200101", &[]);
-    for (act, whole) in [("It heals", whole), ("The Leader dies", all_days), ("They come back", whole)] {
-        let compared = fact(&shown, act, "compared");
-        assert_eq!(number(compared.trim_start_matches("all ")), whole, "{act}");
+    for (act, whole) in
+        [("Kill a worker", whole), ("Wait for repair", whole), ("Kill the Leader", all_days), ("Restart the", whole)]
+    {
+        assert_eq!(number(&fact(&shown, act, "verified")), whole, "{act}");
     }
 
     // What is printed at the end works as typed.
-    let (_, going_on) = shown.split_once("It goes on").unwrap();
+    let (_, going_on) = shown.split_once("Try it yourself").unwrap();
     let going_on = going_on.replace("\\\n", "");
     let overlay = env!("CARGO_BIN_EXE_overlay");
     let commands: Vec<&str> =
@@ -162,12 +167,13 @@ fn the_demo_says_what_the_files_say_and_can_be_gone_on_with() {
         ended.check(0, &[]);
         ended.text()
     };
-    assert_eq!(typed(commands[0]).lines().count(), 1 + 5);
+    assert_eq!(typed(commands[0]).lines().count(), 1 + whole);
     let total = csv_text::select(&data_set, |_| true).len();
     assert_eq!(typed(commands[1]).trim(), format!("readings\n{total}"));
     assert!(typed(commands[2]).contains("; complete"));
     assert_eq!(kept.running(), ["A", "B", "C", "D", "E", "F"]);
-    assert!(typed(commands[3]).contains("A and B hear each other no more"));
+    assert!(serves(commands[3].rsplit('-').next().unwrap(), "Restart the", "routes"), "{shown}");
+    assert!(typed(commands[3]).contains("hear each other no more"));
     let down = typed(commands[4]);
     assert_eq!(down.lines().filter(|line| line.ends_with(" ended")).count(), 6, "{down}");
     assert_eq!(kept.running(), [""; 0]);
@@ -175,13 +181,14 @@ fn the_demo_says_what_the_files_say_and_can_be_gone_on_with() {
     typed(commands[5]);
     assert_eq!(scene.left(), [""; 0].map(PathBuf::from));
 
-    // The same seed again, to its end.
+    // The same seed without `--keep`. With stdin closed, `--step` stops waiting after the first prompt.
     let scene = Scene::new();
-    let ended = scene.start(&[]).end();
+    let ended = scene.start(&["--step"]).end();
     ended.check(0, &[]);
     let again = ended.text();
-    assert_eq!(number(&fact(&again, "A range query", "answer")), whole);
-    assert_eq!(fact(&again, "The end", "ended"), "A B C D E F; nothing is left behind");
+    assert_eq!(number(&fact(&again, "Run a range query", "result")), whole);
+    assert_eq!(fact(&again, "Clean up", "stopped"), "A B C D E F");
+    assert_eq!(again.matches("Press Enter").count(), 1, "{again}");
     assert_eq!(pids(&again).len(), 6, "{again}");
     scene.check_nothing_left(&again);
 }
@@ -210,9 +217,9 @@ impl Drop for Kept<'_> {
 fn an_interrupted_demo_leaves_nothing() {
     for (moment, signal) in [
         ("overlay demo: ", Signal::INT),
-        ("Six processes", Signal::TERM),
-        ("A worker dies", Signal::INT),
-        ("They come back", Signal::HUP),
+        ("Start six nodes", Signal::TERM),
+        ("Kill a worker", Signal::INT),
+        ("Restart the killed nodes", Signal::HUP),
     ] {
         let scene = Scene::new();
         let demo = scene.start(&["--days", "8", "--keep"]);
@@ -249,7 +256,7 @@ fn a_demo_whose_node_dies_says_so_and_leaves_nothing() {
     assert_eq!(d.0, "D");
     kill_process(d.1, Signal::KILL).unwrap();
     let ended = demo.end();
-    ended.check(1, &["D ended by itself"]);
+    ended.check(1, &["D exited unexpectedly"]);
     scene.check_nothing_left(&ended.text());
 }
 
@@ -265,9 +272,25 @@ fn a_demo_that_nobody_reads_or_that_has_no_place_leaves_nothing() {
 
     let mut command = scene.command(&["demo"]);
     let ended = Process::start(command.env("TMPDIR", scene.current.path().join("none")), "demo".to_owned()).end();
-    ended.check(1, &["no temporary folder can be made"]);
+    ended.check(1, &["cannot create a temporary directory"]);
     for arguments in [["--days", "5"], ["--days", "47"], ["--seed", "x"]] {
         scene.start(&arguments).end().check(2, &[arguments[1]]);
     }
     scene.check_nothing_left("");
+}
+
+#[test]
+fn step_waits_for_enter_and_can_be_interrupted() {
+    let scene = Scene::new();
+    let (stdin, mut keyboard) = std::io::pipe().unwrap();
+    let demo = Process::start(scene.command(&["demo", "--step"]).stdin(stdin), "demo --step".to_owned());
+    keyboard.write_all(b"\n\n").unwrap();
+    let is_waiting = || demo.text().matches("Press Enter").count() == 3;
+    eventually("the third prompt", || (is_waiting() || demo.has_ended()).then_some(()));
+    demo.signal(Signal::INT);
+    let ended = demo.end();
+    ended.check(130, &["error: interrupted"]);
+    let shown = ended.text();
+    assert!(shown.contains("Start six nodes") && !shown.contains("Run a range query"), "{shown}");
+    scene.check_nothing_left(&shown);
 }
