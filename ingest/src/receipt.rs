@@ -11,6 +11,7 @@ use crate::dataset::{Dataset, Refusal};
 use crate::date::{Date, DateRange};
 use crate::days;
 use crate::manifest::{SourceEntry, is_zero};
+use crate::plural::{agree, plural};
 use crate::rejects::Reason;
 use crate::run::Outcome;
 
@@ -191,12 +192,14 @@ impl fmt::Display for Receipt {
         let width = self.teams.iter().map(|team| team.name.chars().count()).max().unwrap_or(0).max(10);
         for (index, team) in self.teams.iter().enumerate() {
             let rows = count(totals.teams.get(&team.name).copied().unwrap_or(0));
+            let noun = agree(&rows, "row ", "rows");
             let gap = if index == 0 { "\n" } else { "" };
-            writeln!(f, "{gap}  {:width$}  {rows:>11} rows   {} to {}", team.name, team.range.from, team.range.to)?;
+            writeln!(f, "{gap}  {:width$}  {rows:>11} {noun}   {} to {}", team.name, team.range.from, team.range.to)?;
         }
         if !totals.no_team.is_empty() {
             let (rows, days) = (totals.no_team.values().sum(), days::ranges(totals.no_team.keys().copied()));
-            writeln!(f, "  {:width$}  {:>11} rows   {}", "no team", count(rows), days::named(&days))?;
+            let noun = agree(rows, "row ", "rows");
+            writeln!(f, "  {:width$}  {:>11} {noun}   {}", "no team", count(rows), days::named(&days))?;
             writeln!(f, "  {:width$}  no answer has them: give these days to a team of the configuration", "")?;
         }
         self.fmt_rejects(f)
@@ -220,6 +223,15 @@ impl Receipt {
         list(f, "files with rows of other hours, which were taken", &other_hours)?;
         let refused: Vec<String> = self.refused().collect();
         list(f, "refused files", &refused)?;
+        // Refused files, which include empty ones, are already listed above.
+        let without_rows = self.files.iter().filter(|(_, file)| file.ok == 0 && file.refused.is_none());
+        let without_rows: Vec<String> = without_rows
+            .map(|(path, file)| {
+                let reasons: Vec<String> = file.reasons.keys().map(Reason::to_string).collect();
+                format!("{path}: {} rejected ({})", plural(count(file.rejected), "row"), reasons.join(", "))
+            })
+            .collect();
+        list(f, "files without a valid row", &without_rows)?;
         list(f, "ignored files", &self.ignored)
     }
 }

@@ -2,26 +2,27 @@
 
 use std::time::Duration;
 
+use console::Term;
+use overlay_ingest::plural::plural;
+
 use crate::api::answer::NodeWork;
-use crate::api::answer::{Footer, QueryState};
+use crate::api::answer::{CoverageSummary, Footer, QueryState};
 use crate::routing::{Link, NodeId};
 
 use super::left_out;
-use super::table::{TextTable, bytes, grouped};
+use super::table::{TextTable, bytes, grouped, terminal_width};
 
 /// A few lines: rows, time, what was scanned and by whom, coverage, the query's id.
 pub fn render(footer: &Footer, local: bool) -> String {
     let coverage = &footer.coverage;
     let source = match footer.is_cached {
         true => "cached".to_owned(),
-        false => format!("scanned {} rows, {}", grouped(footer.rows_scanned()), bytes(footer.bytes_scanned())),
+        false => {
+            format!("scanned {}, {}", plural(grouped(footer.rows_scanned()), "row"), bytes(footer.bytes_scanned()))
+        }
     };
-    let mut text = format!(
-        "{} row{} in {:.3} s; {source}",
-        grouped(footer.rows),
-        if footer.rows == 1 { "" } else { "s" },
-        footer.elapsed.as_secs_f64(),
-    );
+    let mut text =
+        format!("{} in {:.3} s; {source}", plural(grouped(footer.rows), "row"), footer.elapsed.as_secs_f64());
     if footer.queued.as_millis() >= 1 {
         text.push_str(&format!("; queued {:.3} s", footer.queued.as_secs_f64()));
     }
@@ -35,16 +36,7 @@ pub fn render(footer: &Footer, local: bool) -> String {
             text.push_str(&format!("routes: {}{key}\n", routes.join(", ")));
         }
     }
-    let mut parts = vec![format!("{} answered", coverage.answered)];
-    for (count, name) in [(coverage.pruned, "pruned"), (coverage.not_needed, "not needed")] {
-        if count > 0 {
-            parts.push(format!("{count} {name}"));
-        }
-    }
-    if !coverage.gaps.is_empty() {
-        parts.push(format!("{} MISSING", coverage.gaps.len()));
-    }
-    text.push_str(&format!("coverage: {} partitions: {}", coverage.partitions, parts.join(", ")));
+    text.push_str(&format!("coverage: {}", coverage_counts(coverage)));
     // What no Leader was asked for has none.
     if footer.id.0 != 0 {
         text.push_str(&format!("; query {}", footer.id));
@@ -60,6 +52,20 @@ pub fn render(footer: &Footer, local: bool) -> String {
     text
 }
 
+/// Formats the number of partitions and each outcome that occurred: `24 partitions: 22 answered, 2 pruned`.
+pub fn coverage_counts(coverage: &CoverageSummary) -> String {
+    let counts = [
+        (coverage.answered, "answered"),
+        (coverage.pruned, "pruned"),
+        (coverage.not_needed, "not needed"),
+        (coverage.gaps.len() as u64, "MISSING"),
+    ];
+    let parts: Vec<String> =
+        counts.iter().filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
+    let separator = if parts.is_empty() { "" } else { ": " };
+    format!("{}{separator}{}", plural(coverage.partitions, "partition"), parts.join(", "))
+}
+
 /// How an answer came to this client, from asking on: connecting, receiving and printing included.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Reading {
@@ -71,6 +77,7 @@ pub struct Reading {
 
 /// Where the time went: by stage, each drawn where it lies in the whole, then by node.
 pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
+    let width = terminal_width(&Term::stderr());
     let planned = footer.queued + footer.planned;
     let mut stages = vec![
         ("queued", Duration::ZERO, footer.queued),
@@ -87,7 +94,7 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
     for (name, start, end) in stages {
         table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, whole)]);
     }
-    let mut text = table.render();
+    let mut text = table.render_within(width);
     let mut work: Vec<&NodeWork> = footer.work.iter().collect();
     work.sort_by(|a, b| a.route.cmp(&b.route));
     let cpu_max = work.iter().map(|work| work.cpu).max().unwrap_or_default();
@@ -100,7 +107,8 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
             bytes(work.bytes_scanned),
             bytes(work.bytes_sent),
             millis(work.cpu),
-            bar(Duration::ZERO, work.cpu, cpu_max),
+            // Half the usual length, so that the table fits 80 columns.
+            bar(Duration::ZERO, work.cpu, cpu_max.saturating_mul(2)),
         ]);
     }
     if work.len() > 1 {
@@ -117,7 +125,7 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
     }
     if !work.is_empty() {
         text.push('\n');
-        text.push_str(&table.render());
+        text.push_str(&table.render_within(width));
     }
     text
 }

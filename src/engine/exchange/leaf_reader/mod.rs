@@ -14,6 +14,7 @@ use std::time::Duration;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use futures::StreamExt;
 use overlay_ingest::PartitionId;
+use overlay_ingest::plural::plural;
 
 use super::acceptance::{Acceptance, Interest};
 use super::coverage::{Gap, LeafEnd, PartitionOutcome};
@@ -342,7 +343,10 @@ impl Reader {
             ZonePayload::Packed { answers: expected, .. } | ZonePayload::Block { answers: expected, .. } => {
                 let is_alone = |answer: &ZoneAnswer| matches!(answer.payload, ZonePayload::None);
                 if answers.len() != *expected as usize || !others.iter().all(is_alone) {
-                    return Err(wrong(format!("its rows are shared with {} answers of {expected}", answers.len())));
+                    return Err(wrong(format!(
+                        "its rows are shared with {} of {expected}",
+                        plural(answers.len(), "answer")
+                    )));
                 }
                 let block = self.block(&answer.payload).map_err(wrong)?;
                 if Some(block.rows() as u64) != rows {
@@ -356,7 +360,7 @@ impl Reader {
                 RecordBatch::try_new_with_options(Arc::clone(&self.spec.schema), Vec::new(), &options)
                     .map_err(|error| error.to_string())?
             }
-            ZonePayload::None => return Err(wrong(format!("{} rows without data", answer.rows))),
+            ZonePayload::None => return Err(wrong(format!("{} without data", plural(answer.rows, "row")))),
         };
         if Some(batch.num_rows() as u64) != rows || batch.schema().fields() != self.spec.schema.fields() {
             return Err(other_rows());
@@ -443,8 +447,7 @@ impl Reader {
                 false => ReadError::Missing(missing),
             });
         }
-        let mut outcomes: BTreeMap<PartitionId, PartitionOutcome> =
-            self.acceptance.answered().map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how })).collect();
+        let mut outcomes = self.read_outcomes();
         for partition in &self.spec.partitions {
             outcomes.entry(partition.id).or_insert(PartitionOutcome::NotNeeded);
         }
@@ -452,6 +455,12 @@ impl Reader {
         let work = self.all_work();
         self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Ended, outcomes, work);
         Ok(())
+    }
+
+    /// Returns the outcomes of the partitions that were read completely or contributed rows.
+    fn read_outcomes(&self) -> BTreeMap<PartitionId, PartitionOutcome> {
+        let answered = self.acceptance.answered().map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how }));
+        answered.chain(self.acceptance.partly_read().map(|id| (id, PartitionOutcome::PartlyRead))).collect()
     }
 
     fn all_work(&mut self) -> Vec<NodeWork> {
@@ -476,8 +485,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         if !self.ended {
-            let answered = self.acceptance.answered();
-            let outcomes = answered.map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how })).collect();
+            let outcomes = self.read_outcomes();
             let work = self.all_work();
             self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
         }
