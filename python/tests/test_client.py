@@ -1,6 +1,6 @@
-"""The rows that the package gives, beside those of ADBC, of HTTP and of pandas on the CSV files.
+"""Compares the package's results with those of ADBC, of HTTP, and of pandas on the CSV files.
 
-Started by `run`, in a folder with a configuration and the programs on the path.
+Start these tests with `run`, which provides a configuration in the working directory and puts the programs on PATH.
 """
 
 from __future__ import annotations
@@ -42,19 +42,19 @@ ORACLE = os.environ.get("OVERLAY_SHARED_ORACLE")
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
-def node(name: str, what: str) -> str:
-    """What a node wrote of itself into its folder."""
-    [path] = Path(".overlay/nodes").glob(f"{name}*/{what}")
+def node(name: str, filename: str) -> str:
+    """Reads a file from a node's state directory."""
+    [path] = Path(".overlay/nodes").glob(f"{name}*/{filename}")
     return path.read_text().strip()
 
 
 def start(*only: str) -> None:
-    """Starts these nodes, or all."""
+    """Starts the selected nodes, or all of them."""
     subprocess.run(["overlay", "up", "--detach", *only], check=True, stdout=subprocess.DEVNULL)
 
 
 def kill(name: str) -> None:
-    """As a crash would, and waits until it is gone."""
+    """Kills a node with SIGKILL and waits for it to exit."""
     process = int(node(name, "pid"))
     os.kill(process, signal.SIGKILL)
     while Path(f"/proc/{process}").exists():
@@ -65,8 +65,8 @@ def setUpModule() -> None:
     start()
 
 
-def written(table: pa.Table) -> list[list[str]]:
-    """The rows as the oracles write them."""
+def formatted_rows(table: pa.Table) -> list[list[str]]:
+    """Formats the rows as the oracle files do."""
 
     def cell(value: Any) -> str:
         if value is None:
@@ -80,11 +80,11 @@ def written(table: pa.Table) -> list[list[str]]:
 
 def as_csv(table: pa.Table) -> str:
     text = io.StringIO()
-    csv.writer(text).writerows([table.column_names, *written(table)])
+    csv.writer(text).writerows([table.column_names, *formatted_rows(table)])
     return text.getvalue()
 
 
-def by_program(statement: str) -> str:
+def by_cli(statement: str) -> str:
     command = ["overlay", "sql", "--format", "csv", "--", statement]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
@@ -95,8 +95,8 @@ def by_adbc(address: str, statement: str) -> pa.Table:
         return cursor.fetch_arrow_table()
 
 
-def url(address: str, statement: str, form: str) -> str:
-    return f"http://{address}/api/v1/query?" + urllib.parse.urlencode({"sql": statement, "format": form})
+def url(address: str, statement: str, file_format: str) -> str:
+    return f"http://{address}/api/v1/query?" + urllib.parse.urlencode({"sql": statement, "format": file_format})
 
 
 def by_csv(address: str, statement: str) -> str:
@@ -119,7 +119,7 @@ def by_package(address: str, statement: str) -> pa.Table:
         return overlay.sql(statement).to_arrow()
 
 
-DOORS: dict[str, Callable[[str, str], pa.Table]] = {
+CLIENTS: dict[str, Callable[[str, str], pa.Table]] = {
     "package": by_package,
     "ADBC": by_adbc,
     "HTTP, Arrow": by_arrow,
@@ -127,48 +127,48 @@ DOORS: dict[str, Callable[[str, str], pa.Table]] = {
 }
 
 
-class TheSameEverywhere(unittest.TestCase):
-    def test_every_door_gives_the_rows_of_the_program(self) -> None:
+class ClientConsistency(unittest.TestCase):
+    def test_all_clients_match_the_cli(self) -> None:
         address = node("A", "address")
         for statement in [
             "SELECT * FROM observations WHERE concentration > 60 ORDER BY full_aqs_id, parameter, utc",
             "SELECT parameter, count(*), min(utc), max(aqi) FROM observations GROUP BY parameter ORDER BY parameter",
             "SELECT site_name FROM observations WHERE aqi = -7",
         ]:
-            header, *expected = list(csv.reader(by_program(statement).splitlines()))
-            for door, ask in DOORS.items():
-                with self.subTest(statement=statement, door=door):
-                    table = ask(address, statement)
+            header, *expected = list(csv.reader(by_cli(statement).splitlines()))
+            for client, fetch in CLIENTS.items():
+                with self.subTest(statement=statement, client=client):
+                    table = fetch(address, statement)
                     self.assertEqual(table.column_names, header)
                     number = lambda cell: float(cell) if cell.replace(".", "", 1).isdigit() else cell  # noqa: E731
-                    cells = [[[number(cell) for cell in row] for row in rows] for rows in (written(table), expected)]
+                    cells = [[[number(cell) for cell in row] for row in rows] for rows in (formatted_rows(table), expected)]
                     self.assertEqual(cells[0], cells[1])
 
     @unittest.skipUnless(ORACLE, "needs the real data and its oracles")
-    def test_every_door_gives_the_answers_of_the_oracles(self) -> None:
+    def test_all_clients_match_the_oracles(self) -> None:
         address = node("A", "address")
         statements = sorted(Path(str(ORACLE), "sql").glob("*.sql"))
         self.assertGreaterEqual(len(statements), 20)
         for path in statements:
             statement = path.read_text()
-            answers = {door: as_csv(ask(address, statement)) for door, ask in DOORS.items()}
-            answers |= {"HTTP, CSV": by_csv(address, statement), "the program": by_program(statement)}
-            for door, text in answers.items():
-                with self.subTest(query=path.stem, door=door), tempfile.TemporaryDirectory() as folder:
-                    answer = Path(folder, "answer.csv")
-                    answer.write_text(text, newline="")
-                    compare = [sys.executable, str(Path(str(ORACLE), "compare.py")), str(path.with_suffix(".csv")), str(answer)]
+            results = {client: as_csv(fetch(address, statement)) for client, fetch in CLIENTS.items()}
+            results |= {"HTTP, CSV": by_csv(address, statement), "CLI": by_cli(statement)}
+            for client, text in results.items():
+                with self.subTest(query=path.stem, client=client), tempfile.TemporaryDirectory() as directory:
+                    result = Path(directory, "result.csv")
+                    result.write_text(text, newline="")
+                    compare = [sys.executable, str(Path(str(ORACLE), "compare.py")), str(path.with_suffix(".csv")), str(result)]
                     compare += ["--unordered"] if statement.startswith("-- unordered") else []
                     compared = subprocess.run(compare, capture_output=True, text=True)
                     self.assertEqual(compared.returncode, 0, compared.stdout)
 
 
-class AsDocumented(unittest.TestCase):
-    def test_an_address_is_a_file_to_pandas_and_polars(self) -> None:
+class DocumentedExamples(unittest.TestCase):
+    def test_pandas_and_polars_read_query_urls(self) -> None:
         address = node("A", "http_address")
-        as_csv, as_parquet = (f"http://{address}/api/v1/query.{form}?parameter=CO&min=0.3" for form in ("csv", "parquet"))
+        as_csv, as_parquet = (f"http://{address}/api/v1/query.{file_format}?parameter=CO&min=0.3" for file_format in ("csv", "parquet"))
         totals = "SELECT count(*), sum(concentration) FROM observations WHERE parameter = 'CO' AND concentration >= 0.3"
-        rows, total = by_program(totals).splitlines()[1].split(",")
+        rows, total = by_cli(totals).splitlines()[1].split(",")
         self.assertGreater(int(rows), 0)
         for reader, values in {
             "pandas, CSV": pandas.read_csv(as_csv, usecols=["concentration"])["concentration"],
@@ -180,7 +180,7 @@ class AsDocumented(unittest.TestCase):
                 self.assertEqual(len(values), int(rows))
                 self.assertAlmostEqual(float(values.sum()), float(total), places=4)
 
-    def test_the_table_of_types(self) -> None:
+    def test_types_match_the_documented_table(self) -> None:
         address, table = node("A", "address"), (DOCS / "flight_sql.md").read_text().split("## Types")[1].split("\n## ")[0]
         rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in table.splitlines() if line.startswith("| `")]
         self.assertGreaterEqual(len(rows), 10)
@@ -188,14 +188,14 @@ class AsDocumented(unittest.TestCase):
             statement = f"SELECT {expression} AS x FROM observations LIMIT 1"
             with self.subTest(expression=expression), overlay_client.connect(address) as overlay:
                 arrow, adbc, package, parquet = (
-                    str(ask(address, statement).schema[0].type) for ask in (by_arrow, by_adbc, by_package, by_parquet)
+                    str(fetch(address, statement).schema[0].type) for fetch in (by_arrow, by_adbc, by_package, by_parquet)
                 )
                 self.assertEqual([adbc, package], [arrow, arrow])
                 frames = [overlay.sql(statement).to_pandas().dtypes["x"], overlay.sql(statement).to_polars().dtypes[0]]
                 self.assertEqual([arrow, parquet, *map(str, frames)], documented[:4])
 
     @unittest.skipUnless(ORACLE, "needs the real data")
-    def test_the_patterns_for_sensors(self) -> None:
+    def test_sensor_examples_match_duckdb(self) -> None:
         address, text = node("A", "address"), (DOCS / "sql.md").read_text().split("## For sensors")[1]
         near, as_of = (by_package(address, statement) for statement in re.findall(r'overlay sql "(.*?)"', text, re.S)[:2])
         other = duckdb.connect()
@@ -204,7 +204,7 @@ class AsDocumented(unittest.TestCase):
                 ('evacuation', TIMESTAMPTZ '2020-09-09 17:20:00Z'), ('rain', TIMESTAMPTZ '2020-09-18 03:10:00Z')) AS m (name, moment)
             ASOF JOIN (FROM o WHERE site_name = 'San Francisco') AS o ON moment >= utc ORDER BY moment""").fetchall()
         self.assertEqual([(row["name"], row["concentration"]) for row in as_of.to_pylist()], expected)
-        # By the law of cosines, where ours is by haversines.
+        # The reference uses the spherical law of cosines; Overlay uses the haversine formula.
         angle = """acos(sin(radians(latitude)) * sin(radians(37.7749))
             + cos(radians(latitude)) * cos(radians(37.7749)) * cos(radians(longitude + 122.4194)))"""
         km = f"SELECT site_name, round(min(6371.0088 * {angle}), 1) AS km FROM o GROUP BY 1 HAVING km < 30"
@@ -212,8 +212,8 @@ class AsDocumented(unittest.TestCase):
         self.assertGreater(min(len(near), len(as_of)), 1)
 
 
-class Questions(unittest.TestCase):
-    """What the package asks for its callers, beside what pandas finds in the files."""
+class Queries(unittest.TestCase):
+    """Compares the package's query methods with pandas on the CSV files."""
 
     rows: pandas.DataFrame
 
@@ -230,7 +230,7 @@ class Questions(unittest.TestCase):
 
     overlay: overlay_client.Connection
 
-    def test_a_range(self) -> None:
+    def test_range_query_matches_pandas(self) -> None:
         dates = ("20200825", datetime.date(2020, 8, 26))
         found = self.overlay.query("pm2.5", 5, 35, dates=dates, bbox=(30, -125, 45, -100)).to_pandas()
         rows = self.rows[(self.rows.parameter == "PM2.5") & self.rows.concentration.between(5, 35)]
@@ -246,17 +246,17 @@ class Questions(unittest.TestCase):
         for tz, hour in [("UTC", "00"), ("America/Los_Angeles", "07")]:
             expected = sorted(utc for utc in self.rows.utc if f"2020-08-25T{hour}" <= utc < f"2020-08-26T{hour}")
             with self.subTest(tz=tz), overlay_client.connect(node("A", "address"), tz=tz) as overlay:
-                for answer in (overlay.sql(statement), overlay.query(dates=("2020-08-25", "20200825"))):
-                    times = answer.to_pandas()["utc"]
+                for result in (overlay.sql(statement), overlay.query(dates=("2020-08-25", "20200825"))):
+                    times = result.to_pandas()["utc"]
                     self.assertEqual(str(times.dt.tz), tz)
                     self.assertEqual(sorted(times.dt.tz_convert("UTC").dt.strftime("%Y-%m-%dT%H:%M")), expected)
         with overlay_client.connect(node("A", "address"), tz="Los Angeles") as overlay:
             self.assertRaisesRegex(overlay_client.InvalidRequest, "America/Los_Angeles", overlay.sql, "SELECT 1")
 
     def test_intervals_are_read_by_pandas_and_rejected_by_polars(self) -> None:
-        answer = self.overlay.sql("SELECT INTERVAL '1 month' AS span")
-        self.assertRaisesRegex(TypeError, "'span' is an interval", answer.to_polars)
-        self.assertEqual(answer.to_pandas()["span"][0].months, 1)
+        result = self.overlay.sql("SELECT INTERVAL '1 month' AS span")
+        self.assertRaisesRegex(TypeError, "'span' is an interval", result.to_polars)
+        self.assertEqual(result.to_pandas()["span"][0].months, 1)
 
     def test_binds_temporal_values(self) -> None:
         noon = datetime.datetime(2020, 8, 25, 12)
@@ -280,11 +280,11 @@ class Questions(unittest.TestCase):
         counted = sum(batch.num_rows for batch in everything)
         self.assertEqual(counted, everything.coverage.rows)
 
-    def test_values_are_no_statements(self) -> None:
+    def test_bound_values_cannot_inject_sql(self) -> None:
         injected = self.overlay.sql("SELECT count(*) AS n FROM observations WHERE site_name = ?", "' OR 1 = 1 --")
         self.assertEqual(injected.to_arrow()["n"].to_pylist(), [0])
 
-    def test_errors_say_what_to_do(self) -> None:
+    def test_errors_include_reason_and_suggestion(self) -> None:
         with self.assertRaisesRegex(overlay_client.InvalidRequest, "did you mean parameter") as raised:
             self.overlay.sql("SELECT parametre FROM observations")
         self.assertEqual((raised.exception.reason, raised.exception.node), ("QUERY", "A"))
@@ -292,43 +292,43 @@ class Questions(unittest.TestCase):
             overlay_client.connect("127.0.0.1:1").sql("SELECT 1")
 
 
-class Manners(unittest.TestCase):
-    """What a caller expects of any package."""
+class ClientBehaviour(unittest.TestCase):
+    """Interrupts, progress display, pickling and argument validation."""
 
     def interrupted(self, work: Callable[[], Any]) -> None:
-        # What a shell starts in the background ignores this signal.
+        # A process that a shell starts in the background ignores SIGINT by default.
         signal.signal(signal.SIGINT, signal.default_int_handler)
         timer = threading.Timer(0.5, lambda: os.kill(os.getpid(), signal.SIGINT))
         timer.start()
-        begun = time.monotonic()
+        started = time.monotonic()
         try:
             with self.assertRaises(KeyboardInterrupt):
                 work()
         finally:
             timer.cancel()
-        self.assertLess(time.monotonic() - begun, 5)
+        self.assertLess(time.monotonic() - started, 5)
 
-    def test_ctrl_c_ends_a_query(self) -> None:
+    def test_ctrl_c_interrupts_a_query(self) -> None:
         with overlay_client.connect(node("A", "address")) as overlay:
-            # It would take minutes, before the first row and after it.
+            # Each query would take minutes. The first is interrupted before its first row, the second after it.
             pairs = "SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi * b.aqi * c.aqi = -1"
             self.interrupted(lambda: overlay.sql(pairs))
-            self.interrupted(lambda: overlay.sql(WhenNodesDie.LARGE.replace("(1)", "(1),(1),(1),(1),(1)")).to_arrow())
+            self.interrupted(lambda: overlay.sql(NodeFailures.LARGE.replace("(1)", "(1),(1),(1),(1),(1)")).to_arrow())
 
-    def test_a_notebook_is_shown_how_many_rows_have_come(self) -> None:
+    def test_notebook_shows_row_count(self) -> None:
         ipython = unittest.mock.Mock(TextDisplayObject=object)
         ipython.get_ipython.return_value = type("ZMQInteractiveShell", (), {})()
         with (
             overlay_client.connect(node("A", "address")) as overlay,
             unittest.mock.patch.dict(sys.modules, {"IPython": ipython, "IPython.display": ipython}),
-            unittest.mock.patch("overlay_client.progress.SECONDS", 0),
+            unittest.mock.patch("overlay_client.progress.UPDATE_INTERVAL_S", 0),
         ):
             rows = overlay.query("PM2.5", 5, 35).to_arrow().num_rows
         ipython.display.assert_called_once()
         self.assertRegex(repr(ipython.display.call_args.args[0]), r"^[\d,]+( of [\d,]+)? rows …$")
         self.assertEqual(repr(ipython.display.return_value.update.call_args.args[0]), f"{rows:,} rows")
 
-    def test_errors_travel_between_processes(self) -> None:
+    def test_errors_can_be_pickled(self) -> None:
         for kind in [
             overlay_client.OverlayError,
             overlay_client.IncompleteAnswer,
@@ -341,18 +341,18 @@ class Manners(unittest.TestCase):
             again = pickle.loads(pickle.dumps(error))
             self.assertEqual((type(again), str(again)), (kind, str(error)))
 
-    def test_what_cannot_be_meant_is_refused_at_once(self) -> None:
+    def test_invalid_arguments_are_rejected_locally(self) -> None:
         with self.assertRaisesRegex(ValueError, "host:port"):
             overlay_client.connect("somewhere")
         with overlay_client.connect(node("A", "address")) as overlay, self.assertRaisesRegex(ValueError, "not a number"):
             overlay.query("PM2.5", max=float("nan"))
 
 
-class WhenNodesDie(unittest.TestCase):
-    #: More than fits on the way to somebody who does not read.
+class NodeFailures(unittest.TestCase):
+    #: A result larger than all buffers between the server and a client that has stopped reading.
     LARGE = "SELECT o.* FROM observations AS o CROSS JOIN (VALUES " + ",".join(["(1)"] * 200) + ") AS times (n)"
 
-    def test_missing_days_are_named_or_allowed(self) -> None:
+    def test_missing_days_fail_unless_partial_results_are_allowed(self) -> None:
         kill("F")
         self.addCleanup(start, "--only", "F")
         address = node("A", "address")
@@ -360,14 +360,14 @@ class WhenNodesDie(unittest.TestCase):
             overlay.get_all().to_arrow()
         self.assertTrue(raised.exception.dates and "allow_partial" in str(raised.exception), raised.exception)
         with overlay_client.connect(address, allow_partial=True) as overlay:
-            answer = overlay.get_all()
-            answer.to_arrow()
-            self.assertFalse(answer.coverage.is_complete)
-            self.assertTrue(answer.coverage.details["gaps"])
+            result = overlay.get_all()
+            result.to_arrow()
+            self.assertFalse(result.coverage.is_complete)
+            self.assertTrue(result.coverage.details["gaps"])
 
-    def test_no_door_takes_a_broken_answer_for_a_whole_one(self) -> None:
-        for door, batches in {"package": self.package, "ADBC": self.adbc, "HTTP": self.over_http}.items():
-            with self.subTest(door=door):
+    def test_all_clients_detect_truncation_when_the_leader_dies(self) -> None:
+        for client, batches in {"package": self.package, "ADBC": self.adbc, "HTTP": self.over_http}.items():
+            with self.subTest(client=client):
                 rows = batches(node("A", "address"))
                 next(rows)
                 kill("A")
@@ -377,10 +377,10 @@ class WhenNodesDie(unittest.TestCase):
                 finally:
                     start("--only", "A")
 
-    def test_nor_one_that_a_holder_is_killed_in(self) -> None:
-        for door, batches in {"package": self.package, "ADBC": self.adbc, "HTTP": self.over_http}.items():
-            with self.subTest(door=door):
-                # The rows of the others come, and those of F do not.
+    def test_all_clients_detect_truncation_when_a_worker_dies(self) -> None:
+        for client, batches in {"package": self.package, "ADBC": self.adbc, "HTTP": self.over_http}.items():
+            with self.subTest(client=client):
+                # Suspend F, so that only the other nodes deliver rows.
                 os.kill(int(node("F", "pid")), signal.SIGSTOP)
                 try:
                     rows = batches(node("A", "address"), "SELECT * FROM observations")
@@ -398,15 +398,15 @@ class WhenNodesDie(unittest.TestCase):
             yield from overlay.sql(statement)
 
     def adbc(self, address: str, statement: str = LARGE) -> Iterator[Any]:
-        # Not closed: with the server gone the driver raises once more for that, and hides what the reader was told.
+        # Leave the cursor open: closing it after the server has died raises a second error that hides the first.
         cursor = adbc_driver_flightsql.dbapi.connect(f"grpc://{address}", autocommit=True).cursor()
         cursor.execute(statement)
         yield from cursor.fetch_record_batch()
 
     def over_http(self, address: str, statement: str = LARGE) -> Iterator[Any]:
         with urllib.request.urlopen(url(address, statement, "csv")) as reply:
-            while piece := reply.read(1 << 16):
-                yield piece
+            while fragment := reply.read(1 << 16):
+                yield fragment
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Asks an Overlay for observations.
+"""A client for Overlay, a distributed SQL engine for air-quality data.
 
     import overlay_client
 
@@ -7,7 +7,7 @@
         means = overlay.sql("SELECT utc, avg(concentration) FROM observations WHERE parameter = ? GROUP BY utc", "PM2.5")
         print(means.to_polars())
 
-It speaks Arrow Flight SQL, so any driver of that protocol gets the same rows.
+The client uses Arrow Flight SQL, so any other Flight SQL driver returns the same rows.
 """
 
 from .answer import Answer, Coverage

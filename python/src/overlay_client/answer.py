@@ -1,4 +1,4 @@
-"""The rows of an answer, as they come or all at once."""
+"""Query results, read as a stream of batches or as one table."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Coverage:
-    """What became of the dates that a query was about."""
+    """Reports whether a result includes every partition that the query required."""
 
-    #: `ready`, or `partial` if some are missing and that was allowed.
+    #: `ready`, or `partial` if partitions are missing and `allow_partial` was set.
     status: str
     rows: int
-    #: How many `partitions` were `answered`, `pruned` or `not_needed`; the `gaps`; days that are `left_out` of all answers.
+    #: The counts `partitions`, `answered`, `pruned` and `not_needed`; the `gaps`; and the unassigned days (`left_out`).
     details: dict[str, Any]
 
     @property
@@ -37,8 +37,8 @@ class Coverage:
         return self.status == "ready"
 
 
-class _Reading:
-    """The streams of one answer, which several threads may read at the same time."""
+class _StreamGroup:
+    """The streams of one result. Several threads may read them concurrently."""
 
     def __init__(
         self, open_stream: Callable[[pyarrow.flight.Ticket], pyarrow.flight.FlightStreamReader], progress: Progress
@@ -47,15 +47,15 @@ class _Reading:
         self._progress = progress
         self._lock = threading.Lock()
         self._unfinished: list[pyarrow.flight.FlightStreamReader] = []
-        self._has_ended = False
-        #: As the last part says it.
+        self._is_closed = False
+        #: Set from the footer of the last stream.
         self.coverage: Coverage | None = None
 
     def rows(self, ticket: pyarrow.flight.Ticket) -> Iterator[pa.RecordBatch]:
         stream = call(lambda: self._open(ticket))
         with self._lock:
             self._unfinished.append(stream)
-            if self._has_ended:
+            if self._is_closed:
                 stream.cancel()
         while (message := call(lambda: next(stream, None))) is not None:
             if message.app_metadata is not None:
@@ -69,19 +69,19 @@ class _Reading:
             self._unfinished.remove(stream)
 
     def end(self) -> None:
-        """Also if left early, or interrupted: what nobody reads is not computed either."""
+        """Cancels unfinished streams, so that the server stops computing rows after an early exit or an interrupt."""
         with self._lock:
-            self._has_ended = True
+            self._is_closed = True
             self._progress.end()
             for stream in self._unfinished:
                 stream.cancel()
 
 
 class Answer:
-    """The answer to one query, to be read once.
+    """The result of one query. It can be read only once.
 
-    Iterating gives record batches as they arrive. An answer that breaks off raises an error, so rows that were read without one are all
-    that there are.
+    Iteration yields record batches as they arrive. A truncated result raises an error, so a result that was read
+    without an error is complete.
     """
 
     def __init__(
@@ -98,14 +98,14 @@ class Answer:
 
     @property
     def schema(self) -> pa.Schema:
-        """The columns."""
+        """The schema of the result."""
         return self._info.schema
 
     @property
     def coverage(self) -> Coverage:
-        """How the answer ended. Known once all rows were read."""
+        """The coverage report. Raises `ValueError` until all rows have been read."""
         if self._coverage is None:
-            raise ValueError("the answer was not read to its end yet")
+            raise ValueError("coverage is not available until all rows have been read")
         return self._coverage
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
@@ -114,37 +114,37 @@ class Answer:
                 yield from reading.rows(part.ticket)
 
     @contextlib.contextmanager
-    def _reading(self) -> Iterator[_Reading]:
-        """All parts are to be read in it: only then is the answer whole."""
+    def _reading(self) -> Iterator[_StreamGroup]:
+        """Yields the reader for all endpoints. On exit, verifies that the footer was received."""
         if self._is_read:
-            raise ValueError("an answer can be read once; ask again, or keep the table of to_arrow()")
+            raise ValueError("a result can be read only once; run the query again, or keep the table from to_arrow()")
         self._is_read = True
-        reading = _Reading(self._open, Progress(self._info.total_records))
+        reading = _StreamGroup(self._open, Progress(self._info.total_records))
         try:
             yield reading
         finally:
             reading.end()
             if len(self._info.endpoints) > 1 or reading.coverage is None:
-                # Closing a stream ends nothing, because tickets can be read again. Stop the query and free its rows.
+                # Closing a stream does not stop the query, because tickets are reusable. Cancel it to free its rows.
                 with contextlib.suppress(Exception):
                     self._cancel(self._info)
         if reading.coverage is None:
-            raise IncompleteAnswer("the answer ended without saying that it is whole", reason="NO_FOOTER")
+            raise IncompleteAnswer("the result ended without a footer and may be incomplete", reason="NO_FOOTER")
         self._coverage = reading.coverage
 
     def cancel(self) -> None:
-        """Ends the query. Reading on raises an error."""
+        """Cancels the query. Further reads raise an error."""
         call(lambda: self._cancel(self._info))
 
     def __del__(self) -> None:
-        # What is never read is not computed either. The Overlay would find out by itself, after half a minute.
+        # Cancel an unread query now. The server would otherwise expire it only after 30 seconds.
         if not self._is_read:
             with contextlib.suppress(Exception):
                 self._cancel(self._info)
 
     def to_arrow(self) -> pa.Table:
-        """All rows as an Arrow table."""
-        # A long answer that was there at once comes in parts.
+        """Returns all rows as an Arrow table."""
+        # A large result that is already complete has several endpoints, which are read in parallel.
         tickets = [part.ticket for part in self._info.endpoints]
         with self._reading() as reading:
 
@@ -159,7 +159,7 @@ class Answer:
         return pa.Table.from_batches(batches, schema=self.schema)
 
     def to_pandas(self) -> pandas.DataFrame:
-        """All rows as a pandas frame: times with their zone, and whole numbers and truths that may be missing as such."""
+        """Returns all rows as a pandas DataFrame, with zone-aware timestamps and nullable integer and Boolean types."""
         import pandas
 
         nullable = {
@@ -172,7 +172,7 @@ class Answer:
         return self.to_arrow().to_pandas(types_mapper=nullable.get)
 
     def to_polars(self) -> polars.DataFrame:
-        """All rows as a Polars frame. Raises `TypeError` for an interval column: Polars has only durations."""
+        """Returns all rows as a Polars DataFrame. Raises `TypeError` for an interval column: Polars has only durations."""
         import polars
 
         for column in self.schema:

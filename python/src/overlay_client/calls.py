@@ -1,4 +1,4 @@
-"""Calls that Ctrl-C ends."""
+"""Makes blocking Flight calls interruptible with Ctrl-C."""
 
 from __future__ import annotations
 
@@ -8,47 +8,48 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from .errors import failures
+from .errors import convert_errors
 
 T = TypeVar("T")
 
-#: Seconds after which a wait is begun anew. Ctrl-C ends it at once, unless Polars was imported: then it is heard only between two waits.
-_LOOK_UP = 0.1
+#: Polling interval in seconds. Once Polars is imported, Ctrl-C no longer interrupts a wait and is handled only between waits.
+_POLL_INTERVAL_S = 0.1
 
 
-def call(work: Callable[[], T], forget: Callable[[T], Any] | None = None) -> T:
-    """Makes a call to the Overlay; what fails is an `OverlayError`.
+def call(work: Callable[[], T], discard: Callable[[T], Any] | None = None) -> T:
+    """Runs a Flight call and raises any failure as an `OverlayError`.
 
-    Python hears Ctrl-C only between two steps of its main thread, and a call of Arrow's is one step, however long it takes. So there it is
-    made on another thread. If nobody waits any more when it is done, `forget` is given what came of it.
+    Python handles Ctrl-C only between bytecode instructions on the main thread, and an Arrow call is a single
+    instruction. A call from the main thread therefore runs on a helper thread. If the caller has been interrupted by
+    the time the call finishes, the result is passed to `discard` for cleanup.
     """
     if threading.current_thread() is not threading.main_thread():
-        with failures():
+        with convert_errors():
             return work()
     done: queue.SimpleQueue[tuple[T | None, BaseException | None]] = queue.SimpleQueue()
-    given_up = threading.Event()
+    interrupted = threading.Event()
 
     def run() -> None:
         try:
-            with failures():
+            with convert_errors():
                 result = work()
         except BaseException as error:
             done.put((None, error))
             return
         done.put((result, None))
-        if given_up.is_set() and forget is not None:
-            with failures():
-                forget(result)
+        if interrupted.is_set() and discard is not None:
+            with convert_errors():
+                discard(result)
 
     threading.Thread(target=run, name="overlay-call", daemon=True).start()
     try:
         while True:
-            # Ctrl-C may also come between two waits.
+            # Ctrl-C can also arrive between two waits.
             with contextlib.suppress(queue.Empty):
-                result, error = done.get(timeout=_LOOK_UP)
+                result, error = done.get(timeout=_POLL_INTERVAL_S)
                 break
     except BaseException:
-        given_up.set()
+        interrupted.set()
         raise
     if error is not None:
         raise error

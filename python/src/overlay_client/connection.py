@@ -1,4 +1,4 @@
-"""A connection to the Leader of an Overlay, and what can be asked."""
+"""The connection to the Leader, and the query methods."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ import pyarrow.flight
 
 from .answer import Answer
 from .calls import call
-from .errors import DetailsOfCalls
+from .errors import StatusMiddlewareFactory
 from .protobuf import command, content, field, first, flag
 
-#: The Leader of the configuration that the project ships.
+#: The Leader's address in the shipped configuration.
 LEADER = "127.0.0.1:60051"
 
-#: What identifies a site, in every row.
+#: The column that identifies a site.
 KEY = "full_aqs_id"
 
 #: A statement has at most 500 parameters.
@@ -32,7 +32,7 @@ _ENDPOINTS_MAX = 8
 #: Seconds to wait for a cancellation, so that a silent Leader does not delay Ctrl-C for long.
 _CANCEL_TIMEOUT = 3.0
 
-#: A Leader that says nothing for so long is taken for lost.
+#: Keepalive settings that detect an unresponsive Leader.
 _KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
 
 Date = str | datetime.date
@@ -49,20 +49,20 @@ def connect(
 ) -> Connection:
     """Connects to the Leader at `host:port`.
 
-    `team` is billed for the queries, `client` is a name of yours that fairness between clients goes by. An answer that is not there
-    after `timeout` seconds is an error; without one the Leader's own limit holds. With `allow_partial` an answer may lack dates that
-    no node can give: `Answer.coverage` names them.
+    Queries are charged to `team`. `client` identifies the caller for fair sharing between clients. A query fails after
+    `timeout` seconds; the default is the Leader's limit. With `allow_partial`, a result may omit dates that no node can
+    serve, and `Answer.coverage` lists them.
 
-    `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It decides where days begin, both in SQL
-    and in `query(dates=...)`, and it is the zone of the instants in a result.
+    `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
+    days begin, both in SQL and in `query(dates=...)`, and it is the zone of the timestamps in a result.
 
-    Nothing is sent before the first question.
+    The connection is opened by the first query.
     """
     return Connection(address, team=team, client=client, timeout=timeout, allow_partial=allow_partial, tz=tz)
 
 
 class Connection:
-    """See `connect`. Threads may share one."""
+    """A connection created by `connect`. It is thread-safe."""
 
     def __init__(
         self,
@@ -76,15 +76,15 @@ class Connection:
     ) -> None:
         address = address.removeprefix("grpc://")
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
-            raise ValueError(f"{address!r} is no address of a Leader; write host:port")
+            raise ValueError(f"invalid Leader address {address!r}; expected host:port")
         self._flight = pyarrow.flight.FlightClient(
-            f"grpc://{address}", generic_options=_KEEPALIVE, middleware=[DetailsOfCalls()]
+            f"grpc://{address}", generic_options=_KEEPALIVE, middleware=[StatusMiddlewareFactory()]
         )
         named = {"team": team, "client": client, "timeout": timeout, "tz": tz, "allow-partial": str(allow_partial).lower()}
         headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode())]
         for name, value in named.items():
             if not str(value).isascii():
-                raise ValueError(f"{name} may have letters without accents only, not {value!r}")
+                raise ValueError(f"{name} must contain only ASCII characters, got {value!r}")
             if value is not None:
                 headers.append((f"overlay-{name}".encode(), str(value).encode()))
         self._options = pyarrow.flight.FlightCallOptions(headers=headers)
@@ -102,20 +102,20 @@ class Connection:
         self._flight.close()
 
     def sql(self, statement: str, *values: Any) -> Answer:
-        """Asks in SQL. `?` in the statement, or `$1`, stand for the values: strings, numbers, None, and the types of `datetime`.
+        """Runs a SQL statement. `values` are bound to its `?` or `$1` placeholders: strings, numbers, None or `datetime` types.
 
         A `datetime` with a zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
         """
 
-        def ask() -> Answer:
+        def execute() -> Answer:
             if values:
-                asked = command("CommandPreparedStatementQuery", field(1, self._bound(statement, values)))
+                encoded = command("CommandPreparedStatementQuery", field(1, self._prepare_and_bind(statement, values)))
             else:
-                asked = command("CommandStatementQuery", field(1, statement.encode()))
-            info = self._info(asked)
+                encoded = command("CommandStatementQuery", field(1, statement.encode()))
+            info = self._info(encoded)
             return Answer(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
-        return call(ask, forget=Answer.cancel)
+        return call(execute, discard=Answer.cancel)
 
     def query(
         self,
@@ -129,18 +129,21 @@ class Connection:
         limit: int | None = None,
         table: str = "observations",
     ) -> Answer:
-        """Asks for observations: a parameter such as "PM2.5" whatever its letter case, concentrations from `min` to `max`, whole days in
-        the session time zone from the first to the second of `dates` (`date`, "YYYY-MM-DD" or "YYYYMMDD"), and `bbox` as south, west,
-        north, east.
+        """Runs a range query and returns the matching observations in no particular order.
 
-        All bounds are inclusive. A missing concentration matches no bound. Rows come in no particular order.
+        - `parameter`: a name such as "PM2.5", case-insensitive.
+        - `min`, `max`: bounds on the concentration. A null concentration matches no bound.
+        - `dates`: the first and last day in the session time zone, each a `date`, "YYYY-MM-DD" or "YYYYMMDD".
+        - `bbox`: south, west, north and east in degrees.
+
+        All bounds are inclusive.
         """
         conditions: list[str] = []
         values: list[Any] = []
 
-        def require(condition: str, *wanted: Any) -> None:
+        def require(condition: str, *bound_values: Any) -> None:
             conditions.append(condition)
-            values.extend(wanted)
+            values.extend(bound_values)
 
         if any(bound is not None and math.isnan(bound) for bound in (min, max, *(bbox or ()))):
             raise ValueError("a bound is not a number")
@@ -156,54 +159,54 @@ class Connection:
         if bbox is not None:
             south, west, north, east = (float(degrees) for degrees in bbox)
             require("latitude >= ? AND latitude <= ?", south, north)
-            # A box whose west is greater than its east crosses 180 degrees.
+            # If west exceeds east, the box crosses the antimeridian.
             require(f"(longitude >= ? {'AND' if west <= east else 'OR'} longitude <= ?)", west, east)
-        wanted = ", ".join(_quoted(column) for column in columns) or "*"
+        projection = ", ".join(_quoted(column) for column in columns) or "*"
         where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
-        at_most = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {wanted} FROM {_quoted(table)}{where}{at_most}", *values)
+        limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
+        return self.sql(f"SELECT {projection} FROM {_quoted(table)}{where}{limit_clause}", *values)
 
     def get_all(self) -> Answer:
-        """Every observation."""
+        """Returns all observations."""
         return self.query()
 
     def get_by_key(self, *keys: str) -> Answer:
-        """The observations of these sites (`full_aqs_id`), in the order of the keys and then of time. At most 500 keys at a time."""
+        """Returns the observations of up to 500 sites (`full_aqs_id`), ordered as the keys are and then by time."""
         if not 0 < len(keys) <= _KEYS_MAX:
-            raise ValueError(f"{len(keys)} keys; at least one, and at most {_KEYS_MAX} at a time")
-        marks = [f"${place + 1}" for place in range(len(keys))]
-        places = ", ".join(f"({mark}, {place})" for place, mark in enumerate(marks))
+            raise ValueError(f"expected 1 to {_KEYS_MAX} keys, got {len(keys)}")
+        marks = [f"${index + 1}" for index in range(len(keys))]
+        key_rows = ", ".join(f"({mark}, {index})" for index, mark in enumerate(marks))
         return self.sql(
-            f"SELECT o.* FROM observations AS o JOIN (VALUES {places}) AS wanted (key, place) ON o.{KEY} = wanted.key"
-            f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY place, utc, parameter",
+            f"SELECT o.* FROM observations AS o JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{KEY} = requested.key"
+            f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
             *keys,
         )
 
     def get_by_prefix(self, prefix: str) -> Answer:
-        """The observations of all sites whose `full_aqs_id` begins so."""
+        """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
         return self.sql(f"SELECT * FROM observations WHERE starts_with({KEY}, ?)", prefix)
 
     def tables(self) -> dict[str, pa.Schema]:
-        """The tables that there are, and their columns."""
+        """Returns the schema of each table, by name."""
 
-        def ask() -> Any:
+        def execute() -> Any:
             info = self._info(command("CommandGetTables", flag(5)))
             return self._flight.do_get(info.endpoints[0].ticket, self._options).read_all().to_pylist()
 
-        found = call(ask)
+        found = call(execute)
         return {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in found}
 
-    def _info(self, asked: bytes) -> pyarrow.flight.FlightInfo:
-        return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(asked), self._options)
+    def _info(self, encoded: bytes) -> pyarrow.flight.FlightInfo:
+        return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), self._options)
 
-    def _bound(self, statement: str, values: Sequence[Any]) -> bytes:
-        """The handle of the statement with these values."""
+    def _prepare_and_bind(self, statement: str, values: Sequence[Any]) -> bytes:
+        """Prepares the statement, binds the values and returns the handle."""
         request = command("ActionCreatePreparedStatementRequest", field(1, statement.encode()))
         [result] = self._flight.do_action(pyarrow.flight.Action("CreatePreparedStatement", request), self._options)
         handle = first(content(result.body.to_pybytes()), 1)
         row = pa.record_batch([pa.array([value]) for value in values], names=[f"${n + 1}" for n in range(len(values))])
-        asked = pyarrow.flight.FlightDescriptor.for_command(command("CommandPreparedStatementQuery", field(1, handle)))
-        writer, reader = self._flight.do_put(asked, row.schema, self._options)
+        descriptor = pyarrow.flight.FlightDescriptor.for_command(command("CommandPreparedStatementQuery", field(1, handle)))
+        writer, reader = self._flight.do_put(descriptor, row.schema, self._options)
         with writer:
             writer.write_batch(row)
             writer.done_writing()

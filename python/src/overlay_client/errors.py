@@ -1,4 +1,4 @@
-"""What can go wrong, with the reason that the Overlay gives and what to do about it."""
+"""Exception types, and the conversion of Flight errors to them."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ from .protobuf import content, fields, first
 
 @dataclass(eq=False)
 class OverlayError(Exception):
-    """A request that failed. `docs/errors.md` of the project lists every reason."""
+    """A failed request. `docs/errors.md` in the Overlay repository lists the reason codes."""
 
     message: str
-    #: A word for programs, such as `MISSING_PARTITIONS`; empty if no node said one.
+    #: A machine-readable reason code such as `MISSING_PARTITIONS`; empty if the server sent none.
     reason: str = ""
-    #: The node at fault, and the way to it.
+    #: The node that failed, and the route to it.
     node: str = ""
     route: list[str] = field(default_factory=list)
-    #: Dates that are missing, `YYYYMMDD`.
+    #: The missing dates, as `YYYYMMDD`.
     dates: list[str] = field(default_factory=list)
-    #: Seconds after which to try again.
+    #: Seconds to wait before retrying.
     retry_after: float | None = None
 
     @property
     def hint(self) -> str:
-        """What to do about it; empty if nobody knows."""
+        """A suggested remedy; empty if there is none."""
         if self.retry_after is not None:
             return f"try again in about {self.retry_after:.1f} s"
         return _HINTS.get(self.reason, "")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Those that are errors of the system as well forget what they were made of.
-        return _again, (type(self), vars(self))
+        # Subclasses of OSError would otherwise lose their fields when pickled.
+        return _unpickle, (type(self), vars(self))
 
     def __str__(self) -> str:
         parts = [self.message]
@@ -49,40 +49,40 @@ class OverlayError(Exception):
         return "\n".join(parts)
 
 
-def _again(kind: type[OverlayError], said: dict[str, Any]) -> OverlayError:
-    return kind(**said)
+def _unpickle(kind: type[OverlayError], attributes: dict[str, Any]) -> OverlayError:
+    return kind(**attributes)
 
 
 class InvalidRequest(OverlayError, ValueError):
-    """The request is at fault: change it."""
+    """The request is invalid. Retrying it unchanged will fail again."""
 
 
 class Refused(OverlayError):
-    """A bound is reached: ask later, or for less."""
+    """A resource limit was reached. Retry later or request less data."""
 
 
 class TimeIsOver(OverlayError, TimeoutError):
-    """The answer was not there in time."""
+    """The query timed out."""
 
 
 class Unavailable(OverlayError, ConnectionError):
-    """Nobody answers, or some dates are missing."""
+    """The Leader is unreachable, or some dates are unavailable."""
 
 
 class IncompleteAnswer(OverlayError):
-    """The answer broke off. Rows that came before are not all that there are."""
+    """The result was truncated. The rows received so far are incomplete."""
 
 
-_MORE_TIME = "give it more time with timeout=SECONDS"
-_SOME_ARE_MISSING = "start the missing nodes, or take what there is with allow_partial=True"
+_TIMEOUT_HINT = "increase the limit with timeout=SECONDS"
+_PARTIAL_HINT = "start the missing nodes, or accept a partial result with allow_partial=True"
 _HINTS = {
-    "DEADLINE": _MORE_TIME,
-    "TIMEOUT": _MORE_TIME,
-    "MISSING_PARTITIONS": _SOME_ARE_MISSING,
-    "NEVER_ANNOUNCED": _SOME_ARE_MISSING,
+    "DEADLINE": _TIMEOUT_HINT,
+    "TIMEOUT": _TIMEOUT_HINT,
+    "MISSING_PARTITIONS": _PARTIAL_HINT,
+    "NEVER_ANNOUNCED": _PARTIAL_HINT,
 }
 
-# The numbers of gRPC's status codes.
+# Exception types by gRPC status code.
 _KINDS: dict[int, type[OverlayError]] = {
     3: InvalidRequest,
     4: TimeIsOver,
@@ -91,42 +91,43 @@ _KINDS: dict[int, type[OverlayError]] = {
     14: Unavailable,
 }
 
-# What is known of a failure without the words of an Overlay.
+# Fallback status codes for failures that carry no details from the server.
 _CODES: list[tuple[type[Exception], int]] = [
     (pyarrow.flight.FlightTimedOutError, 4),
     (pyarrow.flight.FlightUnavailableError, 14),
     (pa.ArrowInvalid, 3),
 ]
 
-# The details of the call that a thread is in. Flight's exceptions do not have them, but its middleware sees them, on the same thread.
+# The status details of the current thread's call. Flight exceptions omit them, but middleware on the same thread
+# receives them.
 _call = threading.local()
 
 
-class _Details(pyarrow.flight.ClientMiddleware):  # type: ignore[misc]
+class _StatusMiddleware(pyarrow.flight.ClientMiddleware):  # type: ignore[misc]
     def received_headers(self, headers: dict[str, list[Any]]) -> None:
         for status in headers.get("grpc-status-details-bin", []):
             _call.status = status
 
 
-class DetailsOfCalls(pyarrow.flight.ClientMiddlewareFactory):  # type: ignore[misc]
-    """Keeps what a failed call says of itself for `failures`."""
+class StatusMiddlewareFactory(pyarrow.flight.ClientMiddlewareFactory):  # type: ignore[misc]
+    """Records the status details of a failed call for `convert_errors`."""
 
-    def start_call(self, info: pyarrow.flight.CallInfo) -> _Details:
-        return _Details()
+    def start_call(self, info: pyarrow.flight.CallInfo) -> _StatusMiddleware:
+        return _StatusMiddleware()
 
 
 @contextmanager
-def failures() -> Iterator[None]:
-    """Raises what Flight raises as an `OverlayError`."""
+def convert_errors() -> Iterator[None]:
+    """Converts Flight exceptions to `OverlayError`."""
     _call.status = b""
     try:
         yield
     except pa.ArrowException as error:
-        raise _explained(error, _call.status) from None
+        raise _to_overlay_error(error, _call.status) from None
 
 
-def _explained(error: Exception, status: bytes) -> OverlayError:
-    """The failure in the words of the Overlay; `status` is a `google.rpc.Status` or empty."""
+def _to_overlay_error(error: Exception, status: bytes) -> OverlayError:
+    """Builds the `OverlayError` for a failure. `status` is a serialized `google.rpc.Status`, or empty."""
     message = str(error).rpartition("with message: ")[2]
     code = next((code for kind, code in _CODES if isinstance(error, kind)), 2)
     if not status:
@@ -140,14 +141,14 @@ def _explained(error: Exception, status: bytes) -> OverlayError:
         elif key == 3 and isinstance(value, bytes):
             details[first(value, 1).decode().rpartition(".")[2]] = content(value)
     entries = (value for key, value in fields(details["ErrorInfo"]) if key == 3 and isinstance(value, bytes))
-    places = {first(entry, 1).decode(): first(entry, 2).decode() for entry in entries}
-    # A duration: seconds, and nanoseconds.
+    metadata = {first(entry, 1).decode(): first(entry, 2).decode() for entry in entries}
+    # A google.protobuf.Duration: seconds and nanoseconds.
     delay = dict(fields(first(details["RetryInfo"], 1)))
     return _KINDS.get(code, OverlayError)(
         message,
         reason=first(details["ErrorInfo"], 1).decode(),
-        node=places.get("node", ""),
-        route=places.get("route", "").split(),
-        dates=places.get("dates", "").split(),
+        node=metadata.get("node", ""),
+        route=metadata.get("route", "").split(),
+        dates=metadata.get("dates", "").split(),
         retry_after=float(delay.get(1, 0)) + float(delay.get(2, 0)) / 1e9 if delay else None,
     )

@@ -1,4 +1,4 @@
-"""Counts rows in a notebook, where nothing else shows that an answer is on its way."""
+"""Shows a row counter in a notebook while a result is being read."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ import sys
 import time
 from typing import Any
 
-#: Answers that are there sooner need no count, and nobody reads faster.
-SECONDS = 0.5
+#: Seconds before the counter first appears, and between updates.
+UPDATE_INTERVAL_S = 0.5
 
 
 class Progress:
-    """A line below the cell, as long as rows come."""
+    """A line below the notebook cell that is updated as rows arrive."""
 
     def __init__(self, total: int) -> None:
-        """`total` is negative where nobody knows yet."""
+        """Creates a counter. `total` is negative if the row count is unknown."""
         self._rows = 0
         self._of = f" of {total:,}" if total >= 0 else ""
         self._shown_at = time.monotonic()
         self._line: Any = None
         ipython = sys.modules.get("IPython")
         shell = ipython.get_ipython() if ipython is not None else None
-        # A terminal has its own.
+        # Only Jupyter kernels can update a line in place; terminal IPython uses another shell class.
         self._is_notebook = type(shell).__name__ == "ZMQInteractiveShell"
 
     def add(self, rows: int) -> None:
         self._rows += rows
-        if self._is_notebook and time.monotonic() - self._shown_at >= SECONDS:
+        if self._is_notebook and time.monotonic() - self._shown_at >= UPDATE_INTERVAL_S:
             self._shown_at = time.monotonic()
             self._show(f"{self._rows:,}{self._of} rows …")
 

@@ -1,7 +1,7 @@
-"""The few messages of Flight SQL that a client writes, and of google.rpc that it reads.
+"""Encodes the few Flight SQL messages that the client sends, and decodes the google.rpc messages that it receives.
 
-Each has a handful of fields, so they are written out here instead of generated: the package then needs no protobuf runtime, whose versions
-quarrel with those of other packages.
+Each has only a few fields, so the code is handwritten. This avoids the protobuf runtime, whose version requirements
+often conflict with those of other packages.
 
 Encoding: https://protobuf.dev/programming-guides/encoding/
 """
@@ -13,75 +13,75 @@ from collections.abc import Iterator
 _FLIGHT_SQL = "type.googleapis.com/arrow.flight.protocol.sql."
 
 
-def _number(value: int) -> bytes:
-    """A number in groups of seven bits, the lowest first."""
-    written = bytearray()
+def _varint(value: int) -> bytes:
+    """Encodes a varint: groups of seven bits, least significant first."""
+    encoded = bytearray()
     while value > 0x7F:
-        written.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    written.append(value)
-    return bytes(written)
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def field(number: int, value: bytes) -> bytes:
-    """A field that holds bytes, a text or a message."""
-    return _number(number << 3 | 2) + _number(len(value)) + value
+    """Encodes a length-delimited field: bytes, a string or a message."""
+    return _varint(number << 3 | 2) + _varint(len(value)) + value
 
 
 def flag(number: int) -> bytes:
-    """A field that is true."""
-    return _number(number << 3) + b"\x01"
+    """Encodes a Boolean field with the value true."""
+    return _varint(number << 3) + b"\x01"
 
 
 def command(name: str, fields: bytes = b"") -> bytes:
-    """A message of Flight SQL with these fields, as a `google.protobuf.Any`."""
+    """Encodes a Flight SQL message with these fields as a `google.protobuf.Any`."""
     return field(1, (_FLIGHT_SQL + name).encode()) + field(2, fields)
 
 
 def content(message: bytes) -> bytes:
-    """What a `google.protobuf.Any` holds."""
+    """Returns the payload of a `google.protobuf.Any`."""
     return first(message, 2)
 
 
 def first(message: bytes, number: int) -> bytes:
-    """The first field of this number that holds bytes; empty if there is none."""
+    """Returns the first length-delimited field with this number, or empty bytes if there is none."""
     return next((value for key, value in fields(message) if key == number and isinstance(value, bytes)), b"")
 
 
 def fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """The fields of a message in their order.
+    """Yields the number and value of each field, in order.
 
-    Raises ValueError for what is no message.
+    Raises `ValueError` if the message is malformed.
     """
-    place = 0
+    offset = 0
 
     def number() -> int:
-        nonlocal place
+        nonlocal offset
         value = shift = 0
-        while place < len(message) and shift < 70:
-            byte = message[place]
-            place += 1
+        while offset < len(message) and shift < 70:
+            byte = message[offset]
+            offset += 1
             value |= (byte & 0x7F) << shift
             shift += 7
             if byte < 0x80:
                 return value
-        raise ValueError("a message of protobuf ends within a number")
+        raise ValueError("malformed protobuf message: truncated varint")
 
-    def piece(length: int) -> bytes:
-        nonlocal place
-        if length > len(message) - place:
-            raise ValueError("a message of protobuf ends within a field")
-        place += length
-        return message[place - length : place]
+    def read_bytes(length: int) -> bytes:
+        nonlocal offset
+        if length > len(message) - offset:
+            raise ValueError("malformed protobuf message: truncated field")
+        offset += length
+        return message[offset - length : offset]
 
-    while place < len(message):
+    while offset < len(message):
         key = number()
         kind = key & 7
         if kind == 0:
             yield key >> 3, number()
         elif kind == 2:
-            yield key >> 3, piece(number())
+            yield key >> 3, read_bytes(number())
         elif kind in (1, 5):
-            yield key >> 3, piece(8 if kind == 1 else 4)
+            yield key >> 3, read_bytes(8 if kind == 1 else 4)
         else:
-            raise ValueError(f"protobuf has no fields of kind {kind}")
+            raise ValueError(f"malformed protobuf message: unsupported wire type {kind}")
