@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Arquero 8.0.3: a column of texts from an Arrow stream whose batches have dictionaries of their own shows, for all rows, texts of the last
-# dictionary. The stream is valid: a dictionary may replace the one before, and apache-arrow and flechette show the right texts. No error. Who writes
-# for it can let every dictionary begin with the one before.
+# Arquero 8.0.3: if the batches of an Arrow stream have different dictionaries, every row of a string column is decoded
+# with the last dictionary, without an error. The stream is valid, because a dictionary may replace the previous one;
+# apache-arrow and flechette return the correct strings. Workaround: write each dictionary as an extension of the
+# previous one.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet pyarrow==26.0.1
-cd "$place"
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet pyarrow==26.0.1
+cd "$work_dir"
 npm install --silent --no-audit --no-fund arquero@8.0.3 apache-arrow@21.2.0
-"$place/env/bin/python" - <<'END'
+"$work_dir/env/bin/python" - <<'END'
 import pyarrow as pa
 
 schema = pa.schema([("site", pa.dictionary(pa.int32(), pa.string()))])
@@ -28,7 +29,7 @@ const bytes = readFileSync('sites.arrows');
 const right = tableFromIPC(bytes).toArray().map((row) => row.site);
 console.log(`apache-arrow: ${right.join(' ')}; Arquero: ${fromArrow(bytes).array('site').join(' ')}`);
 END
-found=$(node read.mjs)
-seen='apache-arrow: Oakland Reno Tahoe Bend; Arquero: Tahoe Bend Tahoe Bend'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+actual=$(node read.mjs)
+recorded='apache-arrow: Oakland Reno Tahoe Bend; Arquero: Tahoe Bend Tahoe Bend'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

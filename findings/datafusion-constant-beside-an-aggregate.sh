@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 gives a row for source = 'b' where source is 'a' beside an aggregate: the condition, which names no column once the
-# constant stands in its place, moves below the aggregate, and that has a row for no rows at all.
+# DataFusion 55.0.0: WHERE source = 'b' returns a row although source is the constant 'a', selected together with an
+# aggregate. After constant substitution the filter references no column and is pushed below the aggregate, which
+# returns one row even for empty input.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 batches = datafusion.SessionContext().sql("""
@@ -17,6 +18,6 @@ batches = datafusion.SessionContext().sql("""
 print([str(row["a"]) for batch in batches for row in batch.to_pylist()])
 END
 )
-seen="['None']"
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded="['None']"
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 takes a column that is constant on one side of a FULL JOIN for constant in the result, though it is NULL where
-# that side has no partner, and leaves out ORDER BY k NULLS FIRST: the NULL comes last.
+# DataFusion 55.0.0: a column that is constant on one side of a FULL JOIN is assumed to be constant in the result,
+# although it is NULL in unmatched rows. ORDER BY k NULLS FIRST is then removed, and the NULL comes last.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 batches = datafusion.SessionContext().sql("""
@@ -20,6 +20,6 @@ batches = datafusion.SessionContext().sql("""
 print([row["k"] for batch in batches for row in batch.to_pylist()])
 END
 )
-seen='[0, 0, None]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='[0, 0, None]'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 keeps the weaker of two bounds where a day is written as a text on the left: a >= '2020-08-31' AND '2020-08-31' < a
-# gives the 31st as well. With whole numbers, or with the text on the right, it does not.
+# DataFusion 55.0.0: of two bounds on a date, the weaker one is kept if a string literal is the left operand. a >=
+# '2020-08-31' AND '2020-08-31' < a also returns 31 August. The result is correct with integers, or with the literal on
+# the right.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 batches = datafusion.SessionContext().sql("""
@@ -19,6 +20,6 @@ batches = datafusion.SessionContext().sql("""
 print([str(row["a"]) for batch in batches for row in batch.to_pylist()])
 END
 )
-seen="['2020-08-31', '2020-09-01']"
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded="['2020-08-31', '2020-09-01']"
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

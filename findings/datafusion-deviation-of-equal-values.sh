@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0: the deviation over a moving window of three equal values is 8, if a large value stood in front of them once: what
-# has left is taken away from running sums, and the rest of the rounding stays. GROUP BY over the same values gives 0.
+# DataFusion 55.0.0: stddev over a sliding window of three equal values is 8 if a large value has passed through the
+# frame. Values that leave the frame are subtracted from running sums, and the rounding error remains. A plain aggregate
+# over the same values returns 0.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 context = datafusion.SessionContext()
@@ -25,6 +26,6 @@ moving = last(f"SELECT stddev(v) OVER (ORDER BY n ROWS 2 PRECEDING) AS d FROM {r
 print(moving, last(f"SELECT stddev(v) AS d FROM {rows} WHERE n >= 3"))
 END
 )
-seen='7.997 0.0'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='7.997 0.0'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 refuses a window that is divided by the running count of another window and by a column of a GROUP BY: it counts on
-# an order that it then does not find. Divided by the columns of the GROUP BY alone, it answers.
+# DataFusion 55.0.0: a window fails if it is partitioned by another window's running count and by a column from a GROUP
+# BY. The plan assumes an ordering that is missing at execution. Partitioning by the GROUP BY's columns alone works.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 sql = """
@@ -24,7 +24,7 @@ for keys in ("n, s", "c, s"):
         print(str(error).strip())
 END
 )
-seen='DataFusion error: Execution error: Expects PARTITION BY expression to be ordered
+recorded='DataFusion error: Execution error: Expects PARTITION BY expression to be ordered
 [1, 1]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0: abs(v) FILTER (WHERE v > 0) is taken and gives abs(v) for every row: FILTER is read for aggregates only, and is no
-# error elsewhere. DuckDB refuses the statement.
+# DataFusion 55.0.0: abs(v) FILTER (WHERE v > 0) is accepted and returns abs(v) for every row. FILTER is applied only to
+# aggregates and is silently ignored elsewhere. DuckDB rejects the statement.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 context = datafusion.SessionContext()
@@ -19,6 +19,6 @@ found = context.sql(f"SELECT abs(v) FILTER (WHERE v > 0) AS a FROM {rows} ORDER 
 print([row["a"] for batch in found for row in batch.to_pylist()])
 END
 )
-seen='[1, 2]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='[1, 2]'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

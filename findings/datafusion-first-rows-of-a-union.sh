@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0: ORDER BY a, b LIMIT 3 over a UNION ALL, in whose parts b is a constant, may leave out the rows with the smaller b.
-# The sort of each part drops b from its keys, and the parts share what is known of the first rows. Without the LIMIT it is right.
+# DataFusion 55.0.0: ORDER BY a, b LIMIT 3 over a UNION ALL can omit the rows with the smaller b if b is constant in
+# each branch. Each branch drops b from its sort keys, but the branches share one top-k threshold. The result is correct
+# without the LIMIT.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 context = datafusion.SessionContext()
@@ -24,6 +25,6 @@ def first(limit):
 print(first("LIMIT 3"), first(""))
 END
 )
-seen='[128, 128, 128] [5, 128, 128]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='[128, 128, 128] [5, 128, 128]'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

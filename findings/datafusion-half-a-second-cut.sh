@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 cuts parts of a second off a constant that is compared with a column in whole seconds, and then compares what is left:
-# 01:00:00 equals 01:00:00.5, is not less than it, and BETWEEN counts it in. The column is not widened to the finer type, as it is when both
-# sides are columns. Parquet files with times in seconds do not exist, but Arrow tables and CSV readers have them.
+# DataFusion 55.0.0: a timestamp literal is truncated to whole seconds when it is compared with a column in seconds.
+# 01:00:00 then equals 01:00:00.5, is not less than it, and is included by BETWEEN. If both operands are columns, the
+# coarser one is widened correctly. Parquet has no timestamps in seconds, but Arrow tables and CSV readers do.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 import pyarrow as pa
 
@@ -28,6 +28,6 @@ print("constant: =", count(f"hour = {constant}"), "<", count(f"hour < {constant}
 print("column: =", count("hour = half"), "<", count("hour < half"))
 END
 )
-seen='constant: = 1 < 0 | column: = 0 < 1'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='constant: = 1 < 0 | column: = 0 < 1'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0 takes a running maximum for sorted, because it only grows, and leaves out ORDER BY m NULLS LAST: the NULLs that
-# it has before the first value come first.
+# DataFusion 55.0.0: a running maximum is assumed to be sorted because it never decreases, so ORDER BY m NULLS LAST is
+# removed. The NULLs that precede its first value then come first.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 context = datafusion.SessionContext()
 
 
-def ask(sql):
+def query(sql):
     rows = [tuple(row.values()) for batch in context.sql(sql).collect() for row in batch.to_pylist()]
     return sorted(rows, key=str)
 
@@ -25,6 +25,6 @@ rows = context.sql(
 print([row["m"] for batch in rows for row in batch.to_pylist()])
 END
 )
-seen='[None, 5]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='[None, 5]'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

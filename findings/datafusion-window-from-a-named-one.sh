@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0: OVER (w ORDER BY b), with WINDOW w AS (PARTITION BY a), ranks over all rows as if w were not there. OVER w alone
-# is partitioned, and written out as OVER (PARTITION BY a ORDER BY b) the ranks are right.
+# DataFusion 55.0.0: OVER (w ORDER BY b) with WINDOW w AS (PARTITION BY a) ignores w and ranks over all rows. OVER w
+# alone is partitioned, and the explicit OVER (PARTITION BY a ORDER BY b) returns the correct ranks.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet datafusion==55.0.0 pyarrow==26.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import datafusion
 
 context = datafusion.SessionContext()
@@ -23,6 +23,6 @@ def ranks(over):
 print(ranks("w"), ranks("PARTITION BY a"))
 END
 )
-seen='[1, 3, 2] [1, 2, 1]'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='[1, 3, 2] [1, 2, 1]'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -2,13 +2,13 @@
 # DuckDB 2.0.1: where daylight saving time ends at 01:00 and midnight occurs twice, as in Havana, time_bucket with a zone splits
 # November into two buckets, and puts the first hour of 1 November into the bucket of 31 October.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet duckdb==2.0.1
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet duckdb==2.0.1
+actual=$("$work_dir/env/bin/python" - <<'END'
 import duckdb
 
 duckdb.execute("SET TimeZone = 'America/Havana'")
@@ -19,7 +19,7 @@ print(duckdb.execute("""
 """).fetchall())
 END
 )
-seen="[('2020-11-01 00:30:00-04', '2020-10-31 00:00:00-04', '2020-11-01 00:00:00-04'), \
+recorded="[('2020-11-01 00:30:00-04', '2020-10-31 00:00:00-04', '2020-11-01 00:00:00-04'), \
 ('2020-11-15 07:00:00-05', '2020-11-15 00:00:00-05', '2020-11-01 00:00:00-05')]"
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# foca 2.0.0: with `notify_down_members`, as in `Config::new_lan`, a member that has refuted a suspicion in time is told that it is down
-# all the same, when the suspicion would have run out. Who tells it so still has it for alive. With an identity that does not renew
-# itself, such as the crate's own for socket addresses, one lost probe ends a healthy member's part in the cluster.
+# foca 2.0.0: with `notify_down_members`, which `Config::new_lan` sets, a member that has refuted a suspicion in time is
+# still notified that it is down when the suspicion timer expires. The sender continues to list it as alive. With an
+# identity that cannot be renewed, such as the crate's own for socket addresses, one lost probe removes a healthy member
+# from the cluster.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-mkdir "$place/src"
-cat > "$place/Cargo.toml" <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+mkdir "$work_dir/src"
+cat > "$work_dir/Cargo.toml" <<'END'
 [package]
 name = "refuted"
 edition = "2024"
@@ -17,7 +18,7 @@ edition = "2024"
 foca = { version = "=2.0.0", features = ["postcard-codec", "std"] }
 rand = { version = "=0.10.3", default-features = false }
 END
-cat > "$place/src/main.rs" <<'END'
+cat > "$work_dir/src/main.rs" <<'END'
 use std::net::SocketAddr;
 
 use foca::{AccumulatingRuntime, Config, Foca, Member, OwnedNotification, PostcardCodec};
@@ -31,31 +32,31 @@ fn main() {
         foca.apply_many(ids.map(Member::alive).into_iter(), false, &mut out).unwrap();
         (foca, out, Vec::new(), Vec::<Vec<u8>>::new())
     });
-    let (mut sent, mut seen_as) = (0, Vec::new());
+    let (mut sent, mut states) = (0, Vec::new());
     for now in 0..20_000 {
         for me in 0..2 {
             let (foca, out, timers, inbox) = &mut members[me];
             inbox.drain(..).for_each(|datagram| foca.handle_data(&datagram, &mut *out).unwrap());
             timers.extract_if(.., |(at, _)| *at <= now).for_each(|(_, timer)| foca.handle_timer(timer, &mut *out).unwrap());
             timers.extend(std::iter::from_fn(|| out.to_schedule()).map(|(after, timer)| (now + after.as_millis(), timer)));
-            if std::iter::from_fn(|| out.to_notify()).any(|told| told == OwnedNotification::Defunct) {
-                seen_as.dedup();
-                return println!("member 0 sees member 1 as {seen_as:?}; member {me} is told that it is down");
+            if std::iter::from_fn(|| out.to_notify()).any(|event| event == OwnedNotification::Defunct) {
+                states.dedup();
+                return println!("member 0 sees member 1 as {states:?}; member {me} is notified that it is down");
             }
             while let Some((_, datagram)) = members[me].1.to_send() {
                 sent += 1;
-                // Only the very first probe gets lost.
+                // Drop only the first probe.
                 if sent > 1 {
                     members[1 - me].3.push(datagram.to_vec());
                 }
             }
-            seen_as.extend(members[0].0.iter_membership_state().map(Member::state));
+            states.extend(members[0].0.iter_membership_state().map(Member::state));
         }
     }
-    println!("both go on");
+    println!("both members keep running");
 }
 END
-found=$(cargo run --quiet --manifest-path "$place/Cargo.toml")
-seen="member 0 sees member 1 as [Alive, Suspect, Alive]; member 1 is told that it is down"
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+actual=$(cargo run --quiet --manifest-path "$work_dir/Cargo.toml")
+recorded="member 0 sees member 1 as [Alive, Suspect, Alive]; member 1 is notified that it is down"
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

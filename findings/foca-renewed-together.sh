@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# foca 2.0.0: two members that take a new identity at the same moment, as the sides of a healed split do by `Identity::renew`, fall
-# silent for ever on a network that loses nothing. Each drops what the other sends to its old identity, and neither probes again before
-# it has taken a message. Both go on listing the other as alive.
+# foca 2.0.0: two members that renew their identities simultaneously, as the sides of a healed split do through
+# `Identity::renew`, stop communicating permanently, even on a lossless network. Each drops the messages addressed to
+# its old identity, and neither probes again until it has accepted a message. Each continues to list the other as alive.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-mkdir "$place/src"
-cat > "$place/Cargo.toml" <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+mkdir "$work_dir/src"
+cat > "$work_dir/Cargo.toml" <<'END'
 [package]
 name = "renewed"
 edition = "2024"
@@ -18,11 +18,11 @@ foca = { version = "=2.0.0", features = ["postcard-codec", "std"] }
 rand = { version = "=0.10.3", default-features = false }
 serde = { version = "=1.0.229", features = ["derive"] }
 END
-cat > "$place/src/main.rs" <<'END'
+cat > "$work_dir/src/main.rs" <<'END'
 use foca::{AccumulatingRuntime, Config, Foca, Identity, Member, PostcardCodec};
 use rand::{SeedableRng, rngs::SmallRng};
 
-/// Who, and in which life.
+/// A member's address and incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct Id(usize, u32);
 
@@ -33,7 +33,7 @@ impl Identity for Id {
     fn win_addr_conflict(&self, other: &Id) -> bool { self.1 > other.1 }
 }
 
-/// Ten minutes after so many of two members have renewed.
+/// Simulates ten minutes after `renewing` of the two members have renewed their identities.
 fn after(renewing: usize) -> String {
     let mut members = [0, 1].map(|me| {
         let mut foca = Foca::new(Id(me, 0), Config::new_lan(2.try_into().unwrap()), SmallRng::seed_from_u64(1), PostcardCodec);
@@ -62,7 +62,7 @@ fn main() {
     println!("{}; {}", after(1), after(2));
 }
 END
-found=$(cargo run --quiet --manifest-path "$place/Cargo.toml")
-seen="1 renewed: last datagram in minute 9, alive [1, 1]; 2 renewed: last datagram in minute 0, alive [1, 1]"
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+actual=$(cargo run --quiet --manifest-path "$work_dir/Cargo.toml")
+recorded="1 renewed: last datagram in minute 9, alive [1, 1]; 2 renewed: last datagram in minute 0, alive [1, 1]"
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Polars 2.2.0: read_csv(address) refuses an HTTP/1.1 answer without Content-Length, which every server sends that makes rows as it
-# goes (Transfer-Encoding: chunked). pandas reads the same address. The bytes themselves are read well: pl.read_csv(io.BytesIO(...)).
+# Polars 2.2.0: read_csv(url) rejects an HTTP/1.1 response without Content-Length, which is what a server sends when it
+# streams rows (Transfer-Encoding: chunked). pandas reads the same URL. Workaround: download the body and call
+# pl.read_csv(io.BytesIO(...)).
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet polars==2.2.0 pandas==3.1.2
-found=$("$place/env/bin/python" - <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet polars==2.2.0 pandas==3.1.2
+actual=$("$work_dir/env/bin/python" - <<'END'
 import io
 import threading
 import urllib.request
@@ -38,7 +39,7 @@ class Rows(BaseHTTPRequestHandler):
 
 
 server = ThreadingHTTPServer(("127.0.0.1", 0), Rows)
-server.handle_error = lambda *_: None  # of who has read enough
+server.handle_error = lambda *_: None  # ignore clients that disconnect early
 threading.Thread(target=server.serve_forever, daemon=True).start()
 address = f"http://127.0.0.1:{server.server_port}/rows.csv"
 
@@ -57,6 +58,6 @@ print(
 )
 END
 )
-seen='2 2 no length'
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='2 2 no length'
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Polars 2.2.0: once it is imported, Ctrl-C does not end a wait of Python's main thread any more, whatever it waits for: a queue, an event, a lock.
-# KeyboardInterrupt is raised when the wait is over, which may be never. Polars puts a handler of its own before Python's, without the flag by
-# which the system breaks off what a signal meets. adbc-driver-manager imports Polars where it is installed, so who uses ADBC has it too. Waiting
-# in short pieces helps.
+# Polars 2.2.0: after it is imported, Ctrl-C no longer interrupts Python's main thread while that waits on a queue, an
+# event or a lock. KeyboardInterrupt is raised only when the wait finishes, which may be never. Polars installs a signal
+# handler ahead of Python's, and with it the system restarts interrupted calls. adbc-driver-manager imports Polars if it
+# is installed, so ADBC users are also affected. Workaround: wait in short intervals.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet polars==2.2.0
-cat > "$place/wait.py" <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet polars==2.2.0
+cat > "$work_dir/wait.py" <<'END'
 import os
 import queue
 import signal
@@ -20,20 +20,20 @@ import time
 
 if sys.argv[1] == "with":
     import polars
-answers = queue.SimpleQueue()
+results = queue.SimpleQueue()
 threading.Timer(0.5, lambda: os.kill(os.getpid(), signal.SIGINT)).start()
-threading.Timer(3, lambda: answers.put(None)).start()
-begun = time.monotonic()
+threading.Timer(3, lambda: results.put(None)).start()
+started = time.monotonic()
 try:
-    answers.get()
+    results.get()
 except KeyboardInterrupt:
     pass
-print("at once" if time.monotonic() - begun < 2 else "at the end", flush=True)
+print("immediate" if time.monotonic() - started < 2 else "delayed", flush=True)
 os._exit(0)
 END
-for way in without with; do
-    found="${found:-}$way: $("$place/env/bin/python" "$place/wait.py" $way) "
+for mode in without with; do
+    actual="${actual:-}$mode: $("$work_dir/env/bin/python" "$work_dir/wait.py" $mode) "
 done
-seen='without: at once with: at the end '
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='without: immediate with: delayed '
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]

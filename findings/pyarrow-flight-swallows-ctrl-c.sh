@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
-# pyarrow 26.0.1: with client middleware on a Flight connection, Ctrl-C during a call is lost. Python raises KeyboardInterrupt in the first
-# Python code that runs, which is the middleware's callback, and Arrow turns it into a warning of its log. The call returns its result, and the
-# program goes on. Without middleware the call ends as well, but then KeyboardInterrupt is raised.
+# pyarrow 26.0.1: if a Flight connection has client middleware, Ctrl-C during a call is lost. Python raises
+# KeyboardInterrupt in the next Python code that runs, which is the middleware callback, and Arrow logs it as a warning.
+# The call returns its result and the program continues. Without middleware the call also completes, but
+# KeyboardInterrupt is then raised.
 #
-# Exits with 0 while it is so, with 1 once it has changed.
+# Exits with 0 if the behaviour reproduces and with 1 if it has changed.
 set -euo pipefail
-place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
-python3 -m venv "$place/env"
-"$place/env/bin/pip" install --quiet pyarrow==26.0.1
-cat > "$place/server.py" <<'END'
+work_dir=$(mktemp -d)
+trap 'rm -rf "$work_dir"' EXIT
+python3 -m venv "$work_dir/env"
+"$work_dir/env/bin/pip" install --quiet pyarrow==26.0.1
+cat > "$work_dir/server.py" <<'END'
 import time
 
 import pyarrow.flight as flight
@@ -25,7 +26,7 @@ server = Server("grpc://127.0.0.1:0")
 print(server.port, flush=True)
 server.serve()
 END
-cat > "$place/client.py" <<'END'
+cat > "$work_dir/client.py" <<'END'
 import os
 import signal
 import sys
@@ -52,13 +53,13 @@ try:
 except KeyboardInterrupt:
     print("raised")
 END
-"$place/env/bin/python" "$place/server.py" > "$place/port" &
+"$work_dir/env/bin/python" "$work_dir/server.py" > "$work_dir/port" &
 server=$!
-trap 'kill $server; rm -rf "$place"' EXIT
-until [ -s "$place/port" ]; do sleep 0.1; done
-for way in without with; do
-    found="${found:-}$way: $("$place/env/bin/python" "$place/client.py" "$(cat "$place/port")" $way 2>/dev/null) "
+trap 'kill $server; rm -rf "$work_dir"' EXIT
+until [ -s "$work_dir/port" ]; do sleep 0.1; done
+for mode in without with; do
+    actual="${actual:-}$mode: $("$work_dir/env/bin/python" "$work_dir/client.py" "$(cat "$work_dir/port")" $mode 2>/dev/null) "
 done
-seen='without: raised with: lost '
-printf 'found: %s\nseen:  %s\n' "$found" "$seen"
-[ "$found" = "$seen" ]
+recorded='without: raised with: lost '
+printf 'actual:   %s\nrecorded: %s\n' "$actual" "$recorded"
+[ "$actual" = "$recorded" ]
