@@ -1,20 +1,20 @@
-"""Reads `cargo metadata` and refuses what comes from elsewhere than the package index, or under a licence that is not in the list."""
+"""Reads `cargo metadata` and fails if a dependency is not from the registry or has a licence outside the allow-list."""
 
 import json
 import re
 import sys
 
-# Those that ask for no more than their text, beside a program under Apache-2.0.
+# Licences that require only their text to be distributed with an Apache-2.0 program.
 ALLOWED = {
     "0BSD", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "MIT",
     "Unicode-3.0", "Zlib",
 }  # fmt: skip
-# MPL-2.0 asks that changes to a package's own files be published. These are used unchanged.
+# MPL-2.0 requires changes to a package's own files to be published. These packages are used unmodified.
 UNCHANGED = {("foca", "MPL-2.0")}
 
 
 def is_allowed(licence: str) -> bool:
-    """Whether an SPDX expression can be met; older packages write a stroke for OR."""
+    """Returns whether the allow-list satisfies an SPDX expression. Older packages write a slash for OR."""
     words = {"AND": "and", "OR": "or"}
     named = r"[\w.+-]+( WITH [\w.+-]+)?"
     meaning = re.sub(named, lambda name: words.get(name[0], str(name[0] in ALLOWED)), licence.replace("/", " OR "))
@@ -22,11 +22,11 @@ def is_allowed(licence: str) -> bool:
 
 
 packages = [package for package in json.load(sys.stdin)["packages"] if package["source"]]
-refused = [
+rejected = [
     f"{package['name']} {package['version']}: {package['license']}, from {package['source']}"
     for package in packages
     if not (is_allowed(package["license"] or "none") or (package["name"], package["license"]) in UNCHANGED)
     or not package["source"].startswith("registry+")
 ]
-print("\n".join(refused) or f"{len(packages)} packages, all under licences that are in the list")
-sys.exit(bool(refused))
+print("\n".join(rejected) or f"{len(packages)} packages, all with allowed licences")
+sys.exit(bool(rejected))

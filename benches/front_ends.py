@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""What HTTP and Flight SQL add to a release build: crates, time, stripped bytes.
+"""Measures the crates, build time and stripped size that HTTP and Flight SQL add to a release build.
 
     cargo clean && cargo build --release --timings
     python3 benches/front_ends.py
 
-The first line leaves the time of every crate in target/cargo-timings. This builds our own crate twice more, without the front ends and
-with them. Times are those of one crate after the other.
+The first command records the build time of every crate in target/cargo-timings. The script then rebuilds the overlay crate twice,
+without and with the front ends. Reported times are sums over all crates, as in a serial build.
 """
 
 import json
@@ -30,7 +30,7 @@ def crates(features):
 
 
 def seconds_by_crate():
-    """Of the build that compiled most."""
+    """Returns the build time of each crate, from the longest recorded build."""
     reports = (path.read_text() for path in TARGET.glob("cargo-timings/*.html"))
     builds = [json.loads(re.search(r"const UNIT_DATA = (\[.*?\]);", report, re.S)[1]) for report in reports]
     seconds = {}
@@ -41,7 +41,7 @@ def seconds_by_crate():
 
 
 def own(features):
-    """Seconds of a core for our own crate, and the bytes of its program."""
+    """Builds the overlay crate and returns the CPU seconds used and the size of the stripped program."""
     cargo("clean", "--quiet", "--release", "--package", "overlay")
     before = os.times()
     cargo("build", "--quiet", "--release", *features)
@@ -54,16 +54,16 @@ def own(features):
 
 def main():
     seconds = seconds_by_crate()
-    figures = []
+    results = []
     for features in (CORE, []):
         others = {crate for crate in crates(features) if crate[0] != "overlay"}
         if sum(seconds.get(crate, 0) > 0 for crate in others) < 0.9 * len(others):
-            raise SystemExit("there are no times of a build from nothing: cargo clean && cargo build --release --timings")
+            raise SystemExit("no timings of a clean build found; run: cargo clean && cargo build --release --timings")
         own_seconds, size = own(features)
-        figures.append((len(others), own_seconds + sum(seconds.get(crate, 0) for crate in others), size / 1e6))
+        results.append((len(others), own_seconds + sum(seconds.get(crate, 0) for crate in others), size / 1e6))
     print(f"{'':12s} {'core':>8s} {'all':>8s}")
-    for name, core, whole in zip(("crates", "seconds", "MB, stripped"), *figures):
-        print(f"{name:12s} {core:8.0f} {whole:8.0f}   {whole - core:+.0f}, {whole / core - 1:+.1%}")
+    for name, core, full in zip(("crates", "seconds", "MB, stripped"), *results):
+        print(f"{name:12s} {core:8.0f} {full:8.0f}   {full - core:+.0f}, {full / core - 1:+.1%}")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Times statements in local time beside their UTC equivalents, over HTTP on the six nodes of configs/one_host.json.
+"""Times statements in local time against their UTC equivalents, over HTTP on the six nodes of configs/one_host.json.
 
     cargo build --release
     python3 benches/local_time.py datasets/2020-fire --overlay target/release/overlay
 
-The variants of a statement take turns. Prints the median and the quartiles in milliseconds, and the ratio of the medians.
+The variants of a statement run alternately. Prints the median and the quartiles in milliseconds, and the ratio of the medians.
 """
 
 import argparse

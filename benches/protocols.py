@@ -1,18 +1,22 @@
 #!/usr/bin/env python3
-"""Rows over loopback into Python, by every protocol that we answer, beside the best server of that protocol.
+"""Measures the transfer of rows into Python over loopback for each protocol, against the best other server for it.
 
     python3 -m pip install -r benches/requirements.txt adbc-driver-flightsql grpcio pandas ./python
     cargo build --profile dist
     python3 benches/protocols.py datasets/2020-fire --overlay target/dist/overlay --rounds 7
 
-Everybody answers the same question, PM2.5 from 5 to 35 with every column, from the same files, and must have as many rows as DuckDB
-finds. The peers: Arrow Flight in C++ before DuckDB, and ClickHouse in a process of its own behind Python's HTTP server, for the formats.
-Servers are compared through the same client: pyarrow's, on which our package stands, and ADBC, whose gRPC is that of Go.
-Ours are the six processes of configs/one_host.json, then the one of configs/embedded.json. A round goes through all of them in turn;
-round 0 warms up. Points are single rows into pyarrow, 1,000 of them by each protocol in turn, both through Python's gRPC: ours is one call,
-Flight SQL two. `overlay bench`, which has no Python to go through, asks for them as well.
+Every server runs the same query (PM2.5 from 5 to 35, all columns) on the same files and must return as many rows as DuckDB.
+The peers are a C++ Arrow Flight server backed by DuckDB and, for the HTTP formats, ClickHouse behind Python's HTTP server in a
+separate process. Servers are compared through the same clients: pyarrow, which the Overlay package uses, and ADBC, which uses
+Go's gRPC.
 
-Printed: medians in milliseconds, the spread, and the peer's median by ours.
+Overlay runs first as the six nodes of configs/one_host.json, then as the single node of configs/embedded.json. Each round
+queries every server once; round 0 is a warm-up.
+
+Point queries read one row into pyarrow through Python's gRPC, 1,000 times per protocol, alternating. The native protocol needs
+one call and Flight SQL needs two. `overlay bench` runs the same queries without the overhead of Python.
+
+Prints the median in milliseconds, the spread, and the ratio of the peer's median to Overlay's.
 """
 
 import argparse
@@ -29,20 +33,20 @@ import urllib.request
 
 import peers
 
-QUESTION = ("PM2.5", 5, 35)
+QUERY = ("PM2.5", 5, 35)
 POINTS = 1000
 
 CLICKHOUSE_SERVER = """
 import http.server, sys, urllib.parse
 from chdb import session
-held = session.Session()
-held.query("CREATE DATABASE d")
-held.query(f"CREATE TABLE d.o ENGINE = Memory AS SELECT * FROM file('{sys.argv[1]}', Parquet)")
+database = session.Session()
+database.query("CREATE DATABASE d")
+database.query(f"CREATE TABLE d.o ENGINE = Memory AS SELECT * FROM file('{sys.argv[1]}', Parquet)")
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def do_GET(self):
-        asked = urllib.parse.parse_qs(urllib.parse.urlsplit(self.path).query)
-        body = held.query(f"{asked['sql'][0]} SETTINGS max_threads = {sys.argv[2]}", asked["format"][0]).bytes()
+        parameters = urllib.parse.parse_qs(urllib.parse.urlsplit(self.path).query)
+        body = database.query(f"{parameters['sql'][0]} SETTINGS max_threads = {sys.argv[2]}", parameters["format"][0]).bytes()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -57,7 +61,7 @@ server.serve_forever()
 
 @contextlib.contextmanager
 def clickhouse(parquet):
-    """Where it answers."""
+    """Starts the ClickHouse server and yields its URL."""
     command = [sys.executable, "-c", CLICKHOUSE_SERVER, parquet, str(peers.THREADS)]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     try:
@@ -68,44 +72,44 @@ def clickhouse(parquet):
 
 
 @contextlib.contextmanager
-def overlay(binary, dataset, shipped, folder, changes=None):
-    """Starts the nodes of a shipped configuration; gives the Leader's address."""
+def overlay(binary, dataset, shipped, directory, changes=None):
+    """Starts the nodes of a shipped configuration. Yields the Leader's address and the environment for the CLI."""
     project = pathlib.Path(__file__).resolve().parent.parent
     config = json.loads((project / "configs" / shipped).read_text()) | (changes or {})
     root = os.path.abspath(dataset)
-    config["dataset"] |= {"root": root, "cache": f"{folder}/cache"}
-    config["state_dir"] = f"{folder}/state"
+    config["dataset"] |= {"root": root, "cache": f"{directory}/cache"}
+    config["state_dir"] = f"{directory}/state"
     for process in config["processes"].values():
         process["port"] = 0
-    path = pathlib.Path(folder, "overlay.json")
+    path = pathlib.Path(directory, "overlay.json")
     path.write_text(json.dumps(config))
     environment = {**os.environ, "OVERLAY_CONFIG": str(path)}
-    run = lambda *arguments: subprocess.run([binary, *arguments], env=environment, cwd=folder, check=True, capture_output=True)
+    run = lambda *arguments: subprocess.run([binary, *arguments], env=environment, cwd=directory, check=True, capture_output=True)
     run("up", "--detach")
     try:
         run("status", "--wait", "60")
-        [address] = pathlib.Path(folder, "state", "nodes").glob("A*/address")
+        [address] = pathlib.Path(directory, "state", "nodes").glob("A*/address")
         yield address.read_text().strip(), environment
     finally:
         run("down")
 
 
 def body(url):
-    with urllib.request.urlopen(url) as answer:
-        return answer.read()
+    with urllib.request.urlopen(url) as response:
+        return response.read()
 
 
-def doors(address, binary, environment, databases, flight, house):
-    """For each way to ask what it is called, who else answers so, and the call; each gives the number of rows."""
+def clients(address, binary, environment, databases, flight, clickhouse_url):
+    """Returns (protocol, server, call) for each combination to measure. Each call returns its row count."""
     import overlay_client
     import pandas
     import pyarrow as pa
     import pyarrow.parquet
 
-    name, low, high = QUESTION
-    sql = f"SELECT * FROM {{}} WHERE {peers.condition(QUESTION)}"
+    name, low, high = QUERY
+    sql = f"SELECT * FROM {{}} WHERE {peers.condition(QUERY)}"
     ours = f"http://{address}/api/v1/query?parameter={name}&min={low}&max={high}&format="
-    theirs = f"{house}/?sql={urllib.parse.quote(sql.format('d.o'))}&format="
+    theirs = f"{clickhouse_url}/?sql={urllib.parse.quote(sql.format('d.o'))}&format="
 
     def by_driver(database):
         with database.cursor() as cursor:
@@ -122,9 +126,9 @@ def doors(address, binary, environment, databases, flight, house):
     csv = lambda url: len(pandas.read_csv(url, dtype={"aqs_id": str, "full_aqs_id": str}))
     client = overlay_client.connect(address)
     return [
-        ("Flight", "C++ Flight before DuckDB", lambda: flight.get("ask", sql.format("observations"))),
-        ("Flight", "ours, the package", lambda: client.query(*QUESTION).to_arrow().num_rows),
-        ("Flight, ADBC", "C++ Flight before DuckDB", lambda: by_driver(databases[1])),
+        ("Flight", "C++ Flight with DuckDB", lambda: flight.get("run", sql.format("observations"))),
+        ("Flight", "ours, the package", lambda: client.query(*QUERY).to_arrow().num_rows),
+        ("Flight, ADBC", "C++ Flight with DuckDB", lambda: by_driver(databases[1])),
         ("Flight, ADBC", "ours", lambda: by_driver(databases[0])),
         ("HTTP Arrow", "ClickHouse", lambda: arrow(theirs + "ArrowStream")),
         ("HTTP Arrow", "ours", lambda: arrow(ours + "arrow")),
@@ -132,35 +136,35 @@ def doors(address, binary, environment, databases, flight, house):
         ("HTTP Parquet", "ours", lambda: parquet(ours + "parquet")),
         ("HTTP CSV, pandas", "ClickHouse", lambda: csv(theirs + "CSVWithNames")),
         ("HTTP CSV, pandas", "ours", lambda: csv(ours + "csv")),
-        ("our own protocol", "ours, `overlay query`", by_program),
+        ("native protocol", "ours, `overlay query`", by_program),
     ]
 
 
-def points(address, binary, environment, folder, duck):
-    """Medians of single rows: by our own program, and from Python by our own protocol and by Flight SQL."""
+def points(address, binary, environment, directory, duck):
+    """Returns median point-query latencies: `overlay bench`, then Python with the native protocol and with Flight SQL."""
     import grpc
     import pyarrow as pa
     from overlay_client.protobuf import command, field, first, flag
 
     sample = "SELECT full_aqs_id, parameter, strftime(utc, '%Y-%m-%dT%H:%M:%S') FROM observations USING SAMPLE 50 ROWS (reservoir, 7)"
-    rows = duck.held.execute(sample).fetchall()
+    rows = duck.database.execute(sample).fetchall()
     text = "SELECT * FROM observations WHERE full_aqs_id = '{}' AND parameter = '{}' AND utc = '{}'"
-    asked = [text.format(*row) for row in rows]
+    requests = [text.format(*row) for row in rows]
     load = [binary, "--leader", address, "bench", "--requests", str(POINTS), "--concurrency", "1", "--output-dir", "load"]
-    load += [f"--sql={statement}" for statement in asked]
-    subprocess.run(load, env=environment, cwd=folder, check=True, capture_output=True)
-    [report] = pathlib.Path(folder, "load").glob("*.json")
+    load += [f"--sql={statement}" for statement in requests]
+    subprocess.run(load, env=environment, cwd=directory, check=True, capture_output=True)
+    [report] = pathlib.Path(directory, "load").glob("*.json")
     own = json.loads(report.read_text())["figures"]["all"]["p50_ms"]
     channel, flight = grpc.insecure_channel(address), "/arrow.flight.protocol.FlightService"
-    ask, info_of, rows_of = (
+    native_call, info_of, rows_of = (
         channel.unary_stream("/overlay.v1.Overlay/Ask"),
         channel.unary_unary(f"{flight}/GetFlightInfo"),
         channel.unary_stream(f"{flight}/DoGet"),
     )
 
-    # The numbers are those of the fields in proto/overlay.proto and Flight.proto.
+    # The field numbers are from proto/overlay.proto and Flight.proto.
     def by_ours(statement):
-        streams = (first(message, 2) for message in ask(field(2, statement) + flag(8)))
+        streams = (first(message, 2) for message in native_call(field(2, statement) + flag(8)))
         return sum(pa.ipc.open_stream(stream).read_all().num_rows for stream in streams if stream)
 
     def by_flight(statement):
@@ -170,56 +174,56 @@ def points(address, binary, environment, folder, duck):
         return pa.ipc.open_stream(stream).read_all().num_rows
 
     times = peers.Times()
-    for turn in range(POINTS):
-        for way in (by_ours, by_flight):
-            times.take("a point", way, 1, lambda: way(asked[turn % len(asked)].encode()), True)
-    return own, *map(statistics.median, times.of["a point"].values())
+    for round_index in range(POINTS):
+        for protocol in (by_ours, by_flight):
+            times.measure("a point", protocol, 1, lambda: protocol(requests[round_index % len(requests)].encode()), True)
+    return own, *map(statistics.median, times.samples["a point"].values())
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dataset")
-    parser.add_argument("--overlay", default="target/dist/overlay", help="our program (default: %(default)s)")
+    parser.add_argument("--overlay", default="target/dist/overlay", help="the overlay program (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=7)
     arguments = parser.parse_args()
     binary = os.path.abspath(arguments.overlay)
     with contextlib.ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-protocols-"))
-        parquet = f"{folder}/all.parquet"
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-protocols-"))
+        parquet = f"{directory}/all.parquet"
         duck = peers.DuckDb(f"{arguments.dataset.rstrip('/')}/data/*/*.csv", parquet)
         duck.write(parquet)
         duck.load()
-        rows, _ = duck.truth(peers.condition(QUESTION))
-        house = stack.enter_context(clickhouse(parquet))
+        rows, _ = duck.truth(peers.condition(QUERY))
+        clickhouse_url = stack.enter_context(clickhouse(parquet))
         flight = peers.Flight(parquet)
         stack.callback(flight.end)
         for shipped in ("one_host.json", "embedded.json"):
-            place = f"{folder}/{shipped}"
-            os.mkdir(place)
-            with overlay(binary, arguments.dataset, shipped, place) as (address, environment):
-                measure(arguments.rounds, rows, shipped, (address, binary, environment), flight, house)
-                program, own, flight_sql = points(address, binary, environment, place, duck)
-                print(f"  one row: {own:.2f} ms by our own protocol, {flight_sql:.2f} ms by Flight SQL, {flight_sql / own:.2f} times; "
+            node_dir = f"{directory}/{shipped}"
+            os.mkdir(node_dir)
+            with overlay(binary, arguments.dataset, shipped, node_dir) as (address, environment):
+                measure(arguments.rounds, rows, shipped, (address, binary, environment), flight, clickhouse_url)
+                program, own, flight_sql = points(address, binary, environment, node_dir, duck)
+                print(f"  one row: {own:.2f} ms by the native protocol, {flight_sql:.2f} ms by Flight SQL, {flight_sql / own:.2f} times; "
                       f"{program:.2f} ms by `overlay bench`, {flight_sql / program:.2f} times")
 
 
-def measure(rounds, rows, shipped, nodes, flight, house):
+def measure(rounds, rows, shipped, nodes, flight, clickhouse_url):
     import adbc_driver_flightsql.dbapi
 
     times = peers.Times()
     connect = lambda address: adbc_driver_flightsql.dbapi.connect(address, autocommit=True)
     with connect(f"grpc://{nodes[0]}") as ours, connect(flight.address) as theirs:
-        asked = doors(*nodes, (ours, theirs), flight, house)
-        for turn in range(rounds + 1):
-            for protocol, who, call in asked:
-                times.take(protocol, who, rows, call, turn > 0)
+        requests = clients(*nodes, (ours, theirs), flight, clickhouse_url)
+        for round_index in range(rounds + 1):
+            for protocol, server, call in requests:
+                times.measure(protocol, server, rows, call, round_index > 0)
     print(f"\n{shipped}, {rows:,} rows")
-    for protocol, of in times.of.items():
-        peer = next((statistics.median(ms) for who, ms in of.items() if not who.startswith("ours")), None)
-        for who, ms in of.items():
+    for protocol, by_system in times.samples.items():
+        peer = next((statistics.median(ms) for server, ms in by_system.items() if not server.startswith("ours")), None)
+        for server, ms in by_system.items():
             middle = statistics.median(ms)
-            ratio = f"   {peer / middle:.2f}x the peer" if peer and who.startswith("ours") else ""
-            print(f"  {protocol:18s} {who:26s} {middle:8.1f} ms   ({min(ms):.1f} to {max(ms):.1f}){ratio}")
+            ratio = f"   {peer / middle:.2f}x the peer" if peer and server.startswith("ours") else ""
+            print(f"  {protocol:18s} {server:26s} {middle:8.1f} ms   ({min(ms):.1f} to {max(ms):.1f}){ratio}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Makes a wheel with the programs inside: `pip install FILE.whl` puts them on the path.
+"""Builds a wheel that contains the programs, so that `pip install FILE.whl` puts them on PATH.
 
-python3 dist/wheel.py VERSION MACHINE FOLDER OUT
+python3 dist/wheel.py VERSION MACHINE DIRECTORY OUT
 python3 dist/wheel.py --glibc PROGRAM        prints the oldest glibc that the program runs with
 """
 
@@ -14,27 +14,27 @@ import zipfile
 
 
 def glibc(program: pathlib.Path) -> str:
-    """The newest version that a symbol of the program asks for."""
+    """Returns the newest glibc version that any symbol of the program requires."""
     versions = {tuple(map(int, found.split(b"."))) for found in re.findall(rb"GLIBC_(2\.\d+)\0", program.read_bytes())}
     return ".".join(map(str, max(versions)))
 
 
-def make(version: str, machine: str, folder: pathlib.Path, out: pathlib.Path) -> None:
-    needed = glibc(folder / "bin/overlay").replace(".", "_")
+def make(version: str, machine: str, directory: pathlib.Path, out: pathlib.Path) -> None:
+    needed = glibc(directory / "bin/overlay").replace(".", "_")
     tag = f"py3-none-manylinux_{needed}_{machine}"
     about, scripts = f"overlay_engine-{version}.dist-info", f"overlay_engine-{version}.data/scripts"
     metadata = f"""Metadata-Version: 2.4
 Name: overlay-engine
 Version: {version}
-Summary: A columnar analytics engine behind an overlay network
+Summary: A distributed SQL engine for time-series and air-quality data
 License-Expression: Apache-2.0
 License-File: LICENSE
 License-File: THIRD-PARTY-LICENCES.txt
 Description-Content-Type: text/markdown
 
-{(folder / "README.md").read_text()}"""
-    files = {f"{scripts}/{path.name}": path.read_bytes() for path in sorted((folder / "bin").iterdir())}
-    files |= {f"{about}/licenses/{name}": (folder / name).read_bytes() for name in ["LICENSE", "THIRD-PARTY-LICENCES.txt"]}
+{(directory / "README.md").read_text()}"""
+    files = {f"{scripts}/{path.name}": path.read_bytes() for path in sorted((directory / "bin").iterdir())}
+    files |= {f"{about}/licenses/{name}": (directory / name).read_bytes() for name in ["LICENSE", "THIRD-PARTY-LICENCES.txt"]}
     files[f"{about}/METADATA"] = metadata.encode()
     files[f"{about}/WHEEL"] = f"Wheel-Version: 1.0\nGenerator: overlay\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
 

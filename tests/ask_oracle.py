@@ -20,12 +20,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-# Integers are wide, as they are in our expressions; a narrow type would overflow.
+# Use wide integers, as Overlay's expressions do; a narrow type would overflow.
 COLUMNS = """latitude DOUBLE PRECISION, longitude DOUBLE PRECISION, utc TIMESTAMPTZ, parameter TEXT,
     concentration DOUBLE PRECISION, unit TEXT, raw_concentration DOUBLE PRECISION, aqi BIGINT, category BIGINT,
     site_name TEXT, agency TEXT, aqs_id TEXT, full_aqs_id TEXT"""
-# In DuckDB a pattern of SIMILAR TO is a regular expression for the whole text; in the standard it is one with the
-# wildcards of LIKE and an ordinary point.
+# DuckDB treats a SIMILAR TO pattern as a regular expression over the whole string. Standard SQL uses the wildcards of
+# LIKE, and a dot is a literal character.
 WILDCARDS = {"%": ".*", "_": ".", ".": r"\."}
 # Merge joins are off because PostgreSQL assumes that timestamps and their instants sort alike, which is false in a
 # skipped hour. The timeout ends the rare correlated subquery over a large join.
@@ -51,7 +51,7 @@ def temporary_postgresql():
     programs = postgresql_programs()
     with tempfile.TemporaryDirectory() as directory:
         owner = {}
-        # The server refuses to run as root.
+        # The server does not run as root.
         if os.geteuid() == 0:
             account = pwd.getpwnam("nobody")
             owner = {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
@@ -77,8 +77,8 @@ def for_duckdb(sql):
         return "SIMILAR TO '" + "".join(WILDCARDS.get(letter, letter) for letter in found[1]) + "'"
 
     sql = re.sub(r"SIMILAR TO '([^']*)'", pattern, sql)
-    # A number with a point is a decimal of as many digits in DuckDB, and others are rounded to it; with an exponent it is a
-    # float, as it is in ours. Every other part of the split text is in quotes.
+    # DuckDB parses 1.5 as a decimal and rounds other operands to its scale. With an exponent it is a float, as in
+    # Overlay. The odd-numbered parts of the split are string literals and stay unchanged.
     parts = sql.split("'")
     parts[::2] = [re.sub(r"(?<![\w.])(\d+\.\d+)(?![\w.])", r"\1e0", part) for part in parts[::2]]
     return "'".join(parts)

@@ -2,7 +2,7 @@
 
     datafusion_corpus.py CRATE OVERLAY [--show TEXT]
 
-CRATE is the unpacked crate datafusion-sqllogictest. OVERLAY is the program, with overlay-ingest beside it. Each query
+CRATE is the unpacked crate datafusion-sqllogictest. OVERLAY is the program, with overlay-ingest in the same directory. Each query
 matches the corpus, or differs by the first rule in RULES that applies, or is unexplained. The script prints the counts
 and the unexplained queries, and exits with 1 if there are any. `--show` also lists the queries of each rule whose name
 contains TEXT. It needs PostgreSQL and the Python packages pyarrow and psycopg; see CONTRIBUTING.md.
@@ -180,7 +180,7 @@ RULES = {
     "a timestamp is cast to text as in PostgreSQL, but not by arrow_cast":
         lambda case: case.uses("as varchar")
         and case.agrees(case.by_postgresql, lambda row: re.sub(r"(?<=\d)T|Z|\+00", " ", without_arrow_types(row)).split()),
-    "a string beside an interval is an interval": lambda case: not case.error and case.uses(r"interval '' \+ ''"),
+    "a string added to an interval is an interval": lambda case: not case.error and case.uses(r"interval '' \+ ''"),
 }
 
 
@@ -228,7 +228,7 @@ def read_queries(root):
 
 
 def needs_table(sql):
-    """Tells whether FROM or JOIN names something other than a subquery, a function or a WITH query."""
+    """Returns whether FROM or JOIN names something other than a subquery, a function or a WITH query."""
     tokens = re.findall(rf"{STRING}|\w+|\S", sql.lower()) + ["", ""]
     own = set(re.findall(r"(\w+)\s*(?:\([\w\s,]*\))?\s+as\s*\(", sql.lower())) | {"(", "values", "lateral", ""}
     in_select = [False]

@@ -1,31 +1,35 @@
 #!/usr/bin/env bash
-# Asks a node what programs ask that read descriptions: schemathesis whatever the OpenAPI document allows and forbids, where no answer may be
-# a fault of ours or other than the document says; promtool and Prometheus' own reader whether the figures are as they should be;
-# Prometheus itself every query of the dashboard; grpcurl which calls there are.
+# Checks a running cluster with standard API and monitoring tools:
+# - schemathesis sends valid and invalid requests; no response may be a server error or contradict the OpenAPI document.
+# - promtool and the Prometheus client's parser validate the metrics.
+# - Prometheus runs every query of the Grafana dashboard.
+# - grpcurl lists the services through reflection.
 #
-#   tests/monitors.sh [FOLDER WITH overlay AND overlay-ingest] [CASES FOR EACH PATH]        default: target/debug 200
+#   tests/monitors.sh [PROGRAM_DIR] [CASES_PER_PATH]        default: target/debug 200
 #
-# Takes about a minute, and the network for its packages. prometheus, promtool and grpcurl are left out where they are not installed.
-# Leaves nothing behind.
+# PROGRAM_DIR contains overlay and overlay-ingest.
+#
+# Takes about a minute and downloads Python packages. The prometheus, promtool and grpcurl checks are skipped if the
+# tool is not installed. Cleans up on exit.
 set -euo pipefail
 project=$(cd "$(dirname "$0")/.." && pwd)
 programs=$(cd "${1:-$project/target/debug}" && pwd)
 export PATH="$programs:$PATH"
-place=$(mktemp -d)
+work_dir=$(mktemp -d)
 clean_up() {
     local code=$?
     trap - EXIT
     [ -z "${scraper:-}" ] || kill "$scraper"
-    (cd "$place" && overlay down >/dev/null 2>&1) || true
-    rm -rf "$place"
+    (cd "$work_dir" && overlay down >/dev/null 2>&1) || true
+    rm -rf "$work_dir"
     exit $code
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-python3 -m venv "$place/venv"
-"$place/venv/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 prometheus-client==0.27.0
-cd "$place"
+python3 -m venv "$work_dir/venv"
+"$work_dir/venv/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 prometheus-client==0.27.0
+cd "$work_dir"
 overlay-ingest generate data --days 46 --sites 5 >/dev/null
 overlay-ingest data >/dev/null 2>&1 || [ $? = 3 ]
 export OVERLAY_CONFIG=overlay.json
@@ -40,24 +44,24 @@ CONFIG
 overlay up --detach >/dev/null
 address=$(cat .overlay/nodes/A/address)
 
-# Which statements are valid no document can say, and a request's head has an end.
-"$place/venv/bin/st" run "http://$address/api/v1/openapi.json" --url "http://$address" --max-examples "${2:-200}" \
+# Requests that match the schema may still be rejected: OpenAPI cannot describe valid SQL, and header size is limited.
+"$work_dir/venv/bin/st" run "http://$address/api/v1/openapi.json" --url "http://$address" --max-examples "${2:-200}" \
     --exclude-checks positive_data_acceptance --seed 1 --no-color
 
 if command -v promtool >/dev/null; then
-    "$place/venv/bin/python" -c "import urllib.request as r; print(r.urlopen('http://$address/metrics').read().decode(), end='')" |
+    "$work_dir/venv/bin/python" -c "import urllib.request as r; print(r.urlopen('http://$address/metrics').read().decode(), end='')" |
         promtool check metrics
     echo "promtool: clean"
 else
-    echo "left out: promtool is not installed"
+    echo "skipped: promtool is not installed"
 fi
-"$place/venv/bin/python" - "http://$address/metrics" <<'CHECK'
+"$work_dir/venv/bin/python" - "http://$address/metrics" <<'CHECK'
 import sys, urllib.request
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
-asked = urllib.request.Request(sys.argv[1], headers={"Accept": "application/openmetrics-text; version=1.0.0"})
-with urllib.request.urlopen(asked) as answer:
-    assert answer.headers["Content-Type"].startswith("application/openmetrics-text"), answer.headers
-    families = list(text_string_to_metric_families(answer.read().decode()))
+request = urllib.request.Request(sys.argv[1], headers={"Accept": "application/openmetrics-text; version=1.0.0"})
+with urllib.request.urlopen(request) as response:
+    assert response.headers["Content-Type"].startswith("application/openmetrics-text"), response.headers
+    families = list(text_string_to_metric_families(response.read().decode()))
 assert len(families) > 30, families
 print(f"OpenMetrics: {len(families)} families")
 CHECK
@@ -65,11 +69,11 @@ CHECK
 if command -v grpcurl >/dev/null; then
     grpcurl -plaintext "$address" list | grep overlay.v1.Overlay
 else
-    echo "left out: grpcurl is not installed"
+    echo "skipped: grpcurl is not installed"
 fi
 
 if ! command -v prometheus >/dev/null; then
-    echo "left out: prometheus is not installed"
+    echo "skipped: prometheus is not installed"
     exit 0
 fi
 nodes=$(for file in .overlay/nodes/*/address; do printf '"%s",' "$(cat "$file")"; done)
@@ -79,17 +83,17 @@ prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-ad
 scraper=$!
 python3 - "$project/contrib/grafana/overlay.json" "http://127.0.0.1:$port/api/v1/query" <<'CHECK'
 import json, sys, time, urllib.parse, urllib.request
-def is_answered(expression):
+def has_data(expression):
     try:
-        with urllib.request.urlopen(f"{sys.argv[2]}?query={urllib.parse.quote(expression)}") as answer:
-            return bool(json.load(answer)["data"]["result"])
+        with urllib.request.urlopen(f"{sys.argv[2]}?query={urllib.parse.quote(expression)}") as response:
+            return bool(json.load(response)["data"]["result"])
     except OSError:
         return False
-asked = open_ones = [target["expr"] for panel in json.load(open(sys.argv[1]))["panels"] for target in panel["targets"]]
-# A rate wants two scrapes.
+expressions = pending = [target["expr"] for panel in json.load(open(sys.argv[1]))["panels"] for target in panel["targets"]]
+# rate() needs two scrapes.
 end = time.monotonic() + 60
-while (open_ones := [expression for expression in open_ones if not is_answered(expression)]) and time.monotonic() < end:
+while (pending := [expression for expression in pending if not has_data(expression)]) and time.monotonic() < end:
     time.sleep(0.5)
-assert asked and not open_ones, f"no figures for {open_ones}"
-print(f"Prometheus: all {len(asked)} queries of the dashboard have figures")
+assert expressions and not pending, f"no data for {pending}"
+print(f"Prometheus: all {len(expressions)} dashboard queries return data")
 CHECK

@@ -1,33 +1,36 @@
 #!/usr/bin/env bash
-# Two hosts for real: two network namespaces with the addresses of configs/two_hosts.json, each with a folder of its own
-# and half of the days, and the commands of docs/several_hosts.md typed in both. Then what may go wrong between hosts.
+# Tests two simulated hosts: network namespaces with the addresses of configs/two_hosts.json, each with its own
+# directory and half of the days. Runs the commands of docs/several_hosts.md on both, then injects host and network
+# failures.
 #
-#   tests/two_hosts.sh [FOLDER WITH overlay AND overlay-ingest]        default: target/debug
+#   tests/two_hosts.sh [PROGRAM_DIR]        default: target/debug
 #
-# Needs root and `ip`; without them it says so and exits with 0. Leaves nothing behind.
+# PROGRAM_DIR contains overlay and overlay-ingest.
+#
+# Requires root and `ip`; without them it prints a notice and exits with 0. Cleans up on exit.
 set -euo pipefail
 project=$(cd "$(dirname "$0")/.." && pwd)
 programs=$(cd "${1:-$project/target/debug}" && pwd)
 first=oh2 second=oh1 # 192.168.1.2 has the Leader
 
 if [ "$(id -u)" != 0 ] || ! command -v ip >/dev/null || ! ip netns list >/dev/null 2>&1 || ! unshare --net true 2>/dev/null; then
-    echo "left out: two hosts need root, ip and network namespaces"
+    echo "skipped: two hosts need root, ip and network namespaces"
     exit 0
 fi
 
-place=$(mktemp -d)
+work_dir=$(mktemp -d)
 clean_up() {
     local code=$? host pid
     trap - EXIT
     if [ $code != 0 ]; then
         echo "FAILED (exit $code)"
-        tail -n 5 "$place"/*/logs/*.log 2>/dev/null || true
+        tail -n 5 "$work_dir"/*/logs/*.log 2>/dev/null || true
     fi
     for host in oh1 oh2; do
         for pid in $(ip netns pids "$host" 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
         ip netns del "$host" 2>/dev/null || true
     done
-    rm -rf "$place"
+    rm -rf "$work_dir"
     exit $code
 }
 trap clean_up EXIT
@@ -44,157 +47,158 @@ for host in oh1:192.168.1.1 oh2:192.168.1.2; do
     ip -n "${host%:*}" link set lo up
 done
 
-# Runs a command line on a host, in its folder.
+# Runs a command line on a host, in that host's directory.
 on() {
     local host=$1
     shift
-    ip netns exec "$host" env -C "$place/$host" PATH="$programs:$PATH" OVERLAY_CONFIG=configs/two_hosts.json bash -c "$*"
+    ip netns exec "$host" env -C "$work_dir/$host" PATH="$programs:$PATH" OVERLAY_CONFIG=configs/two_hosts.json bash -c "$*"
 }
 
-# Runs one and checks its exit code and that its output, stderr too, says some words.
+# Runs a command line, then checks its exit code and that its output (including stderr) contains each given string.
 check() {
-    local host=$1 wanted=$2 line=$3 code=0 word
+    local host=$1 expected=$2 line=$3 code=0 word
     shift 3
-    said=$(on "$host" "$line" 2>&1) || code=$?
+    output=$(on "$host" "$line" 2>&1) || code=$?
     printf '%s $ %s\n' "$host" "$line"
-    [ "$code" = "$wanted" ] || { printf '%s\nexit %s, not %s\n' "$said" "$code" "$wanted"; exit 1; }
+    [ "$code" = "$expected" ] || { printf '%s\nexit %s, not %s\n' "$output" "$code" "$expected"; exit 1; }
     for word in "$@"; do
-        grep -qF -- "$word" <<<"$said" || { printf '%s\nit does not say: %s\n' "$said" "$word"; exit 1; }
+        grep -qF -- "$word" <<<"$output" || { printf '%s\nmissing from the output: %s\n' "$output" "$word"; exit 1; }
     done
 }
 
-# The lines of one block of docs/several_hosts.md.
-typed() {
-    awk -v wanted="$1" '/^```/{inside = !inside; block += inside; next} inside && block == wanted' \
+# Prints the nth code block of docs/several_hosts.md.
+documented_commands() {
+    awk -v expected="$1" '/^```/{inside = !inside; block += inside; next} inside && block == expected' \
         "$project/docs/several_hosts.md"
 }
 
-same() { [ "$1" = "$2" ] || { echo "$3: $1, expected $2"; exit 1; }; }
+assert_equal() { [ "$1" = "$2" ] || { echo "$3: $1, expected $2"; exit 1; }; }
 
-# The data of both, and what the text of each half says.
-"$programs/overlay-ingest" generate "$place/all" --days 20 --sites 30 --seed 4
+# Generate the dataset, divide it between the hosts, and count the expected rows in the CSV files.
+"$programs/overlay-ingest" generate "$work_dir/all" --days 20 --sites 30 --seed 4
 for host in oh1 oh2; do
-    mkdir -p "$place/$host/configs" "$place/$host/datasets"
-    cp "$project/configs/two_hosts.json" "$place/$host/configs/"
-    cp -r "$place/all" "$place/$host/datasets/2020-fire"
+    mkdir -p "$work_dir/$host/configs" "$work_dir/$host/datasets"
+    cp "$project/configs/two_hosts.json" "$work_dir/$host/configs/"
+    cp -r "$work_dir/all" "$work_dir/$host/datasets/2020-fire"
 done
-mapfile -t halves < <(typed 1)
+mapfile -t halves < <(documented_commands 1)
 on $first "${halves[0]}"
 on $second "${halves[1]}"
-lines_of() { cat "$place/$1"/data/*/*.csv | wc -l; }
+lines_of() { cat "$work_dir/$1"/data/*/*.csv | wc -l; }
 all=$(lines_of all) first_half=$(lines_of $first/datasets/2020-fire) second_half=$(lines_of $second/datasets/2020-fire)
-same $((first_half + second_half)) "$all" "the halves together"
-asked=$(cat "$place"/all/data/*/*.csv | grep -c '"PM2.5"')
+assert_equal $((first_half + second_half)) "$all" "the halves together"
+pm25_rows=$(cat "$work_dir"/all/data/*/*.csv | grep -c '"PM2.5"')
 printf '%s rows: %s on %s, %s on %s\n' "$all" "$first_half" $first "$second_half" $second
 
-# Before anything runs: nothing is wrong, and it says what there is to do. A cache is missing, which costs time only.
+# Before any node runs, doctor succeeds and lists the next steps. A missing cache only slows the start.
 check $first 0 "overlay doctor" "192.168.1.2:60051 is free" "no cache: every start parses" \
     "C E F do not run: 192.168.1.1 is there, and nothing listens at TCP 60053 60055 60056" "type it on 192.168.1.1: overlay"
 
 # The first host alone.
-while read -r line; do check $first 0 "$line"; done < <(typed 2)
-grep -qF "not there yet: C E F on 192.168.1.1; start them there: overlay" <<<"$said" || { echo "$said"; exit 1; }
+while read -r line; do check $first 0 "$line"; done < <(documented_commands 2)
+grep -qF "not there yet: C E F on 192.168.1.1; start them there: overlay" <<<"$output" || { echo "$output"; exit 1; }
 check $first 1 "overlay status" "host 192.168.1.1: C E F; 0 of 3 ready" "not complete"
 check $first 1 "overlay query --quiet" "C, E, F" "hint: "
 check $first 4 "overlay logs C" "C on 192.168.1.1 cannot be reached"
 check $first 2 "overlay up --only C" "C belongs on 192.168.1.1, which is not this machine"
 check $first 2 "overlay down --only C" "C belongs on 192.168.1.1, which is not this machine"
 
-# Nobody takes part who has no key.
+# A host cannot join without the cluster key.
 check $second 2 "overlay up --detach" "its key is not on this one: .overlay/cluster.key is missing" \
     "copy it here: mkdir -p .overlay && scp -p 192.168.1.2:"
 check $second 2 "overlay logs A" "the call has no key" "copy cluster.key"
-mkdir -p "$place/$second/.overlay"
-(umask 077; printf 'ab%.0s' {1..32} >"$place/$second/.overlay/cluster.key")
+mkdir -p "$work_dir/$second/.overlay"
+(umask 077; printf 'ab%.0s' {1..32} >"$work_dir/$second/.overlay/cluster.key")
 check $second 2 "overlay logs A" "the call has the key of another cluster"
-cp -p "$place/$first/.overlay/cluster.key" "$place/$second/.overlay/"
-chmod 644 "$place/$second/.overlay/cluster.key"
+cp -p "$work_dir/$first/.overlay/cluster.key" "$work_dir/$second/.overlay/"
+chmod 644 "$work_dir/$second/.overlay/cluster.key"
 check $second 2 "overlay up --detach" "can be read by others" "chmod 600 .overlay/cluster.key"
-chmod 600 "$place/$second/.overlay/cluster.key"
+chmod 600 "$work_dir/$second/.overlay/cluster.key"
 
-# Both.
-while read -r line; do check $second 0 "$line"; done < <(typed 2)
+# Both hosts.
+while read -r line; do check $second 0 "$line"; done < <(documented_commands 2)
 for host in $first $second; do
     check $host 0 "overlay status --wait 30" "host 192.168.1.1: C E F; 3 of 3 ready" "; complete"
     check $host 0 "overlay doctor" "live both ways: A–B A–E B–C B–D D–E E–F" "this host (within" \
         "B C D E F keep their copies on one disk, though they are on 2 hosts" "1 warning, 0 problems"
     check $host 0 "overlay query --format csv -o rows.csv" "A → B" "A → E"
-    same $(($(wc -l <"$place/$host/rows.csv") - 1)) "$all" "rows asked from $host"
+    assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows queried from $host"
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
-    same $(($(wc -l <"$place/$host/rows.csv") - 1)) "$asked" "rows of PM2.5 asked from $host"
+    assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$pm25_rows" "rows of PM2.5 queried from $host"
     check $host 0 "overlay query PM2.5 5 35 --limit 5" "5 rows"
     check $host 0 "overlay logs C" "ready"
     check $host 0 "overlay logs A --lines 3"
     check $host 130 "timeout --preserve-status -s INT 2 overlay logs A --follow" "serving"
 done
 
-# Whoever asks from elsewhere is refused, by name; a node that calls from there has the key, and asks for its clients.
+# A client at an unknown address is rejected, and the error names the address. A node that calls from that address has
+# the key, so it can forward its own clients' queries.
 ip -n $second address add 192.168.1.9/24 dev veth0
 ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.9
-# Prints the status of an address over HTTP.
-cat >"$place/$second/ask.py" <<'END'
+# Prints the HTTP status of a URL.
+cat >"$work_dir/$second/http_status.py" <<'END'
 import sys, urllib.error, urllib.request
 try:
     print(urllib.request.urlopen(sys.argv[1]).status)
-except urllib.error.HTTPError as refused:
-    print(refused.status, refused.read().decode())
+except urllib.error.HTTPError as error:
+    print(error.status, error.read().decode())
 END
 check $second 2 "overlay --leader 192.168.1.2:60051 query PM2.5 5 35" \
     "192.168.1.9 is no machine of this overlay" "clients_insecure"
-check $second 0 "python3 ask.py 'http://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 403 FOREIGN_HOST
-check $second 0 "python3 ask.py http://192.168.1.2:60051/metrics" 200
-check $second 0 "python3 ask.py 'http://192.168.1.1:60053/api/v1/query?parameter=PM2.5'" 200
+check $second 0 "python3 http_status.py 'http://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 403 FOREIGN_HOST
+check $second 0 "python3 http_status.py http://192.168.1.2:60051/metrics" 200
+check $second 0 "python3 http_status.py 'http://192.168.1.1:60053/api/v1/query?parameter=PM2.5'" 200
 ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.1
 ip -n $second address del 192.168.1.9/24 dev veth0
 
-held() { on $first "overlay partitions --format csv" | awk -F, -v who="[$1]" '$6 ~ who {print $1}' | sort | tr '\n' ' '; }
-days=$(cd "$place/all/data" && echo * '')
-# Each host gets what the other one has.
+held() { on $first "overlay partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | sort | tr '\n' ' '; }
+days=$(cd "$work_dir/all/data" && echo * '')
+# Each host replicates the other's partitions.
 for _ in $(seq 60); do
     [ "$(held BD)$(held CEF)" = "$days$days" ] && break
     sleep 1
 done
-same "$(held BD)" "$days" "days held on $first"
-same "$(held CEF)" "$days" "days held on $second"
+assert_equal "$(held BD)" "$days" "days held on $first"
+assert_equal "$(held CEF)" "$days" "days held on $second"
 
-# The second host loses its power: nothing is missing.
+# The second host loses power. Results stay complete.
 for pid in $(ip netns pids $second); do kill -9 "$pid"; done
 check $first 0 "overlay query --format csv -o rows.csv"
-same $(($(wc -l <"$place/$first/rows.csv") - 1)) "$all" "rows of $first alone"
+assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows of $first alone"
 check $first 0 "overlay doctor" "C E F do not run"
 check $second 0 "overlay logs C" "C does not run; this is what it wrote last to logs/C.log"
 check $second 0 "overlay up --detach"
 check $first 0 "overlay status --wait 30"
 check $first 0 "overlay query --format csv -o rows.csv"
-same $(($(wc -l <"$place/$first/rows.csv") - 1)) "$all" "rows after the second host is back"
+assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows after the second host is back"
 
-# The first one loses it, and the Leader with it: E takes queries, and C, which was behind B, finds a way to it.
+# The first host, which has the Leader, loses power. E takes over, and C, whose only neighbour was B, adopts a new link.
 for pid in $(ip netns pids $first); do kill -9 "$pid"; done
 for _ in $(seq 30); do
     on $second "overlay query --quiet --format csv -o rows.csv" 2>/dev/null && break
     sleep 1
 done
-same $(($(wc -l <"$place/$second/rows.csv") - 1)) "$all" "rows of $second alone"
+assert_equal $(($(wc -l <"$work_dir/$second/rows.csv") - 1)) "$all" "rows of $second alone"
 check $second 1 "overlay status" "E leads, for A is "
 check $first 0 "overlay up --detach"
 check $second 0 "overlay status --wait 30"
 
-# The cable is pulled, and put back.
+# The link goes down and comes back.
 ip -n $second link set veth0 down
 check $first 0 "overlay query --format csv -o rows.csv"
-same $(($(wc -l <"$place/$first/rows.csv") - 1)) "$all" "rows without the cable"
-# Whether the system says "no route" or nothing at all depends on how long ago it asked for the other host's address.
+assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows while the link is down"
+# The failure is either "no route" or a timeout, depending on the age of the ARP entry for the other host.
 check $first 1 "overlay doctor" "problem  C E F on 192.168.1.1: " "is 192.168.1.1 up"
 ip -n $second link set veth0 up
 check $first 0 "overlay status --wait 60"
 check $second 0 "overlay query --format csv -o rows.csv"
-same $(($(wc -l <"$place/$second/rows.csv") - 1)) "$all" "rows after the cable is back"
+assert_equal $(($(wc -l <"$work_dir/$second/rows.csv") - 1)) "$all" "rows after the link is restored"
 
-# Packets get lost, and nobody is told: first between the two in both directions, then on the way to the second host
-# alone. Each has a Leader of its own, and every day.
+# Packets are dropped silently, first in both directions and then only towards the second host. Each host then has its
+# own Leader and all partitions.
 lose_packets() { ip -n "$1" neigh replace "$2" lladdr 02:00:00:00:00:01 dev veth0 nud permanent; }
 for lost in "$first:192.168.1.1 $second:192.168.1.2" "$first:192.168.1.1"; do
-    for way in $lost; do lose_packets "${way%:*}" "${way#*:}"; done
+    for direction in $lost; do lose_packets "${direction%:*}" "${direction#*:}"; done
     for _ in $(seq 30); do
         leader=$(on $second "overlay status --format json" | grep -o '"leader": *"."' || true)
         [[ $leader == *E* ]] && break
@@ -203,18 +207,18 @@ for lost in "$first:192.168.1.1 $second:192.168.1.2" "$first:192.168.1.1"; do
     [[ $leader == *E* ]] || { echo "E does not lead: $leader"; exit 1; }
     for host in $first $second; do
         check $host 0 "overlay query --format csv -o rows.csv --timeout 30"
-        same $(($(wc -l <"$place/$host/rows.csv") - 1)) "$all" "rows of $host while packets get lost"
+        assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows of $host while packets are dropped"
     done
-    for way in $lost; do ip -n "${way%:*}" neigh del "${way#*:}" dev veth0; done
+    for direction in $lost; do ip -n "${direction%:*}" neigh del "${direction#*:}" dev veth0; done
     for host in $first $second; do
         check $host 0 "overlay status --wait 60"
         check $host 0 "overlay status --format json" '"leader": "A"'
         check $host 0 "overlay query --format csv -o rows.csv"
-        same $(($(wc -l <"$place/$host/rows.csv") - 1)) "$all" "rows of $host after that"
+        assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows of $host after the split healed"
     done
 done
 
-# One host with its cache alone, the other with its CSV files alone: the same partitions, the same rows.
+# One host has only its cache and the other only its CSV files. The partitions and rows must not change.
 ids() { on $first "overlay partitions --format csv" | cut -d, -f1-5 | sort; }
 before=$(ids)
 check $first 0 "overlay down"
@@ -224,13 +228,13 @@ on $second "rm -r datasets/2020-fire/.overlay"
 check $first 0 "overlay up --detach"
 check $second 0 "overlay up --detach"
 check $first 0 "overlay status --wait 30"
-same "$(ids)" "$before" "partitions"
+assert_equal "$(ids)" "$before" "partitions"
 check $first 0 "overlay query --format csv -o rows.csv"
-same $(($(wc -l <"$place/$first/rows.csv") - 1)) "$all" "rows of a cache here and CSV files there"
+assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows with a cache on one host and CSV files on the other"
 check $first 0 "overlay doctor" "from the cache datasets/2020-fire/.overlay alone" "rows from CSV" "rows from cache without CSV"
 check $second 0 "overlay logs C" "no cache in datasets/2020-fire/.overlay: the CSV files are parsed"
 
 check $second 0 "overlay down" "C ended" "E ended" "F ended"
 check $first 0 "overlay down" "A ended" "B ended" "D ended"
-same "$(ip netns pids oh1)$(ip netns pids oh2)" "" "processes left"
-echo "two hosts: all as it should be"
+assert_equal "$(ip netns pids oh1)$(ip netns pids oh2)" "" "processes left"
+echo "two hosts: passed"

@@ -1,8 +1,8 @@
-# The program and its libraries, and nothing else: building this downloads nothing. `dist/image` puts the folder together that it is
-# built from, this file in it.
+# Contains only the programs and their shared libraries, so the build downloads nothing. `dist/image` assembles the
+# build context, including this file.
 FROM scratch
 COPY root/ /
-# State, logs and copies of data. Whoever loses it joins as a newcomer.
+# State, logs and replicas. A node that loses this volume rejoins as a new member.
 WORKDIR /data
 VOLUME /data
 EXPOSE 60051

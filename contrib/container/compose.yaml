@@ -1,11 +1,13 @@
-# Six nodes that nobody configures: A begins an overlay, the others join it, whoever of them answers at the name `overlay`.
+# A six-node cluster without a configuration file. A starts the cluster. The others join through any node that the DNS
+# name `overlay` resolves to.
 #
 #   dist/image && docker build -t overlay target/image
 #   echo "OVERLAY_KEY=$(openssl rand -hex 32)" > contrib/container/.env
 #   docker compose -f contrib/container/compose.yaml up --detach
 #   overlay --leader 127.0.0.1:60051 status
 #
-# The key says who may take part. It counts where a node has none yet: after `overlay key rotate` put the new one here for newcomers.
+# The cluster key authenticates members. A node uses OVERLAY_KEY only if it has no stored key. After `overlay key
+# rotate`, put the new key in .env so that new nodes can join.
 name: overlay
 
 x-node: &node
@@ -15,18 +17,18 @@ x-node: &node
   networks:
     default:
       aliases: [overlay]
-  # Who comes before there is anybody to join tries again.
+  # A node that starts before there is a cluster to join exits and is restarted.
   restart: unless-stopped
-  # A node that is asked to end finishes what it was asked before.
+  # Allow running queries to finish on shutdown.
   stop_grace_period: 30s
 
 x-key: &key
-  OVERLAY_KEY: ${OVERLAY_KEY:?make one, as the head of this file says}
+  OVERLAY_KEY: ${OVERLAY_KEY:?generate a key as shown at the top of this file}
 
 services:
   a:
     <<: *node
-    # Queries come from outside of the services' network, through the port that is published below: for this machine alone.
+    # Accept clients from outside the Compose network. The port is published only on the host's loopback interface.
     command: [node, --clients-insecure, --log-to-stderr]
     environment: { <<: *key, NODE_ID: A, ADVERTISE_ADDR: "a:60051" }
     ports: ["127.0.0.1:60051:60051"]

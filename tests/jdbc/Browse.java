@@ -5,7 +5,7 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 
-/** Looks at an overlay as SQL tools do, through JDBC alone, and prints what it finds: `java -cp DRIVER.jar Browse.java URL`. */
+/** Browses Overlay's metadata through JDBC, as SQL tools do, and prints it: `java -cp DRIVER.jar Browse.java URL`. */
 public class Browse {
     public static void main(String[] arguments) throws SQLException {
         try (Connection connection = DriverManager.getConnection(arguments[0])) {
@@ -25,10 +25,10 @@ public class Browse {
         }
     }
 
-    private static void print(String what, ResultSet rows, String column) throws SQLException {
+    private static void print(String label, ResultSet rows, String column) throws SQLException {
         try (rows) {
             while (rows.next()) {
-                System.out.println(what + " " + rows.getString(column));
+                System.out.println(label + " " + rows.getString(column));
             }
         }
     }

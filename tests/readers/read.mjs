@@ -1,4 +1,5 @@
-// What JavaScript's readers make of a file: `node read.mjs READER FILE` prints its rows as JSON. A time is {"time": milliseconds}.
+// `node read.mjs READER FILE` reads a file with a JavaScript library and prints its rows as JSON. A timestamp is
+// printed as {"time": milliseconds}.
 import { readFileSync } from "node:fs";
 import * as arrow from "apache-arrow";
 import * as flechette from "@uwdata/flechette";
@@ -12,7 +13,7 @@ const bytes = () => new Uint8Array(readFileSync(file));
 const isTime = (type) => /timestamp/i.test(String(type));
 
 const ofArrow = (table) => {
-  const columns = table.schema.fields.map((field, place) => [field.name, isTime(field.type), table.getChildAt(place)]);
+  const columns = table.schema.fields.map((field, index) => [field.name, isTime(field.type), table.getChildAt(index)]);
   return Array.from({ length: table.numRows }, (_, row) =>
     Object.fromEntries(columns.map(([name, time, column]) => [name, time ? { time: Number(column.get(row)) } : column.get(row)])));
 };

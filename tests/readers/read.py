@@ -1,6 +1,6 @@
-"""Reads an answer of overlay with every reader, compares each value with the CSV text, and prints two tables.
+"""Reads an Overlay result with every reader, compares each value with the CSV output, and prints compatibility tables.
 
-Started by `run`: read.py FOLDER CACHE [DOCUMENT TO WRITE THE TABLES TO]
+Started by `run`: read.py DIRECTORY CACHE [DOCUMENT_TO_UPDATE]
 """
 
 import csv
@@ -31,26 +31,26 @@ import pyarrow.json
 import pyarrow.parquet
 
 warnings.simplefilter("ignore")
-FOLDER, CACHE = Path(sys.argv[1]), sys.argv[2]
+DIRECTORY, CACHE = Path(sys.argv[1]), sys.argv[2]
 IDS = ["aqs_id", "full_aqs_id"]
 FLOATS = ["latitude", "longitude", "concentration", "raw_concentration"]
 INTEGERS = ["aqi", "category"]
-FORMS = {"Parquet": "rows.parquet", "Arrow file": "rows.arrow", "Arrow stream": "rows.arrows", "JSON lines": "rows.jsonl", "CSV": "rows.csv"}
+FORMATS = {"Parquet": "rows.parquet", "Arrow file": "rows.arrow", "Arrow stream": "rows.arrows", "JSON lines": "rows.jsonl", "CSV": "rows.csv"}
 
 
-def right():
-    """The rows as the text says them: a null is an empty cell without quotes."""
+def expected_rows():
+    """Returns the expected rows from the CSV file, in which an unquoted empty cell is a null."""
     def cell(name, text):
         if name in FLOATS + INTEGERS:
             return float(text) if text else None
         return datetime.datetime.fromisoformat(text) if name == "utc" else text
 
-    with open(FOLDER / "rows.csv", newline="") as file:
+    with open(DIRECTORY / "rows.csv", newline="") as file:
         return [{name: cell(name, text) for name, text in row.items()} for row in csv.DictReader(file)]
 
 
 def of_frame(frame):
-    """Of pandas: rows, and times with their zone."""
+    """Returns the rows of a pandas DataFrame, preserving time zones."""
     return frame.to_dict("records")
 
 
@@ -66,33 +66,33 @@ def of_duckdb(sql):
 
 
 def plain_schema():
-    return pyarrow.parquet.read_schema(FOLDER / "rows.parquet").remove_metadata()
+    return pyarrow.parquet.read_schema(DIRECTORY / "rows.parquet").remove_metadata()
 
 
 def of_datafusion(register, file, **more):
     context = datafusion.SessionContext()
     getattr(context, register)("t", str(file), **more)
-    # Several threads read, and without an order rows come as they get to them.
+    # DataFusion reads with several threads, so the order is nondeterministic without ORDER BY.
     return context.sql("SELECT * FROM t ORDER BY full_aqs_id, parameter, utc").to_arrow_table().to_pylist()
 
 
-def of_chdb(form, file, settings=""):
-    return of_arrow(chdb.query(f"SELECT * FROM file('{file}', '{form}') {settings}", "ArrowTable"))
+def of_chdb(file_format, file, settings=""):
+    return of_arrow(chdb.query(f"SELECT * FROM file('{file}', '{file_format}') {settings}", "ArrowTable"))
 
 
-def of_chdb_text(form, file):
-    """Of text it makes a DateTime, which leaves it as a number where it is handed to Arrow."""
+def of_chdb_text(file_format, file):
+    """Reads a text format. chdb infers DateTime, which it exports to Arrow as an integer, so the column is cast."""
     hints = "schema_inference_hints = 'aqs_id String, full_aqs_id String'"
-    rows = f"SELECT * REPLACE (toDateTime64(utc, 0, 'UTC') AS utc) FROM file('{file}', '{form}') SETTINGS {hints}"
+    rows = f"SELECT * REPLACE (toDateTime64(utc, 0, 'UTC') AS utc) FROM file('{file}', '{file_format}') SETTINGS {hints}"
     return of_arrow(chdb.query(rows, "ArrowTable"))
 
 
 def of_node(reader, file):
-    said = subprocess.run(["node", "read.mjs", reader, str(file)], capture_output=True, text=True)
-    if said.returncode:
-        raise ValueError(next((line for line in said.stderr.splitlines() if "Error" in line), said.stderr[-200:]))
+    process = subprocess.run(["node", "read.mjs", reader, str(file)], capture_output=True, text=True)
+    if process.returncode:
+        raise ValueError(next((line for line in process.stderr.splitlines() if "Error" in line), process.stderr[-200:]))
     when = lambda value: datetime.datetime.fromtimestamp(value["time"] / 1000, datetime.UTC) if isinstance(value, dict) else value
-    return [{name: when(value) for name, value in row.items()} for row in json.loads(said.stdout)]
+    return [{name: when(value) for name, value in row.items()} for row in json.loads(process.stdout)]
 
 
 TEXT = {name: str for name in IDS}
@@ -100,7 +100,7 @@ ARROW_TEXT = pyarrow.csv.ConvertOptions(column_types={name: pyarrow.string() for
 POLARS_TEXT = {name: polars.String for name in IDS}
 DUCKDB_TEXT = "{'aqs_id': 'VARCHAR', 'full_aqs_id': 'VARCHAR'}"
 
-# By reader and form: what is typed, and how its rows are had.
+# For each reader and format: the call shown in the documentation, and a function that returns the rows.
 READERS = {
     "pyarrow": {
         "Parquet": ("parquet.read_table(file)", lambda file: of_arrow(pyarrow.parquet.read_table(file))),
@@ -171,7 +171,7 @@ READERS = {
         "Parquet": ("tableFromIPC(readParquet(bytes).intoIPCStream())", lambda file: of_node("parquet-wasm", file)),
     },
 }
-# Where the package has another name than the reader.
+# Package names that differ from the reader's name.
 PACKAGES = {"Polars": "polars", "DuckDB": "duckdb", "arro3": "arro3-io"}
 
 
@@ -187,35 +187,35 @@ def is_missing(value):
     return value is None or value is pandas.NaT or (isinstance(value, float) and math.isnan(value)) or value is pandas.NA
 
 
-def fault(name, found, wanted):
-    """What is wrong with a value, in a word; none if nothing is."""
-    if wanted is None or is_missing(found):
-        return None if wanted is None and is_missing(found) else "missing"
+def mismatch(name, found, expected):
+    """Returns a short description of the mismatch, or None if the value is correct."""
+    if expected is None or is_missing(found):
+        return None if expected is None and is_missing(found) else "missing"
     if name == "utc":
         if isinstance(found, datetime.datetime):
             zone = found if found.tzinfo else found.replace(tzinfo=datetime.UTC)
-            return (None if found.tzinfo else "no zone") if zone == wanted else "another time"
-        return "a text" if isinstance(found, str) else "a number"
-    if isinstance(wanted, float):
-        return None if not isinstance(found, str) and float(found) == wanted else "another number"
-    return None if found == wanted else "a number" if not isinstance(found, str) else "another text"
+            return (None if found.tzinfo else "no zone") if zone == expected else "wrong time"
+        return "a string" if isinstance(found, str) else "a number"
+    if isinstance(expected, float):
+        return None if not isinstance(found, str) and float(found) == expected else "wrong number"
+    return None if found == expected else "a number" if not isinstance(found, str) else "wrong string"
 
 
-def verdict(read, file, wanted):
-    """`✓`, or what differs."""
+def verdict(read, file, expected):
+    """Returns `✓` if the reader returns the expected rows, and a summary of the differences otherwise."""
     try:
         rows = read(file)
-    except BaseException as error:  # some of them panic
+    except BaseException as error:  # some readers raise a Rust panic, which is not an Exception
         return f"fails: {str(error).strip().splitlines()[0][:90] if str(error).strip() else type(error).__name__}"
-    if len(rows) != len(wanted):
-        return f"{len(rows)} rows of {len(wanted)}"
-    faults = {}
-    for found, right_row in zip(rows, wanted):
-        for name, value in right_row.items():
-            wrong = fault(name, found.get(name), value)
+    if len(rows) != len(expected):
+        return f"{len(rows)} rows of {len(expected)}"
+    mismatches = {}
+    for found, expected_row in zip(rows, expected):
+        for name, value in expected_row.items():
+            wrong = mismatch(name, found.get(name), value)
             if wrong:
-                faults.setdefault(wrong, {}).setdefault(name)
-    return "; ".join(f"{wrong}: {', '.join(names)}" for wrong, names in faults.items()) or "✓"
+                mismatches.setdefault(wrong, {}).setdefault(name)
+    return "; ".join(f"{wrong}: {', '.join(names)}" for wrong, names in mismatches.items()) or "✓"
 
 
 def table(header, rows):
@@ -224,34 +224,34 @@ def table(header, rows):
 
 
 def main():
-    wanted = right()
+    expected = expected_rows()
     by_reader, calls = [], []
-    for reader, forms in READERS.items():
+    for reader, formats in READERS.items():
         cells = []
-        for form, name in FORMS.items():
-            if form not in forms:
+        for file_format, name in FORMATS.items():
+            if file_format not in formats:
                 cells.append("")
                 continue
-            call, read = forms[form]
-            found, none = verdict(read, FOLDER / name, wanted), verdict(read, FOLDER / f"no-{name}", [])
+            call, read = formats[file_format]
+            found, none = verdict(read, DIRECTORY / name, expected), verdict(read, DIRECTORY / f"no-{name}", [])
             is_same = none == "✓" or found.startswith("fails")
-            cells.append(found if is_same else f"{found}; not without rows")
-            calls.append([reader, form, f"`{call}`"])
+            cells.append(found if is_same else f"{found}; fails on an empty result")
+            calls.append([reader, file_format, f"`{call}`"])
         by_reader.append([f"{reader} {version(reader)}", *cells])
     key = lambda row: (row["full_aqs_id"], row["parameter"], row["utc"])
-    folders = {
-        "`pandas.read_parquet(folder)`": lambda folder: of_frame(pandas.read_parquet(folder)),
-        "`dask.dataframe.read_parquet(folder)`": lambda folder: of_frame(dask.dataframe.read_parquet(folder).compute()),
-        "`polars.read_parquet(folder + '/*.parquet')`": lambda folder: polars.read_parquet(folder + "/*.parquet").to_dicts(),
-        "`duckdb: FROM 'folder/*.parquet'`": lambda folder: of_duckdb(f"FROM '{folder}/*.parquet'"),
+    cache_readers = {
+        "`pandas.read_parquet(directory)`": lambda directory: of_frame(pandas.read_parquet(directory)),
+        "`dask.dataframe.read_parquet(directory)`": lambda directory: of_frame(dask.dataframe.read_parquet(directory).compute()),
+        "`polars.read_parquet(directory + '/*.parquet')`": lambda directory: polars.read_parquet(directory + "/*.parquet").to_dicts(),
+        "`duckdb: FROM 'directory/*.parquet'`": lambda directory: of_duckdb(f"FROM '{directory}/*.parquet'"),
     }
-    cache = [[call, verdict(lambda folder: sorted(read(folder), key=key), CACHE, sorted(wanted, key=key))] for call, read in folders.items()]
+    cache = [[call, verdict(lambda directory: sorted(read(directory), key=key), CACHE, sorted(expected, key=key))] for call, read in cache_readers.items()]
     text = "\n\n".join([
-        table(["", *FORMS], by_reader),
-        "The cache of `overlay-ingest`, a folder of Parquet files:",
+        table(["", *FORMATS], by_reader),
+        "The cache of `overlay-ingest`, a directory of Parquet files:",
         table(["", ""], cache),
-        "What was typed; `ids` are `aqs_id` and `full_aqs_id`:",
-        table(["reader", "form", "call"], calls),
+        "The calls used; `ids` stands for `aqs_id` and `full_aqs_id`:",
+        table(["Reader", "Format", "Call"], calls),
     ])
     print(text)
     if len(sys.argv) > 3:
