@@ -207,7 +207,7 @@ impl FailureDetector {
     }
 
     /// A datagram for an earlier life of this member, as one for this life. foca would drop it, and two members that come
-    /// back at the same time would never hear each other again: `findings/foca-renewed-together.sh`.
+    /// back at the same time would never hear each other again: `findings/foca-simultaneous-renewal.sh`.
     fn readdressed(&self, mut datagram: &[u8]) -> Option<Vec<u8>> {
         let header: Header<MemberIdentity> = PostcardCodec.decode_header(&mut datagram).ok()?;
         let me = Some(self.swim.identity()).filter(|me| me.id == header.dst.id && me.win_addr_conflict(&header.dst))?;
@@ -220,7 +220,7 @@ impl FailureDetector {
     }
 
     /// foca would tell a member that it is down although it has refuted in time:
-    /// `findings/foca-refuted-and-told-down.sh`.
+    /// `findings/foca-down-after-refutation.sh`.
     fn was_refuted(&self, timer: &Timer<MemberIdentity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         self.swim.iter_members().any(|member| member.id() == member_id && member.incarnation() > *incarnation)
