@@ -29,7 +29,7 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-on() { ip netns exec "$net-$1" env -C "$work_dir/$1" OVERLAY_CONFIG="$work_dir/six.json" "${@:2}"; }
+on() { ip netns exec "$net-$1" env -C "$work_dir/$1" OVERLAY_CONFIG=six.json "${@:2}"; }
 eventually() {
     local end=$((SECONDS + 90))
     until "$@"; do ((SECONDS < end)) && sleep 0.5 || { echo "timed out: $*"; exit 1; }; done
@@ -83,6 +83,7 @@ python3 - "$project/configs/one_host.json" "$work_dir/data" >"$work_dir/six.json
 import json, sys
 config = json.load(open(sys.argv[1]))
 config["dataset"] = {"name": "data", "root": sys.argv[2]}
+config["state_dir"] = ".overlay"
 # Use a low limit, so that a few unread results spill to disk.
 config["limits"]["result_bytes_max"] = "1MiB"
 for number, process in enumerate(config["processes"].values(), 1):
@@ -101,6 +102,7 @@ for id in $all; do
     ip -n "$net-$id" link set eth0 up
     ip -n "$net-$id" link set lo up
     mkdir -p "$work_dir/$id/.overlay"
+    cp "$work_dir/six.json" "$work_dir/$id/"
     truncate -s 16M "$work_dir/$id/disk" && mkfs.ext4 -q -m 0 "$work_dir/$id/disk" && mount -o loop "$work_dir/$id/disk" "$work_dir/$id/.overlay"
 done
 for id in $all; do on $id overlay up --detach >"$work_dir/output" 2>&1 & done

@@ -127,7 +127,7 @@ class Connection:
         bbox: tuple[float, float, float, float] | None = None,
         columns: Sequence[str] = (),
         limit: int | None = None,
-        table: str = "observations",
+        table: str | None = None,
     ) -> Answer:
         """Runs a range query and returns the matching observations in no particular order.
 
@@ -135,6 +135,7 @@ class Connection:
         - `min`, `max`: bounds on the concentration. A null concentration matches no bound.
         - `dates`: the first and last day in the session time zone, each a `date`, "YYYY-MM-DD" or "YYYYMMDD".
         - `bbox`: south, west, north and east in degrees.
+        - `table`: defaults to the only table, or else to `observations`.
 
         All bounds are inclusive.
         """
@@ -164,7 +165,7 @@ class Connection:
         projection = ", ".join(_quoted(column) for column in columns) or "*"
         where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
         limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {projection} FROM {_quoted(table)}{where}{limit_clause}", *values)
+        return self.sql(f"SELECT {projection} FROM {_quoted(table or self._default_table())}{where}{limit_clause}", *values)
 
     def get_all(self) -> Answer:
         """Returns all observations."""
@@ -177,14 +178,15 @@ class Connection:
         marks = [f"${index + 1}" for index in range(len(keys))]
         key_rows = ", ".join(f"({mark}, {index})" for index, mark in enumerate(marks))
         return self.sql(
-            f"SELECT o.* FROM observations AS o JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{KEY} = requested.key"
+            f"SELECT o.* FROM {_quoted(self._default_table())} AS o"
+            f" JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{KEY} = requested.key"
             f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
             *keys,
         )
 
     def get_by_prefix(self, prefix: str) -> Answer:
         """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
-        return self.sql(f"SELECT * FROM observations WHERE starts_with({KEY}, ?)", prefix)
+        return self.sql(f"SELECT * FROM {_quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
 
     def tables(self) -> dict[str, pa.Schema]:
         """Returns the schema of each table, by name."""
@@ -195,6 +197,11 @@ class Connection:
 
         found = call(execute)
         return {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in found}
+
+    def _default_table(self) -> str:
+        """Returns the only table, or else `observations`. Earlier versions (`NAME@1`) do not count."""
+        current = [name for name in self.tables() if "@" not in name]
+        return current[0] if len(current) == 1 else "observations"
 
     def _info(self, encoded: bytes) -> pyarrow.flight.FlightInfo:
         return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), self._options)
