@@ -66,7 +66,7 @@ check() {
 # The lines of one block of docs/several_hosts.md.
 typed() {
     awk -v wanted="$1" '/^```/{inside = !inside; block += inside; next} inside && block == wanted' \
-        "$project/docs/several_hosts.md"
+        "$project/docs/operate/several_hosts.md"
 }
 
 same() { [ "$1" = "$2" ] || { echo "$3: $1, expected $2"; exit 1; }; }

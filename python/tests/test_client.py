@@ -181,7 +181,7 @@ class AsDocumented(unittest.TestCase):
                 self.assertAlmostEqual(float(values.sum()), float(total), places=4)
 
     def test_the_table_of_types(self) -> None:
-        address, table = node("A", "address"), (DOCS / "flight_sql.md").read_text().split("## Types")[1].split("\n## ")[0]
+        address, table = node("A", "address"), (DOCS / "analyse/flight_sql.md").read_text().split("## Types")[1].split("\n## ")[0]
         rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in table.splitlines() if line.startswith("| `")]
         self.assertGreaterEqual(len(rows), 10)
         for expression, *documented in rows:
@@ -196,7 +196,7 @@ class AsDocumented(unittest.TestCase):
 
     @unittest.skipUnless(ORACLE, "needs the real data")
     def test_the_patterns_for_sensors(self) -> None:
-        address, text = node("A", "address"), (DOCS / "sql.md").read_text().split("## For sensors")[1]
+        address, text = node("A", "address"), (DOCS / "analyse/sql.md").read_text().split("## Distances and as-of joins")[1]
         near, as_of = (by_package(address, statement) for statement in re.findall(r'overlay sql "(.*?)"', text, re.S)[:2])
         other = duckdb.connect()
         other.register("o", by_package(address, "SELECT * FROM observations WHERE parameter = 'PM2.5'"))
