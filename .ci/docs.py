@@ -1,0 +1,127 @@
+#!/usr/bin/env python3
+"""Checks the documentation.
+
+    docs.py links               check links, anchors, the book's contents and references from source files
+    docs.py run PAGE BIN_DIR    run the `sh` blocks of PAGE in a temporary directory, with BIN_DIR first on PATH
+"""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import unquote
+
+ROOT = Path(__file__).resolve().parents[1]
+BOOK = ROOT / "docs"
+RUN_TIMEOUT_S = 120
+STOP_TIMEOUT_S = 30
+
+CODE_BLOCK = re.compile(r"^ *```([^\n]*)\n(.*?)^ *```$", re.M | re.S)
+# An inline link or image, or the definition of a reference link.
+LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^\[[^\]^]+\]: +(\S+)", re.M)
+BOOK_PATH = re.compile(r"(?<![\w/.-])(?:\.\./)*(docs/[\w/-]+\.md)(#[\w-]+)?")
+
+
+def prose(page):
+    """Returns the text of a page without its code blocks."""
+    return CODE_BLOCK.sub("", page.read_text(encoding="utf-8"))
+
+
+def anchors(page):
+    """Yields the anchors that GitHub and mdBook generate for the headings of a page."""
+    seen = Counter()
+    for heading in re.findall(r"^#+ +(.*)", prose(page), re.M):
+        text = re.sub(r"\]\([^)]*\)", "", heading).strip().lower()
+        anchor = re.sub(r"[^\w -]", "", text).replace(" ", "-")
+        yield f"{anchor}-{seen[anchor]}" if seen[anchor] else anchor
+        seen[anchor] += 1
+
+
+def relative_links(page):
+    """Yields the text, target path and anchor of each relative link in a page."""
+    for inline, reference in LINK.findall(re.sub(r"`[^`\n]*`", "", prose(page))):
+        link = inline or reference
+        if not re.match(r"[a-z][a-z+.-]*:", link):
+            path, _, anchor = unquote(link).partition("#")
+            yield link, (page.parent / path).resolve() if path else page, anchor
+
+
+def is_broken(target, anchor):
+    return not target.exists() or bool(anchor and target.suffix == ".md" and anchor not in anchors(target))
+
+
+def problems_in(file, contents):
+    """Yields the problems of one file. `contents` is the set of pages that SUMMARY.md lists."""
+    if file.suffix == ".md":
+        is_in_book = BOOK in file.parents
+        if is_in_book and file not in contents and file.name != "SUMMARY.md":
+            yield "not listed in docs/SUMMARY.md"
+        for link, target, anchor in relative_links(file):
+            if is_broken(target, anchor):
+                yield f"broken link {link}"
+            elif is_in_book and BOOK not in target.parents:
+                yield f"link {link} leaves docs/ and would be broken in the built book"
+    for path, anchor in sorted(set(BOOK_PATH.findall(file.read_text(encoding="utf-8", errors="replace")))):
+        if is_broken(ROOT / path, anchor[1:]):
+            yield f"broken reference {path}{anchor}"
+
+
+def check_links():
+    names = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True).split("\0")
+    files = [name for name in names if (ROOT / name).is_file()]
+    contents = {target for _, target, _ in relative_links(BOOK / "SUMMARY.md")}
+    problems = [f"{name}: {problem}" for name in files for problem in problems_in(ROOT / name, contents)]
+    print("\n".join(problems) or f"checked links and references in {len(files)} files")
+    return 1 if problems else 0
+
+
+def stop_nodes(directory, environment):
+    """Stops the nodes that were started in `directory`, by force if `overlay down` fails."""
+    with suppress(OSError, subprocess.TimeoutExpired):
+        subprocess.run(["overlay", "down"], cwd=directory, env=environment, capture_output=True, timeout=STOP_TIMEOUT_S)
+    for pid_file in directory.glob("**/nodes/*/pid"):
+        with suppress(OSError, ValueError):
+            pid = int(pid_file.read_text())
+            # A stale file may name an unrelated process.
+            if Path(f"/proc/{pid}/cwd").resolve().is_relative_to(directory):
+                os.kill(pid, signal.SIGKILL)
+
+
+def run_page(page, bin_dir):
+    blocks = [code for language, code in CODE_BLOCK.findall(page.read_text(encoding="utf-8")) if language == "sh"]
+    if not blocks:
+        sys.exit(f"{page} has no `sh` blocks")
+    if not (bin_dir / "overlay").is_file():
+        sys.exit(f"{bin_dir} does not contain `overlay`; build it first")
+    # Variables such as OVERLAY_CONFIG would direct the commands to another cluster.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
+    environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
+    command = ["bash", "-e", "-x", "-o", "pipefail", "-c", "".join(blocks)]
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name).resolve()
+        shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+        try:
+            return shell.wait(RUN_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            sys.exit(f"{page} did not finish within {RUN_TIMEOUT_S} s")
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+            shell.wait()
+            stop_nodes(directory, environment)
+
+
+if __name__ == "__main__":
+    # Exit through the cleanup handlers when CI cancels the job.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    arguments = sys.argv[1:]
+    if arguments == ["links"]:
+        sys.exit(check_links())
+    if len(arguments) == 3 and arguments[0] == "run":
+        sys.exit(run_page(Path(arguments[1]), Path(arguments[2])))
+    sys.exit(__doc__)
