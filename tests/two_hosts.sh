@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests two simulated hosts: network namespaces with the addresses of configs/two_hosts.json, each with its own
-# directory and half of the days. Runs the commands of docs/several_hosts.md on both, then injects host and network
+# directory and half of the days. Runs the commands of docs/operate/several_hosts.md on both, then injects host and network
 # failures.
 #
 #   tests/two_hosts.sh [PROGRAM_DIR]        default: target/debug
@@ -66,10 +66,10 @@ check() {
     done
 }
 
-# Prints the nth code block of docs/several_hosts.md.
+# Prints the nth code block of docs/operate/several_hosts.md.
 documented_commands() {
     awk -v expected="$1" '/^```/{inside = !inside; block += inside; next} inside && block == expected' \
-        "$project/docs/several_hosts.md"
+        "$project/docs/operate/several_hosts.md"
 }
 
 assert_equal() { [ "$1" = "$2" ] || { echo "$3: $1, expected $2"; exit 1; }; }
