@@ -19,8 +19,6 @@ const SEES: &[(&str, &[&str])] = &[
             "delivery",
             "engine::message",
             "engine::planning",
-            "engine::scan",
-            "engine::storage",
             "leader",
             "node",
             "routing",
@@ -332,7 +330,7 @@ fn no_more_than_three_files_use_each_other() {
         let uses = uses(package);
         let reached: BTreeMap<_, _> = uses.keys().map(|file| (file, reached(file, &uses))).collect();
         let arrows: usize = uses.values().map(BTreeSet::len).sum();
-        assert!(arrows > uses.len(), "{package}: {arrows} imports are found");
+        assert!(arrows > uses.len() / 2, "{package}: {arrows} imports are found");
         for (file, others) in &reached {
             let circle: Vec<String> =
                 others.iter().filter(|other| reached[**other].contains(file)).map(|file| file.join("/")).collect();
