@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use overlay_ingest::PartitionId;
-
-use super::{Membership, MembershipState, digest_of};
+use super::Membership;
 use crate::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
 use crate::node::journal::Journal;
 use crate::node::state_dir::{StateDir, StateError};
@@ -15,61 +13,143 @@ use crate::transport::services::SharedNews;
 
 const DATASETS_FILE: &str = "datasets.json";
 
-/// The identity under which this process writes.
-pub(super) struct Writer {
+/// This node's replica of the dataset catalog, and the identity under which this process writes to it.
+///
+/// Invariant: `digest` is that of `catalog`, and the journal holds its committed entries unless
+/// [`CatalogReplica::is_unstored`].
+pub(super) struct CatalogReplica {
+    catalog: Arc<DatasetCatalog>,
+    digest: u64,
+    journal: Journal,
     /// Random; see [`WriterId`].
-    pub(super) number: u64,
-    pub(super) last_proposal: Option<Proposal>,
+    writer: u64,
+    last_proposal: Option<Proposal>,
+    /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.
+    preparing: Option<Arc<DatasetCatalog>>,
 }
 
-/// Reads the catalog. A file of release 0.1.0 is converted by the next write.
-pub(super) fn open_datasets(state_dir: &StateDir) -> Result<(Journal, DatasetCatalog), StateError> {
-    let (journal, replay) =
-        Journal::open::<serde_json::Value, Vec<EntryPatch>>(state_dir.path().join(DATASETS_FILE), state_dir.disk())?;
-    let Some((snapshot, changes)) = replay else { return Ok((journal, DatasetCatalog::default())) };
-    let snapshot = match snapshot.is_object() {
-        true => DatasetCatalog::from_legacy(snapshot).map(|catalog| (catalog, Vec::new())),
-        false => serde_json::from_value(snapshot).map(|patches| (DatasetCatalog::default(), patches)),
-    };
-    let (mut catalog, patches) = snapshot.map_err(|error| journal.damaged(error.to_string()))?;
-    for patch in patches.iter().chain(changes.iter().flatten()) {
-        if !catalog.merge_patch(patch) {
-            return Err(
-                journal.damaged(format!("a change of dataset {:?} does not follow the previous one", patch.name))
-            );
+impl CatalogReplica {
+    /// Reads the catalog. A file of release 0.1.0 is converted by the next write.
+    pub(super) fn open(state_dir: &StateDir, writer: u64) -> Result<CatalogReplica, StateError> {
+        let path = state_dir.path().join(DATASETS_FILE);
+        let (journal, replay) = Journal::open::<serde_json::Value, Vec<EntryPatch>>(path, state_dir.disk())?;
+        let (snapshot, changes) = replay.unwrap_or_else(|| (serde_json::Value::Array(Vec::new()), Vec::new()));
+        let snapshot = match snapshot.is_object() {
+            true => DatasetCatalog::from_legacy(snapshot).map(|catalog| (catalog, Vec::new())),
+            false => serde_json::from_value(snapshot).map(|patches| (DatasetCatalog::default(), patches)),
+        };
+        let (mut catalog, patches) = snapshot.map_err(|error| journal.damaged(error.to_string()))?;
+        for patch in patches.iter().chain(changes.iter().flatten()) {
+            if !catalog.merge_patch(patch) {
+                let message = format!("a change of dataset {:?} does not follow the previous one", patch.name);
+                return Err(journal.damaged(message));
+            }
+        }
+        let (digest, catalog) = (catalog.digest(), Arc::new(catalog));
+        Ok(CatalogReplica { catalog, digest, journal, writer, last_proposal: None, preparing: None })
+    }
+
+    pub(super) fn catalog(&self) -> &Arc<DatasetCatalog> {
+        &self.catalog
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    pub(super) fn preparing(&self) -> Option<&Arc<DatasetCatalog>> {
+        self.preparing.as_ref()
+    }
+
+    fn prepare(&mut self, next: Option<DatasetCatalog>) {
+        self.preparing = next.map(Arc::new);
+    }
+
+    /// Returns the id under which to write the next change.
+    fn next_writer(&mut self, me: &NodeId) -> WriterId {
+        // Another Leader may yet commit a proposal that was discarded here. Later changes of the same writer would
+        // claim to include it.
+        if self.last_proposal.take().is_some_and(|proposal| !self.catalog.has_committed(&proposal)) {
+            self.writer = self.writer.wrapping_add(1);
+        }
+        WriterId::new(me, self.writer)
+    }
+
+    /// Adds this process's proposal. Returns false if another change came first.
+    fn propose(&mut self, proposal: Proposal) -> bool {
+        let mut next = DatasetCatalog::clone(&self.catalog);
+        if next.proposal().is_some() || !next.propose(proposal.clone()) {
+            return false;
+        }
+        self.last_proposal = Some(proposal);
+        self.replace(next);
+        true
+    }
+
+    /// Commits the pending proposal, if there is one.
+    pub(super) fn commit(&mut self) {
+        if let Some(proposal) = self.catalog.proposal() {
+            self.replace(self.catalog.with_committed(proposal));
         }
     }
-    Ok((journal, catalog))
+
+    /// Merges a neighbour's entries and proposal. Returns whether the catalog changed.
+    fn merge(&mut self, entries: &[EntryPatch], proposal: &[EntryPatch]) -> bool {
+        let mut next = DatasetCatalog::clone(&self.catalog);
+        let merged = entries.iter().filter(|patch| next.merge_patch(patch)).count();
+        let is_changed = next.merge_proposal(proposal) || merged > 0;
+        if is_changed {
+            self.replace(next);
+        }
+        is_changed
+    }
+
+    /// Replaces the catalog and journals its new entries. If the disk fails, the node continues with the catalog in
+    /// memory, announces that, and retries on every tick.
+    fn replace(&mut self, next: DatasetCatalog) {
+        let patches = next.patches_since(&self.catalog);
+        let snapshot = || next.patches_since(&DatasetCatalog::default());
+        if !patches.is_empty()
+            && let Err(error) = self.journal.record(&patches, snapshot)
+        {
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot store the dataset catalog; retrying");
+        }
+        self.digest = next.digest();
+        self.catalog = Arc::new(next);
+    }
+
+    /// Returns whether the journal lacks a change because a write failed.
+    pub(super) fn is_unstored(&self) -> bool {
+        self.journal.is_behind()
+    }
+
+    pub(super) fn retry_storing(&mut self) {
+        if self.is_unstored() && self.journal.rewrite(&self.catalog.patches_since(&DatasetCatalog::default())).is_ok() {
+            tracing::info!("the dataset catalog is stored again");
+        }
+    }
 }
 
 impl Membership {
     /// Returns the catalog.
     pub fn datasets(&self) -> Arc<DatasetCatalog> {
-        Arc::clone(&self.lock().datasets)
+        Arc::clone(self.lock().datasets.catalog())
     }
 
     /// Returns the catalog and the identity with which to write `change` to it.
     pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
-        let state = &mut *self.lock();
-        // Another Leader may yet commit a proposal that was discarded here. Later changes of the same writer would
-        // claim to include it.
-        if state.writer.last_proposal.take().is_some_and(|proposal| !state.datasets.has_committed(&proposal)) {
-            state.writer.number = state.writer.number.wrapping_add(1);
-        }
-        let writer = WriterId::new(&self.me, state.writer.number);
-        (Arc::clone(&state.datasets), Author { node: self.me.clone(), writer, change, unix_ms: unix_ms() })
+        let datasets = &mut self.lock().datasets;
+        let writer = datasets.next_writer(&self.me);
+        (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: unix_ms() })
     }
 
     /// Starts replicating a proposal. Returns false if this node no longer leads, or if another change came first.
     pub fn propose(&self, proposal: Proposal) -> bool {
         {
             let mut state = self.lock();
-            let mut next = DatasetCatalog::clone(&state.datasets);
-            if !self.is_leader() || next.proposal().is_some() || !next.propose(proposal.clone()) {
+            if !self.is_leader() || !state.datasets.propose(proposal) {
                 return false;
             }
-            state.writer.last_proposal = Some(proposal);
-            state.set_datasets(next);
         }
         self.announce_self();
         true
@@ -77,19 +157,7 @@ impl Membership {
 
     /// Places the partitions of `next` in addition to those of the catalog; `None` ends that.
     pub fn prepare_datasets(&self, next: Option<DatasetCatalog>) {
-        self.lock().preparing = next.map(Arc::new);
-        self.announce_self();
-    }
-
-    /// Announces the partitions of added datasets that other nodes can fetch from this one.
-    pub fn set_copies(&self, copies: Vec<PartitionId>) {
-        {
-            let mut state = self.lock();
-            if *state.copies == copies {
-                return;
-            }
-            state.copies = Arc::new(copies);
-        }
+        self.lock().datasets.prepare(next);
         self.announce_self();
     }
 
@@ -97,7 +165,7 @@ impl Membership {
     pub fn knows_otherwise(&self, neighbor: &NodeId) -> bool {
         let state = self.lock();
         state.announcements.get(neighbor).is_some_and(|said| {
-            said.shared_digest != state.shared_digest || said.sync.lists_digest != self.lists_digest(&state)
+            said.shared_digest != state.shared_digest() || said.sync.lists_digest != self.lists_digest(&state)
         })
     }
 
@@ -105,14 +173,14 @@ impl Membership {
     pub fn who_knows_the_same(&self) -> Vec<(NodeId, bool)> {
         let state = self.lock();
         let others = state.announcements.iter().filter(|said| said.origin != self.me);
-        others.map(|said| (said.origin.clone(), said.shared_digest == state.shared_digest)).collect()
+        others.map(|said| (said.origin.clone(), said.shared_digest == state.shared_digest())).collect()
     }
 
     /// Returns the message that opens an exchange: summaries only.
     pub fn shared_summary(&self) -> SharedNews {
         let state = self.lock();
-        let (catalog, lists) = (state.datasets.summary(), state.stored.list_versions());
-        SharedNews { catalog, lists, joined: state.joined.clone(), ..SharedNews::default() }
+        let (catalog, lists) = (state.datasets.catalog().summary(), state.inventories.manifest().list_versions());
+        SharedNews { catalog, lists, joined: state.members.nodes().clone(), ..SharedNews::default() }
     }
 
     /// Merges a neighbour's message and returns the response.
@@ -138,39 +206,9 @@ impl Membership {
         if entries.is_empty() && proposal.is_empty() {
             return;
         }
-        {
-            let mut state = self.lock();
-            let mut next = DatasetCatalog::clone(&state.datasets);
-            let merged = entries.iter().filter(|patch| next.merge_patch(patch)).count();
-            if !next.merge_proposal(proposal) && merged == 0 {
-                return;
-            }
-            state.set_datasets(next);
-        }
-        self.announce_self();
-    }
-}
-
-impl MembershipState {
-    /// Replaces the catalog and journals its new entries. If the disk fails, the node goes on with the catalog in
-    /// memory, announces that, and retries on every tick.
-    pub(super) fn set_datasets(&mut self, next: DatasetCatalog) {
-        let patches = next.patches_since(&self.datasets);
-        let snapshot = || next.patches_since(&DatasetCatalog::default());
-        if !patches.is_empty()
-            && let Err(error) = self.datasets_journal.record(&patches, snapshot)
-        {
-            tracing::warn!(error = &error as &dyn std::error::Error, "cannot store the dataset catalog; retrying");
-        }
-        self.shared_digest = digest_of(&next, &self.joined);
-        self.datasets = Arc::new(next);
-    }
-
-    pub(super) fn retry_storing_datasets(&mut self) {
-        if self.datasets_journal.is_behind()
-            && self.datasets_journal.rewrite(&self.datasets.patches_since(&DatasetCatalog::default())).is_ok()
-        {
-            tracing::info!("the dataset catalog is stored again");
+        let is_changed = self.lock().datasets.merge(entries, proposal);
+        if is_changed {
+            self.announce_self();
         }
     }
 }

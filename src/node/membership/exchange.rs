@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::{Membership, MembershipState};
+use super::Membership;
 use crate::moment::Moment;
 use crate::routing::{Announcement, Announcements, NodeId};
 use crate::transport::services::{HelloAnswer, News, NewsAnswer};
@@ -20,10 +20,22 @@ const DIFFERENCE_MAX: Duration = Duration::from_millis(500);
 /// the announcements of a few nodes with 10,000 partitions each exceed the message limit.
 const NEWS_ENTRIES_MAX: usize = 100_000;
 
+/// The state of this node's links, and the announcements that are queued for each.
+///
+/// Invariant: an origin leaves a neighbour's queue only for an [`Outgoing`] message, and returns to it if that exchange
+/// fails.
+pub(super) struct NeighborTable {
+    links: BTreeMap<NodeId, Neighbor>,
+    /// The message with which a neighbour last refused a link, for `status`.
+    refusal: Option<String>,
+    /// A neighbour that refused this process because it is linked to another one with the same id.
+    id_refused_by: Option<NodeId>,
+}
+
 #[derive(Default)]
-pub(super) struct Neighbor {
+struct Neighbor {
     /// Wakes who keeps the link. One each, and no watch that all share: that wakes its waiters in an order of chance.
-    pub(super) news: Arc<Notify>,
+    news: Arc<Notify>,
     /// The last good exchange.
     heard: Option<Moment>,
     /// When it last called with news of its own.
@@ -32,11 +44,11 @@ pub(super) struct Neighbor {
     round_trip: Option<Duration>,
     /// The process that answered last, by its nonce.
     process: Option<u64>,
-    pub(super) is_over_unix_socket: bool,
+    is_over_unix_socket: bool,
     /// Since when its digest of all announcements is another than this node's.
     differs_since: Option<Moment>,
     /// Origins whose newest announcement it has not been sent.
-    pub(super) unsent: BTreeSet<NodeId>,
+    unsent: BTreeSet<NodeId>,
     /// The digest of the known list that it was sent last, by origin.
     sent_known: BTreeMap<NodeId, u64>,
     /// By origin, the last announcement sent over this link, and the last one received. The next one is encoded as its
@@ -44,7 +56,7 @@ pub(super) struct Neighbor {
     sent: BTreeMap<NodeId, Announcement>,
     received: BTreeMap<NodeId, Announcement>,
     /// When a call to it last failed.
-    pub(super) failed: Option<Moment>,
+    failed: Option<Moment>,
 }
 
 /// What to send to a neighbour, and how to take it back if that fails.
@@ -54,20 +66,48 @@ pub struct Outgoing {
     origins: Vec<(NodeId, Option<u64>)>,
 }
 
-impl Membership {
-    /// What is to be told to a neighbour now; with no news at all, an empty message keeps the link alive.
-    pub fn outgoing(&self, neighbor: &NodeId) -> Outgoing {
-        let mut state = self.lock();
-        let state = &mut *state;
+impl NeighborTable {
+    pub(super) fn new<'a>(neighbors: impl Iterator<Item = &'a NodeId>) -> NeighborTable {
+        let links = neighbors.map(|id| (id.clone(), Neighbor::default())).collect();
+        NeighborTable { links, refusal: None, id_refused_by: None }
+    }
+
+    fn add(&mut self, neighbor: &NodeId) {
+        self.links.entry(neighbor.clone()).or_default();
+    }
+
+    fn remove(&mut self, neighbor: &NodeId) {
+        self.links.remove(neighbor);
+    }
+
+    /// Returns the notification that wakes the task of a link.
+    pub(super) fn notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
+        self.links.get(neighbor).map(|entry| Arc::clone(&entry.news)).unwrap_or_default()
+    }
+
+    /// Wakes the task of every link that has announcements queued.
+    pub(super) fn notify_pending(&self) {
+        self.links.values().filter(|entry| !entry.unsent.is_empty()).for_each(|entry| entry.news.notify_one());
+    }
+
+    /// Queues the announcement of `origin` for one neighbour.
+    pub(super) fn enqueue(&mut self, neighbor: &NodeId, origin: NodeId) {
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.unsent.insert(origin);
+        }
+    }
+
+    /// Dequeues as many announcements for a neighbour as fit in one message.
+    fn outgoing(&mut self, neighbor: &NodeId, me: &NodeId, incarnation: u64, all: &Announcements) -> Outgoing {
         let (announcements, bases) = Default::default();
-        let mut news = News { from: self.me.clone(), incarnation: state.incarnation, announcements, bases };
+        let mut news = News { from: me.clone(), incarnation, announcements, bases };
         let mut origins = Vec::new();
-        if let Some(entry) = state.neighbors.get_mut(neighbor) {
+        if let Some(entry) = self.links.get_mut(neighbor) {
             let mut entries = 0;
             while entries < NEWS_ENTRIES_MAX
                 && let Some(origin) = entry.unsent.pop_first()
             {
-                let Some(mut announcement) = state.announcements.last_of(&origin).cloned() else { continue };
+                let Some(mut announcement) = all.last_of(&origin).cloned() else { continue };
                 let listed = (!announcement.lacks_known()).then_some(announcement.known_digest);
                 if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
                     announcement.known = None;
@@ -89,9 +129,166 @@ impl Membership {
         Outgoing { news, origins }
     }
 
+    /// Records an incoming call. Returns whether it is the first within [`LINK_LIVE`], or `None` if there is no link.
+    pub(super) fn record_call(&mut self, neighbor: &NodeId, now: Moment) -> Option<bool> {
+        let entry = self.links.get_mut(neighbor)?;
+        let is_back = !entry.has_called(now);
+        entry.called = Some(now);
+        Some(is_back)
+    }
+
+    /// Records a handshake, and queues all announcements for the neighbour in full.
+    fn record_hello(&mut self, neighbor: &NodeId, answer: &HelloAnswer, all: &Announcements) {
+        self.refusal = None;
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.process = Some(answer.nonce);
+            entry.is_over_unix_socket = answer.is_over_unix_socket;
+            entry.sent_known.clear();
+            entry.sent.clear();
+            entry.unsent.extend(all.iter().map(|announcement| announcement.origin.clone()));
+        }
+    }
+
+    /// Records a successful exchange. Returns whether the link came up, or `None` if there is no link.
+    fn record_success(
+        &mut self,
+        neighbor: &NodeId,
+        outgoing: &Outgoing,
+        answer: &NewsAnswer,
+        took: Duration,
+        all: &Announcements,
+        now: Moment,
+    ) -> Option<bool> {
+        let entry = self.links.get_mut(neighbor)?;
+        let was_live = entry.is_live(now);
+        entry.heard = Some(now);
+        entry.process = Some(answer.nonce);
+        entry.round_trip = Some(entry.round_trip.map_or(took, |before| (before * 3 + took) / 4));
+        entry.sent_known.extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
+        entry.compare(all, answer.digest, now);
+        for origin in &answer.wanted {
+            entry.sent_known.remove(origin);
+            entry.sent.remove(origin);
+            // A list that is not here either is passed on when it comes; one that was sent in vain is not the
+            // one that is wanted.
+            let was_left_out = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
+            let is_here = all.get(origin).is_some_and(|said| said.known.is_some());
+            let was_difference = outgoing.news.bases.contains_key(origin);
+            if was_difference || is_here && outgoing.news.announcements.iter().any(was_left_out) {
+                entry.unsent.insert(origin.clone());
+            }
+        }
+        Some(!was_live)
+    }
+
+    /// Records a failed exchange and queues its announcements again. Returns whether the link went down.
+    fn record_failure(&mut self, neighbor: &NodeId, outgoing: Option<Outgoing>, gone: bool, now: Moment) -> bool {
+        let Some(entry) = self.links.get_mut(neighbor) else { return false };
+        if let Some(outgoing) = outgoing {
+            entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
+        }
+        entry.failed = Some(now);
+        let was_live = entry.heard.is_some();
+        if gone || !entry.is_live(now) {
+            entry.heard = None;
+        }
+        let went_down = was_live && entry.heard.is_none();
+        entry.called.take_if(|_| went_down);
+        went_down
+    }
+
+    /// Returns whether a call to the neighbour has failed at or after `since`, or `None` if there is no link.
+    pub(super) fn has_failed_since(&self, neighbor: &NodeId, since: Moment) -> Option<bool> {
+        self.links.get(neighbor).map(|entry| entry.failed >= Some(since))
+    }
+
+    fn record_refusal(&mut self, refusal: String) {
+        self.refusal = Some(refusal);
+    }
+
+    pub(super) fn refusal(&self) -> Option<&str> {
+        self.refusal.as_deref()
+    }
+
+    pub(super) fn record_id_refusal(&mut self, neighbor: &NodeId) {
+        self.id_refused_by = Some(neighbor.clone());
+    }
+
+    pub(super) fn id_refused_by(&self) -> Option<&NodeId> {
+        self.id_refused_by.as_ref()
+    }
+
+    pub(super) fn is_over_unix_socket(&self, neighbor: &NodeId) -> bool {
+        self.links.get(neighbor).is_some_and(|entry| entry.is_over_unix_socket)
+    }
+
+    fn round_trips(&self, now: Moment) -> Vec<(NodeId, Duration)> {
+        let live = self.links.iter().filter(|(_, entry)| entry.is_live(now));
+        live.filter_map(|(id, entry)| Some((id.clone(), entry.round_trip?))).collect()
+    }
+
+    fn live_process(&self, neighbor: &NodeId, now: Moment) -> Option<u64> {
+        self.links.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process)
+    }
+
+    /// Decodes an announcement that `sender` encoded relative to the one with the sequence number `base`. Returns `None`
+    /// if that one is not here.
+    pub(super) fn decode(
+        &mut self,
+        sender: &NodeId,
+        said: Announcement,
+        base: Option<&u64>,
+        all: &Announcements,
+    ) -> Option<Announcement> {
+        let received = &mut self.links.get_mut(sender)?.received;
+        let said = match (base, received.remove(&said.origin)) {
+            (None, _) => said,
+            (Some(base), Some(last)) if (last.nonce, last.sequence) == (said.nonce, *base) => said.toggled(&last),
+            (Some(_), _) => return None,
+        };
+        if all.accepts(&said.origin) {
+            received.insert(said.origin.clone(), Announcement { known: None, ..said.clone() });
+        }
+        Some(said)
+    }
+
+    /// The neighbours that answer. Not one whose last word is that it reaches this node, while it does not: the link would
+    /// count, and with it all that the neighbour and those behind it said long ago.
+    pub(super) fn live_links(&self, me: &NodeId, all: &Announcements, now: Moment) -> Vec<NodeId> {
+        let claims_link = |id: &NodeId| all.last_of(id).is_some_and(|said| said.links.contains(me));
+        let live =
+            self.links.iter().filter(|(id, entry)| entry.is_live(now) && (entry.has_called(now) || !claims_link(id)));
+        live.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// When a neighbour answered last from which links lead on to that node.
+    pub(super) fn last_answer_towards(&self, me: &NodeId, node: &NodeId, all: &Announcements) -> Option<Moment> {
+        let graph = all.graph();
+        let around_it = graph.among(&|other| other != me).reachable(node);
+        let on_the_way = graph.neighbors(me).filter(|neighbor| *neighbor == node || around_it.contains(*neighbor));
+        on_the_way.filter_map(|neighbor| self.links.get(neighbor)?.heard).max()
+    }
+
+    /// Queues the announcement of `origin` for every neighbour except `sender` and the origin itself.
+    pub(super) fn broadcast(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
+        for (id, entry) in &mut self.links {
+            if Some(id) != sender && id != origin {
+                entry.unsent.insert(origin.clone());
+            }
+        }
+    }
+}
+
+impl Membership {
+    /// What is to be told to a neighbour now; with no news at all, an empty message keeps the link alive.
+    pub fn outgoing(&self, neighbor: &NodeId) -> Outgoing {
+        let state = &mut *self.lock();
+        state.neighbors.outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
+    }
+
     /// A link that is not in the configuration begins.
     pub fn add_neighbor(&self, peer: &NodeId) {
-        self.lock().neighbors.entry(peer.clone()).or_default();
+        self.lock().neighbors.add(peer);
     }
 
     /// A link that is not in the configuration has ended.
@@ -105,31 +302,12 @@ impl Membership {
         let now = (self.clock)();
         let came_up = {
             let state = &mut *self.lock();
-            let Some(entry) = state.neighbors.get_mut(neighbor) else { return };
-            let was_live = entry.is_live(now);
-            entry.heard = Some(now);
-            entry.process = Some(answer.nonce);
-            entry.round_trip = Some(entry.round_trip.map_or(took, |before| (before * 3 + took) / 4));
+            let recorded = state.neighbors.record_success(neighbor, outgoing, answer, took, &state.announcements, now);
+            let Some(came_up) = recorded else { return };
             if let Some(load) = answer.load {
-                state.live.replied(neighbor, load, now);
+                state.loads.replied(neighbor, load, now);
             }
-            entry
-                .sent_known
-                .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
-            entry.compare(&state.announcements, answer.digest, now);
-            for origin in &answer.wanted {
-                entry.sent_known.remove(origin);
-                entry.sent.remove(origin);
-                // A list that is not here either is passed on when it comes; one that was sent in vain is not the
-                // one that is wanted.
-                let was_left_out = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
-                let is_here = state.announcements.get(origin).is_some_and(|said| said.known.is_some());
-                let was_difference = outgoing.news.bases.contains_key(origin);
-                if was_difference || is_here && outgoing.news.announcements.iter().any(was_left_out) {
-                    entry.unsent.insert(origin.clone());
-                }
-            }
-            !was_live
+            came_up
         };
         if came_up {
             tracing::info!(%neighbor, "link up");
@@ -141,36 +319,14 @@ impl Membership {
 
     /// The neighbour said hello back: everything alive is news to it.
     pub fn greeted(&self, neighbor: &NodeId, answer: &HelloAnswer) {
-        let mut state = self.lock();
-        state.refusal = None;
-        let origins: BTreeSet<NodeId> = state.announcements.iter().map(|a| a.origin.clone()).collect();
-        if let Some(entry) = state.neighbors.get_mut(neighbor) {
-            entry.process = Some(answer.nonce);
-            entry.is_over_unix_socket = answer.is_over_unix_socket;
-            entry.sent_known.clear();
-            entry.sent.clear();
-            entry.unsent.extend(origins);
-        }
+        let state = &mut *self.lock();
+        state.neighbors.record_hello(neighbor, answer, &state.announcements);
     }
 
     /// The exchange with the neighbour failed. `gone`: its process is not there, so the link is down at once.
     pub fn untold(&self, neighbor: &NodeId, outgoing: Option<Outgoing>, gone: bool) {
         let now = (self.clock)();
-        let went_down = {
-            let mut state = self.lock();
-            let Some(entry) = state.neighbors.get_mut(neighbor) else { return };
-            if let Some(outgoing) = outgoing {
-                entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
-            }
-            entry.failed = Some(now);
-            let was_live = entry.heard.is_some();
-            if gone || !entry.is_live(now) {
-                entry.heard = None;
-            }
-            let went_down = was_live && entry.heard.is_none();
-            entry.called.take_if(|_| went_down);
-            went_down
-        };
+        let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, gone, now);
         if went_down {
             tracing::warn!(%neighbor, "link down");
             self.announce_self();
@@ -180,21 +336,18 @@ impl Membership {
     /// How long neighbours take to answer, of those whose link is live.
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let now = (self.clock)();
-        let state = self.lock();
-        let live = state.neighbors.iter().filter(|(_, entry)| entry.is_live(now));
-        live.filter_map(|(id, entry)| Some((id.clone(), entry.round_trip?))).collect()
+        self.lock().neighbors.round_trips(now)
     }
 
     /// A neighbour refuses the link, in its words.
     pub fn refused(&self, refusal: String) {
-        self.lock().refusal = Some(refusal);
+        self.lock().neighbors.record_refusal(refusal);
     }
 
     /// The process, by its nonce, that a neighbour was at the last exchange, while its link is live.
     pub fn live_process(&self, neighbor: &NodeId) -> Option<u64> {
         let now = (self.clock)();
-        let state = self.lock();
-        state.neighbors.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process)
+        self.lock().neighbors.live_process(neighbor, now)
     }
 }
 
@@ -215,62 +368,11 @@ impl Neighbor {
         }
     }
 
-    /// It calls; gives whether that is the first time in a while.
-    pub(super) fn calls(&mut self, now: Moment) -> bool {
-        let is_back = !self.has_called(now);
-        self.called = Some(now);
-        is_back
-    }
-
     fn has_called(&self, now: Moment) -> bool {
         self.called.is_some_and(|called| now.since(called) <= LINK_LIVE)
     }
 
     fn is_live(&self, now: Moment) -> bool {
         self.heard.is_some_and(|heard| now.since(heard) <= LINK_LIVE)
-    }
-}
-
-impl MembershipState {
-    /// Decodes an announcement that `sender` encoded relative to the one with the sequence number `base`. Returns `None`
-    /// if that one is not here.
-    pub(super) fn decode(&mut self, sender: &NodeId, said: Announcement, base: Option<&u64>) -> Option<Announcement> {
-        let received = &mut self.neighbors.get_mut(sender)?.received;
-        let said = match (base, received.remove(&said.origin)) {
-            (None, _) => said,
-            (Some(base), Some(last)) if (last.nonce, last.sequence) == (said.nonce, *base) => said.toggled(&last),
-            (Some(_), _) => return None,
-        };
-        if self.announcements.accepts(&said.origin) {
-            received.insert(said.origin.clone(), Announcement { known: None, ..said.clone() });
-        }
-        Some(said)
-    }
-
-    /// The neighbours that answer. Not one whose last word is that it reaches this node, while it does not: the link would
-    /// count, and with it all that the neighbour and those behind it said long ago.
-    pub(super) fn live_links(&self, me: &NodeId, now: Moment) -> Vec<NodeId> {
-        let claims_link = |id: &NodeId| self.announcements.last_of(id).is_some_and(|said| said.links.contains(me));
-        let live = self
-            .neighbors
-            .iter()
-            .filter(|(id, entry)| entry.is_live(now) && (entry.has_called(now) || !claims_link(id)));
-        live.map(|(id, _)| id.clone()).collect()
-    }
-
-    /// When a neighbour answered last from which links lead on to that node.
-    pub(super) fn last_answer_towards(&self, me: &NodeId, node: &NodeId) -> Option<Moment> {
-        let graph = self.announcements.graph();
-        let around_it = graph.among(&|other| other != me).reachable(node);
-        let on_the_way = graph.neighbors(me).filter(|neighbor| *neighbor == node || around_it.contains(*neighbor));
-        on_the_way.filter_map(|neighbor| self.neighbors.get(neighbor)?.heard).max()
-    }
-
-    pub(super) fn tell_all_but(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
-        for (id, entry) in &mut self.neighbors {
-            if Some(id) != sender && id != origin {
-                entry.unsent.insert(origin.clone());
-            }
-        }
     }
 }

@@ -13,16 +13,16 @@ impl Membership {
     pub fn node_state(&self) -> (NodeState, String) {
         let state = self.lock();
         let mut waiting = String::new();
-        if state.node_state == NodeState::Waiting {
+        if state.own.node_state() == NodeState::Waiting {
             let leader = self.leader().id;
             let address = self.config.process(&leader).map(|process| join_host_port(&process.host, process.port));
             waiting = format!("{leader}{}", address.map(|address| format!(" at {address}")).unwrap_or_default());
         }
-        if let Some(refusal) = &state.refusal {
+        if let Some(refusal) = state.neighbors.refusal() {
             let gap = if waiting.is_empty() { "" } else { "; " };
             waiting = format!("{waiting}{gap}{refusal}");
         }
-        (state.node_state, waiting)
+        (state.own.node_state(), waiting)
     }
 
     /// Whether and how this node hears the Leader.
@@ -34,10 +34,10 @@ impl Membership {
         let up: Graph = state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
         let now = (self.clock)();
         LeaderContact {
-            is_isolated: state.live_links(&self.me, now).is_empty(),
+            is_isolated: state.neighbors.live_links(&self.me, &state.announcements, now).is_empty(),
             leader_at: match leader == self.me {
                 true => Some(now).filter(|_| !is_stand_in),
-                false => state.last_answer_towards(&self.me, &leader),
+                false => state.neighbors.last_answer_towards(&self.me, &leader, &state.announcements),
             },
             configured_path: match leader == self.me {
                 true => up.neighbors(&self.me).next().is_some(),
@@ -83,7 +83,7 @@ impl Membership {
 
     /// Where a partition was held last, as far as anybody said.
     pub fn last_holders(&self, id: &PartitionId) -> Vec<NodeId> {
-        self.lock().stored.last_holders(id)
+        self.lock().inventories.manifest().last_holders(id)
     }
 
     /// Who holds a partition now, of the nodes alive.

@@ -5,28 +5,62 @@
 
 use std::collections::BTreeMap;
 
-use super::{Membership, MembershipState};
+use super::Membership;
 use crate::leader::manifest::{StoredChange, StoredManifest};
 use crate::node::journal::Journal;
 use crate::node::state_dir::{StateDir, StateError};
-use crate::routing::NodeId;
 use crate::routing::known::{Inventory, ListVersion, UNLISTED};
+use crate::routing::{Announcement, Announcements, NodeId};
 
 const MANIFEST_FILE: &str = "manifest.json";
 /// A message takes no further inventory once it has this many partitions, which is about 5 MB.
 const EXCHANGED_PARTITIONS_MAX: usize = 20_000;
 
-pub(super) fn open_manifest(state_dir: &StateDir) -> Result<(Journal, StoredManifest), StateError> {
-    let (journal, replay) =
-        Journal::open::<StoredManifest, StoredChange>(state_dir.data_file(MANIFEST_FILE), state_dir.disk())?;
-    let (mut stored, changes) = replay.unwrap_or_default();
-    changes.iter().for_each(|change| stored.apply(change));
-    Ok((journal, stored))
+/// The stored partition list of every member.
+///
+/// Invariant: every change to the manifest is passed to the journal. A failed write is logged and not fatal.
+pub(super) struct InventoryStore {
+    manifest: StoredManifest,
+    journal: Journal,
+}
+
+impl InventoryStore {
+    pub(super) fn open(state_dir: &StateDir) -> Result<InventoryStore, StateError> {
+        let (journal, replay) =
+            Journal::open::<StoredManifest, StoredChange>(state_dir.data_file(MANIFEST_FILE), state_dir.disk())?;
+        let (mut manifest, changes) = replay.unwrap_or_default();
+        changes.iter().for_each(|change| manifest.apply(change));
+        Ok(InventoryStore { manifest, journal })
+    }
+
+    pub(super) fn manifest(&self) -> &StoredManifest {
+        &self.manifest
+    }
+
+    /// Stores the partition list and holdings in a member's current announcement, if it has one.
+    pub(super) fn record(&mut self, announcement: Option<&Announcement>) {
+        // A list that has not arrived yet must not replace the stored one.
+        let change =
+            announcement.filter(|current| !current.lacks_known()).and_then(|current| self.manifest.replace(current));
+        self.write(change);
+    }
+
+    /// Stores an inventory that a neighbour passed on.
+    fn import(&mut self, node: NodeId, inventory: Inventory) {
+        let change = self.manifest.import(node, inventory);
+        self.write(change);
+    }
+
+    fn write(&mut self, change: Option<StoredChange>) {
+        if let Some(Err(error)) = change.map(|change| self.journal.record(&change, || &self.manifest)) {
+            tracing::warn!(%error, "the manifest could not be stored");
+        }
+    }
 }
 
 /// Returns whether this node has announced a partition list before, in the same cluster.
 pub fn had_data(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
-    Ok(open_manifest(state_dir)?.1.known_by(me).is_some())
+    Ok(InventoryStore::open(state_dir)?.manifest().known_by(me).is_some())
 }
 
 impl Membership {
@@ -35,7 +69,7 @@ impl Membership {
         let (topology, state) = (self.topology(), self.lock());
         let is_lacked = |(node, inventory): &(&NodeId, &Inventory)| {
             topology.members.contains_key(*node)
-                && !state.announces_list(node)
+                && !announces_list(&state.announcements, node)
                 && inventory.version().supersedes(theirs.get(*node))
         };
         let mut partitions = 0;
@@ -44,7 +78,7 @@ impl Membership {
             partitions += inventory.known.len() + inventory.holds.len();
             fits
         };
-        let lacked = state.stored.inventories().into_iter().filter(is_lacked).take_while(fits);
+        let lacked = state.inventories.manifest().inventories().into_iter().filter(is_lacked).take_while(fits);
         lacked.map(|(node, inventory)| (node.clone(), inventory.clone())).collect()
     }
 
@@ -55,9 +89,8 @@ impl Membership {
         {
             let (topology, mut state) = (self.topology(), self.lock());
             for (node, inventory) in inventories {
-                if topology.members.contains_key(&node) && !state.announces_list(&node) {
-                    let change = state.stored.import(node, inventory);
-                    state.journal_inventory(change);
+                if topology.members.contains_key(&node) && !announces_list(&state.announcements, &node) {
+                    state.inventories.import(node, inventory);
                 }
             }
         }
@@ -65,22 +98,6 @@ impl Membership {
     }
 }
 
-impl MembershipState {
-    /// Stores the partition list and holdings in a member's current announcement.
-    pub(super) fn remember(&mut self, origin: &NodeId) {
-        // A list that has not arrived yet must not replace the stored one.
-        let said = self.announcements.get(origin).filter(|said| !said.lacks_known());
-        let change = said.and_then(|said| self.stored.replace(said));
-        self.journal_inventory(change);
-    }
-
-    fn announces_list(&self, node: &NodeId) -> bool {
-        self.announcements.get(node).is_some_and(|said| said.known_digest != UNLISTED)
-    }
-
-    fn journal_inventory(&mut self, change: Option<StoredChange>) {
-        if let Some(Err(error)) = change.map(|change| self.manifest_journal.record(&change, || &self.stored)) {
-            tracing::warn!(%error, "the manifest could not be stored");
-        }
-    }
+fn announces_list(announcements: &Announcements, node: &NodeId) -> bool {
+    announcements.get(node).is_some_and(|said| said.known_digest != UNLISTED)
 }

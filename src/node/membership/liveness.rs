@@ -1,13 +1,14 @@
 //! Who is alive, as [`crate::cluster`] judges it, and so whose announcements count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Membership, MembershipState, STARTUP_GRACE};
 use crate::cluster::member_state::Evidence;
 use crate::cluster::{Liveness, MemberState, ProbeVerdict};
 use crate::moment::Moment;
-use crate::routing::{NodeId, NodeState};
+use crate::routing::succession::UnlinkedNodes;
+use crate::routing::{Announcements, NodeId, NodeState, Topology};
 
 /// What the failure detector needs to know of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,82 @@ pub struct ProbeTarget {
     /// `HOST:PORT`.
     pub address: String,
     pub is_reachable: bool,
+}
+
+/// The liveness of every member, derived from probes and announcements.
+///
+/// Invariant: it has an entry for exactly the members of the topology that was last passed to [`LivenessTable::update`].
+pub(super) struct LivenessTable {
+    /// The failure detector's latest verdicts.
+    verdicts: BTreeMap<NodeId, ProbeVerdict>,
+    /// Each member's liveness, and the time at which it entered its current state.
+    members: BTreeMap<NodeId, (Liveness, Moment)>,
+    unlinked: UnlinkedNodes,
+    started: Moment,
+}
+
+impl LivenessTable {
+    pub(super) fn new(started: Moment) -> LivenessTable {
+        LivenessTable { verdicts: BTreeMap::new(), members: BTreeMap::new(), unlinked: Default::default(), started }
+    }
+
+    /// Returns the time before which a silent member may be alive but not linked yet.
+    pub(super) fn grace_end(&self) -> Moment {
+        self.started + STARTUP_GRACE
+    }
+
+    fn get(&self, id: &NodeId) -> Option<(Liveness, Moment)> {
+        self.members.get(id).copied()
+    }
+
+    /// Returns whether a member's process has ended, or `None` if it is not in the table.
+    pub(super) fn has_ended(&self, id: &NodeId) -> Option<bool> {
+        self.get(id).map(|(liveness, _)| liveness.state.has_ended())
+    }
+
+    /// Returns the members whose processes have ended.
+    pub(super) fn ended(&self) -> impl Iterator<Item = &NodeId> {
+        self.members.iter().filter(|(_, (liveness, _))| liveness.state.has_ended()).map(|(id, _)| id)
+    }
+
+    /// Returns the members that count as gone because their neighbours have lost their links to them.
+    pub(super) fn unlinked(&self, now: Moment) -> BTreeSet<NodeId> {
+        self.unlinked.gone(now)
+    }
+
+    pub(super) fn update_unlinked(&mut self, topology: &Topology, me: &NodeId, all: &Announcements, now: Moment) {
+        self.unlinked.update(topology, me, all, now);
+    }
+
+    fn set_verdicts(&mut self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
+        self.verdicts = verdicts;
+    }
+
+    /// Re-evaluates every member and logs changes of state.
+    fn update(&mut self, topology: &Topology, me: &NodeId, announcements: &Announcements, now: Moment) {
+        self.members.retain(|id, _| topology.members.contains_key(id));
+        for id in topology.members.keys() {
+            let liveness = if id == me { Liveness::OWN } else { Liveness::of(self.evidence(id, announcements, now)) };
+            let (before, since) = self.members.entry(id.clone()).or_insert((liveness, now));
+            if before.state != liveness.state {
+                *since = now;
+                log_change(id, before.state, liveness);
+            }
+            *before = liveness;
+        }
+    }
+
+    fn evidence(&self, id: &NodeId, announcements: &Announcements, now: Moment) -> Evidence {
+        let has_just_joined = |(liveness, since): &(Liveness, Moment)| {
+            liveness.state == MemberState::Joining && now.since(*since) < STARTUP_GRACE
+        };
+        Evidence {
+            probes: self.verdicts.get(id).copied(),
+            is_reachable: announcements.is_reachable(id),
+            is_draining: announcements.last_of(id).is_some_and(|last| last.state == NodeState::Draining),
+            is_new: self.members.get(id).is_none_or(has_just_joined),
+        }
+    }
 }
 
 impl Membership {
@@ -39,56 +116,28 @@ impl Membership {
 
     /// What the failure detector says from now on.
     pub fn set_verdicts(&self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
-        self.lock().verdicts = verdicts;
+        self.lock().liveness.set_verdicts(verdicts);
         self.announce_self();
     }
 
     /// How a member stands, and for how long that has been its state.
     pub fn liveness(&self, id: &NodeId) -> Option<(Liveness, Duration)> {
         let now = (self.clock)();
-        self.lock().liveness.get(id).map(|(liveness, since)| (*liveness, now.since(*since)))
+        self.lock().liveness.get(id).map(|(liveness, since)| (liveness, now.since(since)))
     }
 
     /// Judges every member anew; to be called after news, and every second.
     pub(super) fn review(&self, state: &mut MembershipState, now: Moment) {
         for returned in state.announcements.find_reachable(now) {
             // Others may have started while it was forgotten here.
-            state.tell_all_but(&returned, None);
-            state.remember(&returned);
+            state.propagate(&returned, None);
         }
-        let topology = self.topology();
-        state.liveness.retain(|id, _| topology.members.contains_key(id));
-        for id in topology.members.keys() {
-            let liveness = if *id == self.me { Liveness::OWN } else { Liveness::of(state.evidence(id, now)) };
-            let (before, since) = state.liveness.entry(id.clone()).or_insert((liveness, now));
-            if before.state != liveness.state {
-                *since = now;
-                log_change(id, before.state, liveness);
-            }
-            *before = liveness;
-        }
-        let MembershipState { announcements, liveness, .. } = state;
-        let has_ended = |id: &NodeId| liveness.get(id).is_some_and(|(liveness, _)| liveness.state.has_ended());
-        let forgotten = announcements.expire(now, has_ended);
+        state.liveness.update(&self.topology(), &self.me, &state.announcements, now);
+        let forgotten = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
         if !forgotten.is_empty() {
             tracing::warn!(nodes = ?forgotten, "not heard any more");
         }
         self.follow_succession(state, now);
-    }
-}
-
-impl MembershipState {
-    fn evidence(&self, id: &NodeId, now: Moment) -> Evidence {
-        let said = self.announcements.last_of(id);
-        let has_just_come = |(liveness, since): &(Liveness, Moment)| {
-            liveness.state == MemberState::Joining && now.since(*since) < STARTUP_GRACE
-        };
-        Evidence {
-            probes: self.verdicts.get(id).copied(),
-            is_reachable: self.announcements.is_reachable(id),
-            is_draining: said.is_some_and(|said| said.state == NodeState::Draining),
-            is_new: self.liveness.get(id).is_none_or(has_just_come),
-        }
     }
 }
 

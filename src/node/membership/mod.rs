@@ -1,11 +1,9 @@
 //! What this node knows of the overlay and says of itself: announcements in and out, live links, placement.
 //!
-//! Plain synchronous state behind one lock; the tasks in [`super::links`] and [`super::loading`] act on it. It decides
-//! what is news. What this node says of itself is in [`own`], what each neighbour is told in [`exchange`], what there
-//! is and who shall hold it in [`placing`], the data sets that were added in [`datasets`], the nodes that joined in
-//! [`joined`], who is alive in [`liveness`], what was heard in [`heard`], stored partition lists in [`inventories`],
-//! the barrier before queries and writes in [`synchronization`],
-//! what queries see in [`overview`]. Who scans what is decided by `routing`.
+//! The state is synchronous and behind one lock; the tasks in [`super::links`] and [`super::loading`] act on it. It
+//! consists of the components listed in `MembershipState`. Each has its own module, which also holds the methods of
+//! [`Membership`] that take the lock, combine that component with others, and announce the result. [`heard`] and
+//! [`overview`] provide views for other tasks and for queries. Scans are assigned by `routing`.
 
 pub mod datasets;
 mod exchange;
@@ -18,38 +16,36 @@ mod own;
 mod placing;
 mod synchronization;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use overlay_ingest::PartitionId;
 use tokio::sync::{Notify, watch};
 
-use super::journal::Journal;
-use super::state_dir::{JOINED_FILE, StateDir};
+use super::state_dir::StateDir;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::cluster::{Liveness, ProbeVerdict};
 use crate::config::Config;
-use crate::datasets::DatasetCatalog;
 use crate::engine::message::NodeInstance;
-use crate::leader::manifest::StoredManifest;
 use crate::moment::Moment;
 use crate::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
-use crate::routing::known::{KnownPartition, UNLISTED, known_digest};
+use crate::routing::known::KnownPartition;
 use crate::routing::placement::Placement;
-use crate::routing::succession::UnlinkedNodes;
-use crate::routing::{JoinedNodes, LiveLoads, MemberRole, NodeId, Topology, succession};
+use crate::routing::{LiveLoads, MemberRole, NodeId, Topology, succession};
 use crate::scheduling::executor::Clock;
 use crate::scheduling::guarded_state::GuardedState;
 use crate::transport::services::{News, NewsAnswer};
 
-use datasets::Writer;
-use exchange::Neighbor;
+use datasets::CatalogReplica;
+use exchange::NeighborTable;
+use inventories::InventoryStore;
 pub use inventories::had_data;
+use joined::MemberTable;
+use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
 pub use overview::NodeOverview;
-use placing::{Availability, CatalogCache, PlacementKey};
+use own::LocalState;
+use placing::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
@@ -61,10 +57,6 @@ pub struct Membership {
     me: NodeId,
     config: Arc<Config>,
     nonce: u64,
-    /// Where it listens.
-    address: Arc<str>,
-    gossip_port: Option<u16>,
-    cores: u32,
     /// Who is in the overlay.
     topology: watch::Sender<Arc<Topology>>,
     /// Who leads, as this node sees it, in which of its lives; 0 until it was heard.
@@ -80,53 +72,31 @@ pub struct Membership {
     room_told: Notify,
 }
 
+/// The components behind the membership lock. They share one lock because an announcement is a snapshot of all of them.
 struct MembershipState {
-    incarnation: u64,
-    sequence: u64,
-    started: Moment,
+    own: LocalState,
     announcements: Announcements,
-    /// What the failure detector says.
-    verdicts: BTreeMap<NodeId, ProbeVerdict>,
-    /// How each member stands, and since when that is its state.
-    liveness: BTreeMap<NodeId, (Liveness, Moment)>,
-    unlinked: UnlinkedNodes,
+    neighbors: NeighborTable,
+    liveness: LivenessTable,
+    members: MemberTable,
+    datasets: CatalogReplica,
+    inventories: InventoryStore,
+    placer: Placer,
     sync: Synchronization,
-    stored: StoredManifest,
-    manifest_journal: Journal,
-    /// The last catalog that somebody asked for.
-    made: Option<CatalogCache>,
-    placed_from: Option<(PlacementKey, Availability)>,
-    node_state: NodeState,
-    known: Arc<Vec<KnownPartition>>,
-    known_digest: u64,
-    holds: Arc<Vec<PartitionId>>,
-    on_disk: Arc<Vec<PartitionId>>,
-    quarantined: Arc<Vec<PartitionId>>,
-    /// Files of partitions of added data sets.
-    copies: Arc<Vec<PartitionId>>,
-    datasets: Arc<DatasetCatalog>,
-    datasets_journal: Journal,
-    writer: Writer,
-    joined: JoinedNodes,
-    /// Of both.
-    shared_digest: u64,
-    /// The partitions that other members held when this node learned of its removal.
-    handed_over: BTreeSet<PartitionId>,
-    /// A neighbour that refused this process because it is linked to another one with the same id.
-    id_refused_by: Option<NodeId>,
-    /// What the data sets will be once partitions on their way have arrived where they are placed.
-    preparing: Option<Arc<DatasetCatalog>>,
-    disk_bytes_free: u64,
-    live: LiveLoads,
-    neighbors: BTreeMap<NodeId, Neighbor>,
-    placement: Option<Arc<Placement>>,
-    placement_journal: Journal,
-    /// Since when the members that hold data are away that are. Whoever leads next has to know it too.
-    away_since: BTreeMap<NodeId, Moment>,
-    /// Those of them that were waited for long enough: others shall take their place.
-    gone: BTreeSet<NodeId>,
-    /// The last refusal of a neighbour, in words; for `status`.
-    refusal: Option<String>,
+    loads: LiveLoads,
+}
+
+impl MembershipState {
+    /// Returns the digest of the state that all nodes must agree on: the dataset catalog and the member table.
+    fn shared_digest(&self) -> u64 {
+        self.datasets.digest().rotate_left(1) ^ self.members.digest()
+    }
+
+    /// Queues the current announcement of `origin` for every neighbour but `sender`, and stores its partition list.
+    fn propagate(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
+        self.neighbors.broadcast(origin, sender);
+        self.inventories.record(self.announcements.get(origin));
+    }
 }
 
 /// What stays the same while a process runs.
@@ -150,63 +120,32 @@ impl Membership {
         clock: Clock,
         state_dir: StateDir,
         list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
-        ProcessFacts { nonce, address, gossip_port, cores }: ProcessFacts,
+        process: ProcessFacts,
     ) -> Result<Membership, super::state_dir::StateError> {
-        let incarnation = state_dir.next_incarnation()?;
-        let (manifest_journal, stored) = inventories::open_manifest(&state_dir)?;
-        let (placement_journal, placement) = placing::open_placement(&state_dir)?;
-        let (datasets_journal, datasets) = datasets::open_datasets(&state_dir)?;
-        let mut joined: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
-        joined.merge_all(&config.members);
-        let topology = joined::topology_of(&config, &joined, &me, 0);
-        let holds_data = topology.holds_data(&me);
-        let neighbors: Vec<NodeId> = topology.links.neighbors(&me).cloned().collect();
-        let known = list(stored.known_by(&me)).map(Arc::new);
-        let members = topology.members.keys().cloned().collect();
+        let (incarnation, nonce) = (state_dir.next_incarnation()?, process.nonce);
+        let inventories = InventoryStore::open(&state_dir)?;
+        let placer = Placer::open(&state_dir)?;
+        let datasets = CatalogReplica::open(&state_dir, nonce)?;
+        let members = MemberTable::open(&state_dir, &config)?;
+        let topology = joined::topology_of(&config, members.nodes(), &me, 0);
+        let known = list(inventories.manifest().known_by(&me));
+        let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
         let now = clock();
         let state = MembershipState {
-            incarnation,
-            sequence: 0,
-            started: now,
-            announcements: Announcements::new(me.clone(), members, config.membership.probes().down_after),
-            verdicts: BTreeMap::new(),
-            liveness: BTreeMap::new(),
-            unlinked: UnlinkedNodes::default(),
+            own: LocalState::new(me.clone(), incarnation, process, topology.holds_data(&me), known),
+            announcements: Announcements::new(me.clone(), ids, config.membership.probes().down_after),
+            neighbors: NeighborTable::new(topology.links.neighbors(&me)),
+            liveness: LivenessTable::new(now),
+            members,
+            datasets,
+            inventories,
+            placer,
             sync: Synchronization::new(nonce, now),
-            stored,
-            manifest_journal,
-            made: None,
-            placed_from: None,
-            node_state: if holds_data { NodeState::Waiting } else { NodeState::Ready },
-            known_digest: known.as_ref().filter(|_| holds_data).map_or(UNLISTED, |known| known_digest(known)),
-            known: known.unwrap_or_default(),
-            holds: Arc::new(Vec::new()),
-            on_disk: Arc::new(Vec::new()),
-            quarantined: Arc::default(),
-            copies: Arc::default(),
-            shared_digest: digest_of(&datasets, &joined),
-            datasets: Arc::new(datasets),
-            datasets_journal,
-            writer: Writer { number: nonce, last_proposal: None },
-            joined,
-            handed_over: BTreeSet::new(),
-            id_refused_by: None,
-            preparing: None,
-            disk_bytes_free: 0,
-            live: LiveLoads::default(),
-            neighbors: neighbors.into_iter().map(|id| (id, Neighbor::default())).collect(),
-            placement: placement.clone(),
-            placement_journal,
-            away_since: BTreeMap::new(),
-            gone: BTreeSet::new(),
-            refusal: None,
+            loads: LiveLoads::default(),
         };
         let membership = Membership {
             me,
             nonce,
-            address,
-            gossip_port,
-            cores,
             topology: watch::Sender::new(Arc::new(topology)),
             leadership: watch::Sender::new(NodeInstance { id: config.leader().id.clone(), incarnation: 0 }),
             config,
@@ -262,12 +201,12 @@ impl Membership {
 
     /// This start of this node.
     pub fn instance(&self) -> NodeInstance {
-        NodeInstance { id: self.me.clone(), incarnation: self.lock().incarnation }
+        NodeInstance { id: self.me.clone(), incarnation: self.lock().own.incarnation() }
     }
 
     /// Notified whenever the neighbour may have something to be told.
     pub fn news(&self, neighbor: &NodeId) -> Arc<Notify> {
-        self.lock().neighbors.get(neighbor).map(|entry| Arc::clone(&entry.news)).unwrap_or_default()
+        self.lock().neighbors.notifier(neighbor)
     }
 
     /// Follows the placement this node acts on.
@@ -292,17 +231,18 @@ impl Membership {
 
     /// Finds out who leads, and follows its placement.
     fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
-        let is_young = now < state.started + STARTUP_GRACE;
+        let is_young = now < state.liveness.grace_end();
         let topology = self.topology();
-        state.unlinked.update(&topology, &self.me, &state.announcements, now);
+        state.liveness.update_unlinked(&topology, &self.me, &state.announcements, now);
         // At a start links come up one by one.
-        let mut gone = if is_young { BTreeSet::new() } else { state.unlinked.gone(now) };
+        let mut gone = if is_young { BTreeSet::new() } else { state.liveness.unlinked(now) };
         // A leaving node accepts no more writes, and another node completes its removal.
-        gone.extend(joined::leaving(&state.joined).cloned());
-        let own = (state.node_state != NodeState::Draining && !gone.contains(&self.me)).then_some(state.incarnation);
+        gone.extend(joined::leaving(state.members.nodes()).cloned());
+        let is_eligible = state.own.node_state() != NodeState::Draining && !gone.contains(&self.me);
+        let own = is_eligible.then_some(state.own.incarnation());
         let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_young);
         // A node that ends leads to its end where there is nobody else.
-        let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.incarnation));
+        let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
         let said = state.announcements.get(&id).filter(|_| id != self.me);
         if let Some(placement) = said.and_then(|said| said.placement.clone()) {
             self.adopt_placement(state, placement);
@@ -322,11 +262,7 @@ impl Membership {
     }
 
     fn bump(&self) {
-        self.lock()
-            .neighbors
-            .values()
-            .filter(|entry| !entry.unsent.is_empty())
-            .for_each(|entry| entry.news.notify_one());
+        self.lock().neighbors.notify_pending();
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -336,14 +272,16 @@ impl Membership {
         let mut wanted = Vec::new();
         let (mut fresh, mut raised) = (false, false);
         let (incarnation, is_back) = {
-            let mut state = self.lock();
-            let Some(is_back) = state.neighbors.get_mut(&news.from).map(|entry| entry.calls(now)) else {
+            let state = &mut *self.lock();
+            let Some(is_back) = state.neighbors.record_call(&news.from, now) else {
                 let message = format!("{} has no link to {}", self.me, news.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).at(&self.me));
             };
             for announcement in news.announcements {
                 let origin = announcement.origin.clone();
-                let Some(announcement) = state.decode(&news.from, announcement, news.bases.get(&origin)) else {
+                let base = news.bases.get(&origin);
+                let Some(announcement) = state.neighbors.decode(&news.from, announcement, base, &state.announcements)
+                else {
                     wanted.push(origin);
                     continue;
                 };
@@ -355,24 +293,21 @@ impl Membership {
                 match received {
                     Novelty::Fresh | Novelty::NeedsKnown => {
                         fresh = true;
-                        state.tell_all_but(&origin, Some(&news.from));
-                        state.remember(&origin);
+                        state.propagate(&origin, Some(&news.from));
                     }
                     Novelty::Impostor { incarnation } => {
-                        state.incarnation = incarnation + 1;
+                        state.own.supersede(incarnation);
                         raised = true;
                     }
                     Novelty::Stale if state.announcements.newest(&origin) > Some(number) => {
                         // The sender is behind. If the origin itself is, nothing that it says will be news until it
                         // hears what is remembered of it, and counts on from there.
-                        if let Some(entry) = state.neighbors.get_mut(&news.from) {
-                            entry.unsent.insert(origin);
-                        }
+                        state.neighbors.enqueue(&news.from, origin);
                     }
                     Novelty::Stale | Novelty::Unconfigured => {}
                 }
             }
-            (state.incarnation, is_back)
+            (state.own.incarnation(), is_back)
         };
         if raised {
             self.raise_incarnation(incarnation);
@@ -394,20 +329,11 @@ impl Membership {
     /// Counts on from a higher incarnation that a neighbour remembers.
     pub fn at_least_incarnation(&self, newest: u64) {
         let raised = {
-            let mut state = self.lock();
-            let raised = state.incarnation < newest;
-            if raised {
-                state.incarnation = newest + 1;
-            }
-            raised.then_some(state.incarnation)
+            let own = &mut self.lock().own;
+            (own.incarnation() < newest).then(|| own.supersede(newest))
         };
         if let Some(incarnation) = raised {
             self.raise_incarnation(incarnation);
         }
     }
-}
-
-/// Of what all nodes should know alike.
-fn digest_of(datasets: &DatasetCatalog, joined: &JoinedNodes) -> u64 {
-    datasets.digest().rotate_left(1) ^ joined.digest()
 }

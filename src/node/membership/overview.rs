@@ -32,8 +32,8 @@ impl Membership {
         let state = self.lock();
         let loads = state.announcements.iter().map(|said| (&said.origin, said.load)).filter_map(|(node, announced)| {
             let scans = *node != self.me && topology.holds_data(node);
-            let spoke_at = state.live.replied_at(node).filter(|at| now.since(*at) <= SPOKE_WITHIN);
-            spoke_at.filter(|_| scans).map(|_| state.live.load(node, announced, now))
+            let spoke_at = state.loads.replied_at(node).filter(|at| now.since(*at) <= SPOKE_WITHIN);
+            spoke_at.filter(|_| scans).map(|_| state.loads.load(node, announced, now))
         });
         Cores::of(loads)
     }
@@ -52,7 +52,7 @@ impl Overview for NodeOverview {
             let said = &state.announcements;
             let mut snapshot = Snapshot::of(self.membership.me.clone(), &topology, said);
             for (node, view) in &mut snapshot.nodes {
-                view.load = state.live.load(node, view.load, now);
+                view.load = state.loads.load(node, view.load, now);
             }
             snapshot
         };
@@ -68,7 +68,7 @@ impl Overview for NodeOverview {
         // A name that is no member's is kept by nobody.
         if self.membership.topology().members.contains_key(node) {
             let now = (self.membership.clock)();
-            self.membership.lock().live.replied(node, load, now);
+            self.membership.lock().loads.replied(node, load, now);
             if load.has_room() {
                 self.membership.room_told.notify_one();
             }
@@ -80,7 +80,7 @@ impl Overview for NodeOverview {
         let mut state = self.membership.lock();
         for order in orders {
             let holder = order.path.holder();
-            state.live.ordered(holder, in_32_bits(order.partitions.len()), now);
+            state.loads.ordered(holder, in_32_bits(order.partitions.len()), now);
         }
     }
 

@@ -5,12 +5,138 @@ use std::sync::Arc;
 
 use overlay_ingest::PartitionId;
 
-use super::{Membership, MembershipState};
+use super::{Membership, MembershipState, ProcessFacts};
 use crate::engine::storage::store::Store;
 use crate::moment::Moment;
-use crate::routing::Placement;
-use crate::routing::announcements::{Announcement, Load, NodeState};
+use crate::routing::announcements::{Announcement, Load, NodeState, SyncReport};
 use crate::routing::known::{KnownPartition, PartitionStats, UNLISTED, known_digest};
+use crate::routing::{NodeId, Placement};
+
+/// The part of this node's announcement that no other component determines.
+///
+/// Invariants: the announced digest is that of `known`, or [`UNLISTED`] if the node has no list to announce. A draining
+/// node stays draining.
+pub(super) struct LocalState {
+    /// The next announcement, without its links, partition list, shared digest, placement and synchronisation report.
+    draft: Announcement,
+    /// The partitions whose source files this node has.
+    known: Arc<Vec<KnownPartition>>,
+}
+
+impl LocalState {
+    pub(super) fn new(
+        origin: NodeId,
+        incarnation: u64,
+        process: ProcessFacts,
+        holds_data: bool,
+        known: Option<Vec<KnownPartition>>,
+    ) -> LocalState {
+        let draft = Announcement {
+            origin,
+            incarnation,
+            sequence: 0,
+            nonce: process.nonce,
+            state: if holds_data { NodeState::Waiting } else { NodeState::Ready },
+            address: process.address,
+            gossip_port: process.gossip_port,
+            socket_links: Vec::new(),
+            links: Vec::new(),
+            known_digest: known.as_ref().filter(|_| holds_data).map_or(UNLISTED, |known| known_digest(known)),
+            known: None,
+            holds: Arc::default(),
+            on_disk: Arc::default(),
+            quarantined: Arc::default(),
+            copies: Arc::default(),
+            shared_digest: 0,
+            load: Load { capacity: process.cores, ..Load::default() },
+            disk_bytes_free: 0,
+            placement: None,
+            sync: SyncReport::default(),
+        };
+        LocalState { draft, known: Arc::new(known.unwrap_or_default()) }
+    }
+
+    pub(super) fn incarnation(&self) -> u64 {
+        self.draft.incarnation
+    }
+
+    /// Continues with the incarnation after one that other nodes remember, and returns it.
+    pub(super) fn supersede(&mut self, incarnation: u64) -> u64 {
+        self.draft.incarnation = incarnation + 1;
+        self.draft.incarnation
+    }
+
+    pub(super) fn node_state(&self) -> NodeState {
+        self.draft.state
+    }
+
+    fn set_node_state(&mut self, state: NodeState) {
+        if self.draft.state != NodeState::Draining {
+            self.draft.state = state;
+        }
+    }
+
+    /// Returns the draft with its partition list and the sequence number of the last announcement.
+    fn announcement(&self) -> Announcement {
+        let known = (self.draft.known_digest != UNLISTED).then(|| Arc::clone(&self.known));
+        Announcement { known, ..self.draft.clone() }
+    }
+
+    fn next_sequence(&mut self) -> u64 {
+        self.draft.sequence += 1;
+        self.draft.sequence
+    }
+
+    fn set_held(&mut self, store: &Store) {
+        self.draft.holds = Arc::new(store.ids());
+        self.draft.on_disk = Arc::new(store.ids_on_disk());
+    }
+
+    /// Replaces the partition list with the result of `list`. Returns false if there is none.
+    fn set_known(&mut self, list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>) -> bool {
+        let before = (self.draft.known_digest != UNLISTED).then_some(self.known.as_slice());
+        let Some(mut known) = list(before) else { return false };
+        // The statistics of partitions that were parsed from CSV are not stored in any file.
+        for known in known.iter_mut().filter(|known| known.stats.is_none()) {
+            let before = self.known.binary_search_by_key(&known.id, |before| before.id).ok();
+            known.stats = before.and_then(|index| self.known[index].stats.clone());
+        }
+        self.draft.known_digest = known_digest(&known);
+        self.known = Arc::new(known);
+        true
+    }
+
+    fn add_stats(&mut self, counted: &BTreeMap<PartitionId, PartitionStats>) {
+        let is_new = |known: &KnownPartition| known.stats.is_none() && counted.contains_key(&known.id);
+        if !self.known.iter().any(is_new) {
+            return;
+        }
+        for known in Arc::make_mut(&mut self.known).iter_mut().filter(|known| is_new(known)) {
+            known.stats = counted.get(&known.id).cloned();
+        }
+        self.draft.known_digest = known_digest(&self.known);
+    }
+
+    /// Returns whether the list changed.
+    fn set_copies(&mut self, copies: Vec<PartitionId>) -> bool {
+        let is_changed = *self.draft.copies != copies;
+        if is_changed {
+            self.draft.copies = Arc::new(copies);
+        }
+        is_changed
+    }
+
+    fn set_quarantined(&mut self, partitions: Vec<PartitionId>) {
+        self.draft.quarantined = Arc::new(partitions);
+    }
+
+    /// Ignores a change of up to a fifth, because free space changes constantly.
+    fn set_disk_bytes_free(&mut self, free: u64) {
+        if self.draft.disk_bytes_free.abs_diff(free) > self.draft.disk_bytes_free / 5 {
+            self.draft.disk_bytes_free = free;
+        }
+    }
+}
 
 impl Membership {
     /// Says what this node is, has and hears, if that is news; to be called every second and after every change.
@@ -36,36 +162,20 @@ impl Membership {
             true => self.place(state, now),
             false => self.note_absence(state, now),
         }
-        let is_own =
-            |placement: &Arc<Placement>| placement.leader == self.me && placement.incarnation == state.incarnation;
-        let links = state.live_links(&self.me, now);
+        let incarnation = state.own.incarnation();
+        let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
+        let links = state.neighbors.live_links(&self.me, &state.announcements, now);
         let own = Announcement {
-            origin: self.me.clone(),
-            incarnation: state.incarnation,
-            sequence: state.sequence,
-            nonce: self.nonce,
-            state: state.node_state,
-            address: Arc::clone(&self.address),
-            gossip_port: self.gossip_port,
-            socket_links: links.iter().filter(|id| state.neighbors[*id].is_over_unix_socket).cloned().collect(),
+            socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
             links,
-            known_digest: state.known_digest,
-            known: (state.known_digest != UNLISTED).then(|| Arc::clone(&state.known)),
-            holds: Arc::clone(&state.holds),
-            on_disk: Arc::clone(&state.on_disk),
-            quarantined: Arc::clone(&state.quarantined),
-            copies: Arc::clone(&state.copies),
-            shared_digest: state.shared_digest,
-            load: Load { capacity: self.cores, ..Load::default() },
-            disk_bytes_free: state.disk_bytes_free,
-            placement: state.placement.clone().filter(|placement| self.is_leader() && is_own(placement)),
+            shared_digest: state.shared_digest(),
+            placement: state.placer.current().filter(|placement| self.is_leader() && is_own(placement)).cloned(),
             sync: self.sync_report(state),
+            ..state.own.announcement()
         };
         if state.announcements.get(&self.me) != Some(&own) {
-            state.sequence += 1;
-            state.announcements.announce(Announcement { sequence: state.sequence, ..own }, now);
-            state.remember(&self.me);
-            state.tell_all_but(&self.me, None);
+            state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own }, now);
+            state.propagate(&self.me, None);
             self.review(state, now);
         }
     }
@@ -73,12 +183,9 @@ impl Membership {
     /// This node holds what is in the store from now on.
     pub fn set_held(&self, store: &Store, node_state: NodeState) {
         {
-            let mut state = self.lock();
-            state.holds = Arc::new(store.ids());
-            state.on_disk = Arc::new(store.ids_on_disk());
-            if state.node_state != NodeState::Draining {
-                state.node_state = node_state;
-            }
+            let own = &mut self.lock().own;
+            own.set_held(store);
+            own.set_node_state(node_state);
         }
         self.announce_self();
     }
@@ -91,52 +198,41 @@ impl Membership {
         store: &Store,
     ) {
         {
-            let mut state = self.lock();
-            let before = (state.known_digest != UNLISTED).then_some(state.known.as_slice());
-            let Some(mut known) = list(before) else { return };
-            // What was counted of days that are parsed is in no file.
-            let uncounted = known.iter_mut().filter(|known| known.stats.is_none());
-            for known in uncounted {
-                let before = state.known.binary_search_by_key(&known.id, |before| before.id).ok();
-                known.stats = before.and_then(|index| state.known[index].stats.clone());
+            let own = &mut self.lock().own;
+            if !own.set_known(list) {
+                return;
             }
-            state.known_digest = known_digest(&known);
-            state.known = Arc::new(known);
-            state.holds = Arc::new(store.ids());
-            state.on_disk = Arc::new(store.ids_on_disk());
+            own.set_held(store);
         }
         self.announce_self();
     }
 
     /// Rows and bounds of partitions that were named before they were read; told with the next announcement.
     pub fn count(&self, counted: &BTreeMap<PartitionId, PartitionStats>) {
-        let mut state = self.lock();
-        let is_new = |known: &KnownPartition| known.stats.is_none() && counted.contains_key(&known.id);
-        if !state.known.iter().any(is_new) {
-            return;
+        self.lock().own.add_stats(counted);
+    }
+
+    /// Announces the partitions of added datasets that other nodes can fetch from this one.
+    pub fn set_copies(&self, copies: Vec<PartitionId>) {
+        let is_changed = self.lock().own.set_copies(copies);
+        if is_changed {
+            self.announce_self();
         }
-        for known in Arc::make_mut(&mut state.known).iter_mut().filter(|known| is_new(known)) {
-            known.stats = counted.get(&known.id).cloned();
-        }
-        state.known_digest = known_digest(&state.known);
     }
 
     /// Copies of these partitions are set aside as damaged; told within a second.
     pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
-        self.lock().quarantined = Arc::new(partitions);
+        self.lock().own.set_quarantined(partitions);
     }
 
-    /// So much is free for copies. It is news once it differs by a fifth from what was told: disks change all the time.
+    /// Records the disk space that is free for replicas.
     pub fn set_disk_bytes_free(&self, free: u64) {
-        let told = &mut self.lock().disk_bytes_free;
-        if told.abs_diff(free) > *told / 5 {
-            *told = free;
-        }
+        self.lock().own.set_disk_bytes_free(free);
     }
 
     /// This node takes no new work.
     pub fn set_draining(&self) {
-        self.lock().node_state = NodeState::Draining;
+        self.lock().own.set_node_state(NodeState::Draining);
         self.announce_self();
     }
 }

@@ -27,6 +27,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(2_500);
 pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This node's progress towards agreement.
+///
+/// Invariant: `is_synchronized` is set only by an agreement in the current term.
 pub(super) struct Synchronization {
     /// Starts at a random number, so that it differs from the terms of other processes.
     term: u64,
@@ -47,6 +49,16 @@ impl Synchronization {
         self.is_synchronized = false;
     }
 
+    /// Records a tick, and begins a new term if it follows a pause.
+    fn tick(&mut self, now: Moment) {
+        if self.was_paused(now) {
+            tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
+            self.begin_term();
+            self.awake_since = now;
+        }
+        self.ticked = (now, unix_ms());
+    }
+
     fn was_paused(&self, now: Moment) -> bool {
         let (ticked, ticked_unix_ms) = self.ticked;
         now.since(ticked).max(Duration::from_millis(unix_ms().saturating_sub(ticked_unix_ms))) >= PAUSE_MIN
@@ -64,13 +76,8 @@ impl Membership {
         let now = (self.clock)();
         {
             let mut state = self.lock();
-            if state.sync.was_paused(now) {
-                tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
-                state.sync.begin_term();
-                state.sync.awake_since = now;
-            }
-            state.sync.ticked = (now, unix_ms());
-            state.retry_storing_datasets();
+            state.sync.tick(now);
+            state.datasets.retry_storing();
         }
         self.announce_self();
     }
@@ -94,7 +101,7 @@ impl Membership {
     /// `NOT_SYNCHRONIZED` after [`AGREEMENT_TIMEOUT`].
     pub async fn until_agreed(&self) -> Result<(), Failure> {
         self.until(AGREEMENT_TIMEOUT, |state, now| {
-            let is_idle = state.sync.is_synchronized(now) && state.datasets.proposal().is_none();
+            let is_idle = state.sync.is_synchronized(now) && state.datasets.catalog().proposal().is_none();
             !self.is_leader() || (is_idle && self.dissenters(state, now).is_empty())
         })
         .await
@@ -117,7 +124,7 @@ impl Membership {
     pub fn catalog_replicas(&self) -> (usize, usize) {
         let state = self.lock();
         let reachable = || state.announcements.iter().filter(|said| state.announcements.is_reachable(&said.origin));
-        (reachable().filter(|said| state.is_stored_at(said)).count(), reachable().count())
+        (reachable().filter(|said| has_stored_catalog(said, &state)).count(), reachable().count())
     }
 
     /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Only then is it
@@ -126,7 +133,7 @@ impl Membership {
         let (topology, state) = (self.topology(), self.lock());
         let has_it = |member| {
             let said = state.announcements.get(member);
-            state.announcements.is_reachable(member) && said.is_some_and(|said| state.is_stored_at(said))
+            state.announcements.is_reachable(member) && said.is_some_and(|said| has_stored_catalog(said, &state))
         };
         state.sync.is_synchronized((self.clock)()) && topology.members.keys().all(has_it)
     }
@@ -134,13 +141,13 @@ impl Membership {
     /// Marks this node as synchronised if the members agree. A Leader then commits the pending proposal, whether it is
     /// its own or a predecessor's.
     pub(super) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
-        let proposal = state.datasets.proposal().filter(|_| self.is_leader());
-        let has_work = proposal.is_some() || !state.sync.is_synchronized;
+        let must_commit = state.datasets.catalog().proposal().is_some() && self.is_leader();
+        let has_work = must_commit || !state.sync.is_synchronized;
         if !has_work || state.sync.was_paused(now) || !self.dissenters(state, now).is_empty() {
             return;
         }
-        if let Some(committed) = proposal.map(|proposal| state.datasets.with_committed(proposal)) {
-            state.set_datasets(committed);
+        if must_commit {
+            state.datasets.commit();
         }
         state.sync.is_synchronized = true;
     }
@@ -151,18 +158,17 @@ impl Membership {
             true => Some(state.sync.term),
             false => state.announcements.get(&self.leader().id).map(|said| said.sync.term),
         };
-        let down = state.liveness.iter().filter(|(_, (liveness, _))| liveness.state.has_ended());
         SyncReport {
             term: state.sync.term,
             leader_term: leader_term.unwrap_or_default(),
             lists_digest: self.lists_digest(state),
-            down: down.map(|(id, _)| id.clone()).collect(),
-            is_catalog_unstored: state.datasets_journal.is_behind(),
+            down: state.liveness.ended().cloned().collect(),
+            is_catalog_unstored: state.datasets.is_unstored(),
         }
     }
 
     pub(super) fn lists_digest(&self, state: &MembershipState) -> u64 {
-        state.stored.lists_digest(self.topology().members.keys())
+        state.inventories.manifest().lists_digest(self.topology().members.keys())
     }
 
     /// Returns the members that must agree and do not.
@@ -170,7 +176,7 @@ impl Membership {
         let (announcements, sync) = (&state.announcements, &state.sync);
         let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
         let dissents = |said: &Announcement| {
-            let is_equal = said.shared_digest == state.shared_digest && said.sync.lists_digest == lists_digest;
+            let is_equal = said.shared_digest == state.shared_digest() && said.sync.lists_digest == lists_digest;
             match said.state {
                 // It commits nothing more and synchronises when it restarts, but this node may lack its last commits.
                 NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&said.origin),
@@ -179,7 +185,7 @@ impl Membership {
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
         let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
-        let gone = state.unlinked.gone(now);
+        let gone = state.liveness.unlinked(now);
         let is_awaited = |member: &&NodeId| match announcements.get(member) {
             _ if **member == self.me => false,
             Some(said) if announcements.is_reachable(member) => dissents(said),
@@ -199,12 +205,11 @@ impl Membership {
         let mut witnesses = state.announcements.iter().filter(is_witness).peekable();
         witnesses.peek().is_some()
             && witnesses.all(|said| said.sync.down.contains(member))
-            && state.neighbors.get(member).is_none_or(|link| link.failed >= Some(state.sync.awake_since))
+            && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)
     }
 }
 
-impl MembershipState {
-    fn is_stored_at(&self, said: &Announcement) -> bool {
-        said.shared_digest == self.shared_digest && !said.sync.is_catalog_unstored
-    }
+/// Returns whether the node that made `announcement` has this node's catalog on disk.
+fn has_stored_catalog(announcement: &Announcement, state: &MembershipState) -> bool {
+    announcement.shared_digest == state.shared_digest() && !announcement.sync.is_catalog_unstored
 }
