@@ -3,6 +3,7 @@
 //!
 //! How cost becomes a share is fairness' to say; here it is only measured and handed on.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -13,15 +14,19 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use overlay_ingest::PartitionId;
 
-use super::query_runner::QueryRunner;
+use super::context::NodeContext;
 use crate::api::answer::NodeWork;
 use crate::api::query_id::QueryId;
 use crate::api::request::QuerySpec;
 use crate::columnar::RowSlice;
 use crate::columnar::encoding::checksum;
 use crate::engine::exchange::coverage::CoverageSink;
-use crate::routing::Team;
+use crate::leader::query_registry::QueryRegistry;
+use crate::routing::{NodeId, Team};
+use crate::scheduling::cpu_pool::CpuPool;
+use crate::scheduling::executor::Clock;
 use crate::scheduling::fairness::{Cost, TurnOrder};
+use crate::scheduling::guarded_state::GuardedState;
 use crate::scheduling::meter::{Meter, Usage};
 use crate::scheduling::share::{Flow, Share};
 
@@ -33,61 +38,90 @@ const REFUSAL: Duration = Duration::from_micros(70);
 /// The client as which a team's additions are known.
 const ADDITIONS: u64 = 0;
 
+/// Measures the work done on the Leader and charges it to the registry and the CPU pool.
+///
+/// Invariant: no method holds the registry's lock while it calls the pool, whose jobs take that lock when they end.
+pub struct Billing {
+    node: Arc<NodeContext>,
+    registry: Arc<GuardedState<QueryRegistry>>,
+    /// Schedules planning and encoding together with this node's scans.
+    pool: CpuPool,
+    /// The nodes that run on the same cores as `pool`.
+    rivals: BTreeSet<NodeId>,
+    /// Measures the CPU time of the calling thread.
+    work_clock: Clock,
+}
+
 /// Charges when it is dropped, so that a query that is cancelled or late pays as well.
 pub(super) struct RivalsBill<'a> {
-    runner: &'a QueryRunner,
+    billing: &'a Billing,
     share: Share,
     sink: &'a CoverageSink,
 }
 
 impl Drop for RivalsBill<'_> {
     fn drop(&mut self) {
-        if self.runner.rivals.is_empty() || std::thread::panicking() {
+        if self.billing.rivals.is_empty() || std::thread::panicking() {
             return;
         }
-        let work = self.sink.work().into_iter().filter(|work| self.runner.rivals.contains(&work.node));
+        let work = self.sink.work().into_iter().filter(|work| self.billing.rivals.contains(&work.node));
         let cost = |work: NodeWork| {
             let links = work.route.len().saturating_sub(1) as u64;
             Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) }.core_time()
         };
-        self.runner.pool.charge(&self.share, work.map(cost).fold(Duration::ZERO, Duration::saturating_add));
+        self.billing.pool.charge(&self.share, work.map(cost).fold(Duration::ZERO, Duration::saturating_add));
     }
 }
 
 /// Work on an answer, which counts as its flow's backlog until this is dropped. It belongs to the job, and not to who waits for
 /// that: a reader that stops is never asked again, and would have others held for work that is long done.
 pub(super) struct Backlog {
-    /// The runner has the pool, which has the job.
-    runner: Weak<QueryRunner>,
+    /// Weak, because `Billing` owns the pool, which owns the job.
+    billing: Weak<Billing>,
     share: Share,
 }
 
 impl Drop for Backlog {
     fn drop(&mut self) {
-        if let Some(runner) = self.runner.upgrade()
-            && let Some(mut registry) = runner.registry.lock_if_sound()
+        if let Some(billing) = self.billing.upgrade()
+            && let Some(mut registry) = billing.registry.lock_if_sound()
         {
             // Only beside other processes on these cores. Where all work takes turns here, holding a team for one that is
             // modest gains nothing, and the slower of its scans took a third longer by it.
-            let lingers_from = (!runner.rivals.is_empty()).then(|| runner.node.now());
+            let lingers_from = (!billing.rivals.is_empty()).then(|| billing.node.now());
             registry.work_done(&self.share, lingers_from);
         }
     }
 }
 
-impl QueryRunner {
+impl Billing {
+    pub fn new(
+        node: Arc<NodeContext>,
+        registry: Arc<GuardedState<QueryRegistry>>,
+        pool: CpuPool,
+        rivals: BTreeSet<NodeId>,
+        work_clock: Clock,
+    ) -> Billing {
+        Billing { node, registry, pool, rivals, work_clock }
+    }
+
+    /// Returns the pool that schedules this node's CPU work.
+    pub fn pool(&self) -> &CpuPool {
+        &self.pool
+    }
+
     /// Of work that takes turns by this share; none where work is done as it comes.
     pub(super) fn backlog(self: &Arc<Self>, share: &Share) -> Option<Backlog> {
         (share.weight > 0).then(|| {
-            self.registry().work_waits(share);
-            Backlog { runner: Arc::downgrade(self), share: share.clone() }
+            self.registry.lock().work_waits(share);
+            Backlog { billing: Arc::downgrade(self), share: share.clone() }
         })
     }
 
     /// Charges a team for a request that was refused.
     pub(super) fn bill_refusal(&self, share: &Share) {
         let by_share = {
-            let mut registry = self.registry();
+            let mut registry = self.registry.lock();
             registry.charge_beside(share, Cost::cpu(REFUSAL));
             registry.turn_order() == TurnOrder::ByShare
         };
@@ -121,34 +155,34 @@ impl QueryRunner {
         let done = work.await;
         let cost = Cost::cpu(turn.elapsed());
         drop(turn);
-        self.registry().charge_beside(&share, cost);
+        self.registry.lock().charge_beside(&share, cost);
         done
     }
 
     /// The share by which nodes do a query's work.
     pub(super) fn turn_share(&self, id: QueryId) -> Share {
-        self.registry().turn_share(id)
+        self.registry.lock().turn_share(id)
     }
 
     /// Charges what it took to make a query's plan.
     pub(super) fn bill_planning(&self, id: QueryId, cpu: Duration) {
-        self.registry().charge(id, Cost::cpu(cpu), 0);
+        self.registry.lock().charge(id, Cost::cpu(cpu), 0);
     }
 
     /// What other processes took of this node's cores counts here as turns that the team had. Else a team whose work is
     /// at five holders would get five times the cores of one whose work is here, as that of front ends is. The idea is that of
     /// distributed start-time fair queueing (Wang and Merchant, FAST 2007).
     pub(super) fn rivals_bill<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> RivalsBill<'a> {
-        RivalsBill { runner: self, share: self.turn_share(id), sink }
+        RivalsBill { billing: self, share: self.turn_share(id), sink }
     }
 
     /// Does it, and says what its threads computed for it; it may wait meanwhile, and change threads when it does.
     pub(super) async fn computed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
         let (mut work, mut cpu) = (pin!(work), Duration::ZERO);
         let done = poll_fn(|context| {
-            let start = (self.relay.work_clock)();
+            let start = (self.work_clock)();
             let polled = work.as_mut().poll(context);
-            cpu += (self.relay.work_clock)().since(start);
+            cpu += (self.work_clock)().since(start);
             polled
         });
         (done.await, cpu)
@@ -163,9 +197,9 @@ impl QueryRunner {
     ) -> Option<Result<RowSlice>> {
         poll_fn(|context| {
             let Some(meter) = meter else { return arrivals.poll_next_unpin(context) };
-            let start = (self.relay.work_clock)();
+            let start = (self.work_clock)();
             let polled = arrivals.poll_next_unpin(context);
-            meter.add(Usage { cpu: (self.relay.work_clock)().since(start), ..Usage::default() });
+            meter.add(Usage { cpu: (self.work_clock)().since(start), ..Usage::default() });
             polled
         })
         .await

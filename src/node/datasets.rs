@@ -22,10 +22,10 @@ use overlay_ingest::{PartitionId, observations};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::billing::Billing;
 use super::context::NodeContext;
 use super::copies::CopyExchange;
 use super::membership::{AGREEMENT_TIMEOUT, Membership};
-use super::query_runner::QueryRunner;
 use super::uploads;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
@@ -51,7 +51,7 @@ pub struct DatasetKeeper {
     pub node: Arc<NodeContext>,
     pub copies: Arc<CopyExchange>,
     /// Schedules and bills the CPU time of writes together with that of queries.
-    pub runner: Arc<QueryRunner>,
+    pub billing: Arc<Billing>,
     /// Serialises writes: each is planned against the result of the previous one.
     pub writing: Mutex<()>,
 }
@@ -94,7 +94,7 @@ impl DatasetService for DatasetKeeper {
         if self.copies.uploads.entry(&piece.partition).is_none() && self.known(&piece.partition).is_some() {
             return Ok(u64::MAX);
         }
-        let taken = self.copies.uploads.take(piece, self.copies.threads, &self.runner).await;
+        let taken = self.copies.uploads.take(piece, self.copies.threads, &self.billing).await;
         taken.map_err(|failure| failure.at(self.node.me()))
     }
 
@@ -295,7 +295,7 @@ impl DatasetKeeper {
                 Merged::New(copy) => (uploads.insert(&copy)?, counts),
             })
         });
-        let merged = self.runner.in_turn_with_queries(&new, team.as_ref(), work).await;
+        let merged = self.billing.in_turn_with_queries(&new, team.as_ref(), work).await;
         let (known, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
         Ok((DatasetPartition { known, team, stamp: None }, counts))
     }

@@ -1,26 +1,50 @@
 //! What a node does when its process is near to the end of its memory ([`super::memory_account`]).
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::context::NodeContext;
 use super::memory_account::MemoryAccount;
-use super::os;
-use super::query_runner::QueryRunner;
+use super::{host_cache, os};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::api::request::{Ask, QuerySpec};
+use crate::engine::storage::store::Store;
+use crate::leader::query_registry::QueryRegistry;
+use crate::scheduling::guarded_state::GuardedState;
 use crate::scheduling::share::Flow;
 
 /// When those that are sent away may come back: the account is looked at ten times a second, and statements end within
 /// one.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-impl QueryRunner {
+/// Rejects and ends SQL statements when the process is short of memory.
+///
+/// Invariant: it does nothing before [`MemoryMonitor::enable`], since the process may be shared with other nodes.
+pub struct MemoryMonitor {
+    node: Arc<NodeContext>,
+    registry: Arc<GuardedState<QueryRegistry>>,
+    store: Arc<Store>,
+    account: OnceLock<MemoryAccount>,
+}
+
+impl MemoryMonitor {
+    pub fn new(node: Arc<NodeContext>, registry: Arc<GuardedState<QueryRegistry>>, store: Arc<Store>) -> MemoryMonitor {
+        MemoryMonitor { node, registry, store, account: OnceLock::new() }
+    }
+
+    /// Starts counting all of the process's memory against this node's limits.
+    pub(super) fn enable(&self) {
+        let config = self.node.membership.config();
+        self.account.get_or_init(|| MemoryAccount::new(&config.limits).beside(host_cache::bytes_max(config)));
+    }
+
     /// Compares what the process takes with what it may; to be called a few times a second.
     pub(super) fn look_at_memory(&self) {
-        let Some((account, taken)) = self.memory.get().zip(os::own_memory()) else { return };
-        let (now, data_bytes) = (self.node.now(), self.relay.store.memory_bytes());
+        let Some((account, taken)) = self.account.get().zip(os::own_memory()) else { return };
+        let (now, data_bytes) = (self.node.now(), self.store.memory_bytes());
         let over = account.compare(taken, data_bytes, now);
-        let mut registry = self.registry();
+        let mut registry = self.registry.lock();
         if account.is_to_give_back(taken, data_bytes, registry.load() == (0, 0), now) {
             // It may take some ten milliseconds, and nobody waits for it.
             drop(tokio::task::spawn_blocking(os::give_back_memory));
@@ -40,10 +64,10 @@ impl QueryRunner {
     /// Refuses SQL while the process is short of memory, unless plans of another team hold more: then it has what is
     /// left, and that team loses a statement if it does not do.
     pub(super) fn check_memory(&self, spec: &QuerySpec) -> Result<(), Failure> {
-        let is_short = self.memory.get().is_some_and(MemoryAccount::is_short);
+        let is_short = self.account.get().is_some_and(MemoryAccount::is_short);
         if !is_short
             || matches!(spec.ask, Ask::Range(_))
-            || !self.registry().is_flow_with_most(&Flow(spec.team.clone()))
+            || !self.registry.lock().is_flow_with_most(&Flow(spec.team.clone()))
         {
             return Ok(());
         }

@@ -9,6 +9,7 @@ mod clients;
 pub mod cluster_key;
 mod context;
 mod copies;
+mod core_monitor;
 mod data;
 mod data_source;
 mod dataset_reload;
@@ -40,6 +41,7 @@ mod peers;
 mod probing;
 mod query_failure;
 mod query_runner;
+mod query_runtimes;
 mod query_service;
 pub mod retirement;
 mod settling;
@@ -81,7 +83,6 @@ pub use threads::{THREADS_VARIABLE, begin_to_serve, io_threads};
 use adopted::AdoptedLinks;
 use context::NodeContext;
 use log_stream::LogStreams;
-use memory_account::MemoryAccount;
 use query_runner::QueryRunner;
 use retirement::RetiredDirectory;
 use threads::SideRuntime;
@@ -153,13 +154,12 @@ impl Node {
 
     /// The process has no other node: from now on all of its memory is held against what this node's limits add up to.
     pub fn has_process(&self) {
-        let config = self.node.membership.config();
-        self.runner.memory.get_or_init(|| MemoryAccount::new(&config.limits).beside(host_cache::bytes_max(config)));
+        self.runner.memory.enable();
     }
 
     /// Who takes turns on it. Tests take all turns to keep queries where they are.
     pub fn pool(&self) -> &CpuPool {
-        &self.runner.pool
+        self.runner.pool()
     }
 
     /// What admission did and how it stands, for every flow.
@@ -230,7 +230,7 @@ impl Node {
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
         // It can only fail by a panic of its own, and then the next start does it.
-        let _ = tokio::task::spawn_blocking(move || runner.spool.clear()).await;
+        let _ = tokio::task::spawn_blocking(move || runner.results.clear()).await;
         self.node.membership.state_dir().remove_address();
     }
 }

@@ -12,52 +12,42 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use arrow::datatypes::SchemaRef;
 use overlay_ingest::lengths::in_32_bits;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::answer_cache::{self, AnswerLookup, AnswerRecorder};
+use super::billing::Billing;
 use super::context::NodeContext;
+use super::core_monitor::CoreMonitor;
 use super::host_cache::HostCache;
-use super::membership::NodeOverview;
-use super::memory_account::MemoryAccount;
+use super::memory::MemoryMonitor;
 use super::query_failure::{expired, read_failure};
-use super::spool_files::Spool;
-use super::sql_threads::SqlThreads;
+use super::query_runtimes::QueryRuntimes;
+use super::settling::{QueryPlanner, ReadyPlan};
+use super::spool::ResultSpool;
 use crate::api::answer::{Footer, QueryState};
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
-use crate::columnar::encoding;
-use crate::columnar::encoding::{Encoding, row_block};
+use crate::columnar::encoding::row_block;
 use crate::delivery::cached_answer::CachedAnswer;
-use crate::delivery::chunking::Chunking;
-use crate::delivery::result::ChunkingParams;
-use crate::engine::exchange::leaf_reader::QueryContext;
 use crate::engine::exchange::scan_relay::ScanRelay;
-use crate::engine::message::ScanPath;
-use crate::engine::planning::query_plan::QueryPlan;
-use crate::engine::planning::session::Engine;
-use crate::leader::catalog::Catalog;
 use crate::leader::coverage::judge;
 use crate::leader::query_registry::QueryRegistry;
 use crate::moment::Moment;
-use crate::routing::forwarding::Forwarding;
-use crate::routing::{Link, Load, NodeId};
+use crate::routing::{Link, Load};
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::executor::ScanPool;
 use crate::scheduling::guarded_state::GuardedState;
 use crate::scheduling::meter::Meter;
-use crate::scheduling::result_reservations::ResultReservations;
 use crate::scheduling::scheduled_plan::PlanScheduling;
-use crate::scheduling::share::Flow;
 use crate::scheduling::stop::{Stop, StopReason};
 
 /// After a deadline the leaves report their gaps; a plan that has not ended by then is dropped.
@@ -66,48 +56,19 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(500);
 /// Of the words of a failure, in the log.
 const LOGGED_CHARS_MAX: usize = 300;
 
-/// From its start a query takes about so long until it has ordered what it wants of other nodes. Lower: several start
-/// for the same idle core. Higher: cores stay idle for longer.
-const ORDERED_WITHIN: Duration = Duration::from_millis(5);
-
-/// What a Leader needs to run queries.
+/// Starts admitted queries on the Leader and takes each through planning, execution and storage of its result.
 pub struct QueryRunner {
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
-    pub engine: Engine,
-    pub registry: GuardedState<QueryRegistry>,
-    pub forwarding: Arc<dyn Forwarding>,
-    pub chunking: Arc<dyn Chunking>,
-    /// Where range queries are planned and run.
-    pub cpu: Handle,
-    /// Where SQL is planned and runs.
-    pub sql: SqlThreads,
-    /// Where rows come in and go out.
-    pub io: Handle,
-    /// Whether this node scans as well. Then its rows do not come in, and who serves must not wait for who scans.
-    pub holds_data: bool,
-    /// Whose plan is made, and whose chunks are encoded, when: in turn with the scans on this node.
-    pub pool: CpuPool,
-    /// Nodes that compute on the same cores as that pool.
-    pub rivals: BTreeSet<NodeId>,
-    pub reservations: ResultReservations,
-    pub spool: Spool,
+    /// Shared with the components that charge queries, store their rows, or end them.
+    pub registry: Arc<GuardedState<QueryRegistry>>,
+    pub planner: QueryPlanner,
+    pub runtimes: QueryRuntimes,
+    pub cores: CoreMonitor,
+    pub billing: Arc<Billing>,
+    pub results: ResultSpool,
+    pub memory: MemoryMonitor,
     pub(super) cache: Option<Arc<HostCache>>,
-    pub turn: AtomicU64,
-    /// When a query started last, in nanoseconds of the clock.
-    pub started: AtomicU64,
-    /// There once the process is known to be this node's alone.
-    pub memory: OnceLock<MemoryAccount>,
-}
-
-/// A query that can be executed.
-pub struct ReadyPlan {
-    /// What it is pinned to.
-    pub catalog: Arc<Catalog>,
-    pub context: Arc<QueryContext>,
-    pub plan: QueryPlan,
-    /// Time spent on the plan that is used, the wait for a turn to plan included.
-    pub took: Duration,
 }
 
 impl QueryRunner {
@@ -116,11 +77,16 @@ impl QueryRunner {
         self.registry.lock()
     }
 
+    /// Returns the pool that schedules this node's CPU work.
+    pub fn pool(&self) -> &CpuPool {
+        self.billing.pool()
+    }
+
     /// Starts whatever may start. To be called whenever a query came or ended, and when a core that was waited for has
     /// nothing to do, here or on another node.
     pub fn pump(self: &Arc<Self>) {
-        let is_idle_here = self.pool.is_idle();
-        let cores = self.cores();
+        let is_idle_here = self.pool().is_idle();
+        let cores = self.cores.snapshot();
         self.registry().tell_cores(cores.most, cores.is_one_idle);
         loop {
             let (started, waiting) = {
@@ -128,37 +94,20 @@ impl QueryRunner {
                 (registry.start_next(self.node.now()), registry.load().1)
             };
             let Some(id) = started else {
-                if waiting > 0 && (self.holds_data || !self.rivals.is_empty()) {
-                    self.pool.want_idleness(!is_idle_here);
+                if waiting > 0 && self.cores.is_pool_relevant() {
+                    self.pool().want_idleness(!is_idle_here);
                 }
                 return;
             };
-            self.started.store(nanos(self.node.now().since_start()), Ordering::Relaxed);
+            self.cores.record_start();
             let queries = Arc::clone(self);
-            let home = if self.holds_data { &self.cpu } else { &self.io };
-            home.spawn(async move {
+            self.runtimes.for_query_tasks().spawn(async move {
                 let guard = EndOnPanic { queries: Arc::clone(&queries), id };
                 let end = queries.run(id).await;
                 queries.end(id, end);
                 drop(guard);
             });
         }
-    }
-
-    /// What admission is to know of the cores that scan, here and on other nodes.
-    pub(super) fn cores(&self) -> KnownCores {
-        let here = self.holds_data.then(|| (self.pool.width(), self.pool.is_idle()));
-        let others = self.node.membership.cores_of_others().map(|others| {
-            // A query that has just started has ordered nothing yet: what has room may be its own for a moment.
-            let started = Moment::after(Duration::from_nanos(self.started.load(Ordering::Relaxed)));
-            (others.of_largest, others.have_room() && self.node.now().since(started) >= ORDERED_WITHIN)
-        });
-        // As long as no node told, nothing is known to be busy.
-        let known = here.into_iter().chain(others).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
-        let (most, is_one_idle) = known.unwrap_or((self.pool.width(), true));
-        // Holders on the same cores may have nothing to do, and still none of these is free.
-        let is_taken_here = !self.rivals.is_empty() && self.pool.load().1 > 0;
-        KnownCores { most, is_one_idle: is_one_idle && !is_taken_here }
     }
 
     fn end(self: &Arc<Self>, id: QueryId, end: Result<Footer, Failure>) {
@@ -209,7 +158,7 @@ impl QueryRunner {
         stop: &Stop,
         deadline: Moment,
     ) -> Result<Footer, Failure> {
-        self.until_synchronized(deadline).await?;
+        self.planner.until_synchronized(deadline).await?;
         let recorder = match self.look_up(&spec, deadline).await {
             AnswerLookup::Miss(recorder) => recorder,
             // Its blocks go on as they are.
@@ -218,14 +167,15 @@ impl QueryRunner {
             }
             AnswerLookup::Hit(cached) => {
                 let queries = Arc::clone(self);
-                return self.on(&self.cpu, async move { queries.replay(id, &spec, deadline, cached).await }).await;
+                let replay = async move { queries.replay(id, &spec, deadline, cached).await };
+                return self.on(&self.runtimes.for_plans(false), replay).await;
             }
         };
         let is_sql = matches!(spec.ask, Ask::Sql(_));
-        let cpu = if is_sql { self.sql.handle() } else { self.cpu.clone() };
+        let cpu = self.runtimes.for_plans(is_sql);
         // These are the threads for range queries already, and most of them only pass rows on.
-        let planned = match self.holds_data && !is_sql {
-            true => Some(self.settled_plan(id, &spec, stop, deadline).await?),
+        let planned = match self.runtimes.plans_in_query_task(is_sql) {
+            true => Some(self.planner.settled_plan(id, &spec, stop, deadline).await?),
             false => None,
         };
         let planned = match planned {
@@ -238,7 +188,7 @@ impl QueryRunner {
                 let compute = async move {
                     let planned = match planned {
                         Some(planned) => planned,
-                        None => queries.settled_plan(id, &spec, &stop, deadline).await?,
+                        None => queries.planner.settled_plan(id, &spec, &stop, deadline).await?,
                     };
                     match planned.plan.passes_rows_on() {
                         true => Ok(ControlFlow::Continue((planned, recorder))),
@@ -292,23 +242,24 @@ impl QueryRunner {
         let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.sink.datasets()));
         self.registry().planned(id, rows, Arc::clone(&context.meter), tables_version);
         // Held until the last row is stored, or the query ends otherwise.
-        let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
-        let _room = self.reservations.wait_for(plan.rows_estimate, &plan.schema(), &flow, left).await;
-        let encoding = self.open_result(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
-        let (pool, share, meter) = (self.pool.clone(), self.turn_share(id), Arc::clone(&context.meter));
+        let _room = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
+        let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
+        let (pool, share, meter) = (self.pool().clone(), self.billing.turn_share(id), Arc::clone(&context.meter));
         let taking = PlanScheduling::new(pool, share, meter, unwanted, Arc::clone(&self.relay.work_clock));
         let is_metered = plan.take_turns(&taking).map_err(|error| read_failure(&error, self.node.me()))?;
         let meter = (!is_metered).then_some(&*context.meter);
         // Before the stream, so that it goes after it: a leaf that is dropped still tells what was done for it.
-        let _however_it_ends = self.rivals_bill(id, &context.sink);
+        let _however_it_ends = self.billing.rivals_bill(id, &context.sink);
         let mut batches =
             plan.execute(spec.encoding == row_block::NAME).map_err(|error| read_failure(&error, self.node.me()))?;
-        let mut writer = self.spool_writer(id);
-        while let Some(arrived) = self.next_arrived(&mut batches, meter).await {
+        let mut writer = self.results.writer(id);
+        while let Some(arrived) = self.billing.next_arrived(&mut batches, meter).await {
             let arrived = arrived.map_err(|error| read_failure(&error, self.node.me()))?;
             if arrived.rows() > 0 {
                 recorder = recorder.and_then(|recorder| recorder.with(&arrived));
-                self.keep_rows(arrived, context.sink.has_gaps(), &*encoding, &mut writer, &context.meter).await?;
+                self.results
+                    .keep_rows(arrived, context.sink.has_gaps(), &*encoding, &mut writer, &context.meter)
+                    .await?;
             }
         }
         // Leaves report when they are dropped, so the stream goes first.
@@ -335,29 +286,6 @@ impl QueryRunner {
         Ok(Footer { id, state, rows: 0, elapsed, queued, planned, work, adopted, coverage, is_cached: false })
     }
 
-    /// From now on rows can be kept for the query; gives the encoding in which they will leave.
-    async fn open_result(
-        &self,
-        id: QueryId,
-        spec: &QuerySpec,
-        schema: SchemaRef,
-        rows_estimate: Option<u64>,
-        meter: &Meter,
-    ) -> Result<Arc<dyn Encoding>, Failure> {
-        let encoding = self.encoding(spec.encoding)?;
-        let chunking = ChunkingParams {
-            strategy: Arc::clone(&self.chunking),
-            estimate: rows_estimate.unwrap_or(0),
-            limit: spec.limit,
-            base: self.node.membership.config().strategies.chunk_size as usize,
-            chunk_rows_max: self.node.membership.config().limits.chunk_rows_max as usize,
-            encoding: Arc::clone(&encoding),
-        };
-        self.make_way(id, meter).await;
-        self.registry().open_result(id, schema, chunking, self.node.now())?;
-        Ok(encoding)
-    }
-
     async fn look_up(&self, spec: &QuerySpec, deadline: Moment) -> AnswerLookup {
         let Some(cache) = &self.cache else { return AnswerLookup::Miss(None) };
         let Some(version) = self.node.membership.catalog().data_version() else { return AnswerLookup::Miss(None) };
@@ -374,19 +302,18 @@ impl QueryRunner {
     ) -> Result<Footer, Failure> {
         let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
         self.registry().planned(id, 0, Arc::clone(&meter), Some(cached.tables_version));
-        let (flow, left) = (Flow(spec.team.clone()), deadline.since(self.node.now()));
         // As without the cache: SQL reserves nothing, and does not wait behind those who do.
         let reserved = matches!(spec.ask, Ask::Range(_)).then_some(rows);
-        let _room = self.reservations.wait_for(reserved, &cached.schema, &flow, left).await;
-        let encoding = self.open_result(id, spec, cached.schema, Some(rows), &meter).await?;
-        let mut writer = self.spool_writer(id);
-        let share = self.turn_share(id);
+        let _room = self.results.reserve(spec, reserved, &cached.schema, deadline).await;
+        let encoding = self.results.open(id, spec, cached.schema, Some(rows), &meter).await?;
+        let mut writer = self.results.writer(id);
+        let share = self.billing.turn_share(id);
         for slice in cached.rows {
             let _turn = match encoding.sends_blocks() {
                 true => None,
-                false => Some(self.pool.turn(&share).await),
+                false => Some(self.pool().turn(&share).await),
             };
-            self.keep_rows(slice, false, &*encoding, &mut writer, &meter).await?;
+            self.results.keep_rows(slice, false, &*encoding, &mut writer, &meter).await?;
         }
         Ok(Footer::cached(id, cached.coverage))
     }
@@ -398,47 +325,6 @@ impl QueryRunner {
         if membership.is_leader() && membership.is_synchronized() {
             cache.writer.confirm_version(|| membership.catalog().data_version());
         }
-    }
-
-    /// The encoding of that name.
-    pub(super) fn encoding(&self, name: &str) -> Result<Arc<dyn Encoding>, Failure> {
-        let encoding = encoding::by_name(name).map(Arc::from);
-        encoding.ok_or_else(|| self.node.fail(Reason::Encoding, format!("no encoding {name}")))
-    }
-
-    pub(super) fn context(
-        &self,
-        id: QueryId,
-        spec: &QuerySpec,
-        stop: &Stop,
-        deadline: Moment,
-        catalog: &Catalog,
-    ) -> Arc<QueryContext> {
-        let config = self.node.membership.config();
-        let share = self.turn_share(id);
-        Arc::new(QueryContext {
-            query: id,
-            team: spec.team.clone(),
-            client: share.client,
-            weight: share.weight,
-            leader: self.node.membership.instance(),
-            relay: Arc::clone(&self.relay),
-            overview: Arc::new(NodeOverview {
-                membership: Arc::clone(&self.node.membership),
-                relay: Arc::clone(&self.relay),
-            }),
-            tables: Arc::clone(catalog.tables()),
-            forwarding: Arc::clone(&self.forwarding),
-            asynchronous: config.strategies.async_forwarding,
-            turn: self.turn.fetch_add(1, Ordering::Relaxed),
-            allow_partial: spec.allow_partial,
-            stop: stop.clone(),
-            deadline,
-            sink: Arc::default(),
-            scan_path: ScanPath::Any,
-            plain_texts: false,
-            meter: Arc::default(),
-        })
     }
 
     /// Ends what is overdue; to be called a few times a second.
@@ -462,25 +348,14 @@ impl QueryRunner {
     /// How busy this node is: what neighbours are told.
     pub fn load(&self) -> Load {
         let (active, queued) = self.registry().load();
-        let (_, waiting) = self.pool.load();
+        let (_, waiting) = self.pool().load();
         Load {
             active: in_32_bits(active + self.node.scans.load(Ordering::Relaxed)),
             queued: in_32_bits(queued + waiting),
-            capacity: in_32_bits(self.pool.width()),
-            service_ms: self.pool.average().map_or(0.0, |average| average.as_secs_f32() * 1e3),
+            capacity: in_32_bits(self.pool().width()),
+            service_ms: self.pool().average().map_or(0.0, |average| average.as_secs_f32() * 1e3),
         }
     }
-}
-
-/// See [`QueryRunner::cores`].
-pub(super) struct KnownCores {
-    /// Those of the node that has most.
-    pub most: usize,
-    pub is_one_idle: bool,
-}
-
-fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// A query's task that panics must not keep its permit.

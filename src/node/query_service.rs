@@ -64,21 +64,21 @@ impl QueryService {
     pub async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         self.check(&spec, client)?;
         let (runner, node) = (&self.runner, &self.runner.node);
-        runner.check_memory(&spec)?;
+        runner.memory.check_memory(&spec)?;
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
         let id = node.new_query_id()?;
         let QuerySpec { wait, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;
-        let share = runner.share_for(id, &spec, client);
-        let cores = runner.cores();
+        let share = runner.billing.share_for(id, &spec, client);
+        let cores = runner.cores.snapshot();
         let offered = {
             let mut registry = runner.registry();
             registry.tell_cores(cores.most, cores.is_one_idle);
             registry.offer(id, spec, share.clone(), now + time_left, now)
         };
         if let Err(failure) = offered {
-            runner.bill_refusal(&share);
+            runner.billing.bill_refusal(&share);
             return Err(failure.at(node.me()));
         }
         let _connected = ReaderGuard::new(runner, id);
@@ -244,7 +244,7 @@ impl QueryService {
 
     /// The tables that a statement can name, with their columns.
     pub fn tables(&self) -> Vec<(String, SchemaRef)> {
-        let (catalog, schema) = (self.runner.node.membership.catalog(), self.runner.engine.schema());
+        let (catalog, schema) = (self.runner.node.membership.catalog(), self.runner.planner.engine().schema());
         catalog.tables().iter().map(|table| (table.name.to_string(), Arc::clone(schema))).collect()
     }
 
@@ -380,7 +380,7 @@ impl QueryService {
         } = ready;
         let (mut chunks, mut loaded) = (Vec::with_capacity(plans.len()), SpillReadCache::default());
         for plan in plans {
-            let (chunk, read) = self.runner.load_chunk(plan, loaded).await?;
+            let (chunk, read) = self.runner.results.load_chunk(plan, loaded).await?;
             chunks.push(chunk);
             loaded = read;
         }
@@ -399,7 +399,7 @@ impl QueryService {
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
         let (now, bytes) = (node.now(), data.len() as u64);
         self.runner.registry().encoded(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
-        self.runner.pool.charge(&share, Cost::sent(bytes).core_time());
+        self.runner.pool().charge(&share, Cost::sent(bytes).core_time());
         node.traffic().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
         Ok(ChunkMessage {
             chunks: metas,
@@ -421,7 +421,7 @@ impl QueryService {
     ) -> Result<(T, Duration), Failure> {
         let (tell, told) = oneshot::channel();
         let clock = Arc::clone(&self.runner.relay.work_clock);
-        let backlog = self.runner.backlog(share);
+        let backlog = self.runner.billing.backlog(share);
         let job = Box::new(move || {
             let _until_it_is_done = backlog;
             // Nobody reads any more.
@@ -432,7 +432,7 @@ impl QueryService {
             let done = work();
             let _ = tell.send((done, clock().since(start)));
         });
-        self.runner.pool.spawn(share, job);
+        self.runner.pool().spawn(share, job);
         let node = &self.runner.node;
         // The pool's threads report no panic; they end only with the node.
         told.await.map_err(|_| match node.is_ending() {
@@ -443,7 +443,7 @@ impl QueryService {
 
     /// The same for a front end, billed to its query.
     pub async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
-        let share = self.runner.turn_share(id);
+        let share = self.runner.billing.turn_share(id);
         let ((), cpu) = self.in_turn(&share, work).await?;
         self.runner.registry().charge(id, Cost::cpu(cpu), 0);
         Ok(())
@@ -452,7 +452,7 @@ impl QueryService {
     /// Bills a query for what a front end sends.
     pub fn bill_sent(&self, id: QueryId, bytes: u64) {
         self.runner.registry().charge(id, Cost::sent(bytes), 0);
-        self.runner.pool.charge(&self.runner.turn_share(id), Cost::sent(bytes).core_time());
+        self.runner.pool().charge(&self.runner.billing.turn_share(id), Cost::sent(bytes).core_time());
     }
 
     fn encode_failure(&self, error: &dyn std::error::Error) -> Failure {

@@ -7,22 +7,29 @@
 //! with last; nothing that comes later is in its answer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use overlay_ingest::PartitionId;
 
-use super::membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
+use super::billing::Billing;
+use super::context::NodeContext;
+use super::membership::{AGREEMENT_TIMEOUT, NodeOverview, STARTUP_GRACE};
 use super::query_failure::{expired, plan_failure};
-use super::query_runner::{QueryRunner, ReadyPlan};
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
 use crate::api::request::Ask;
 use crate::api::request::QuerySpec;
-use crate::engine::exchange::leaf_reader::Overview;
+use crate::engine::exchange::leaf_reader::{Overview, QueryContext};
+use crate::engine::exchange::scan_relay::ScanRelay;
+use crate::engine::message::ScanPath;
 use crate::engine::planning::plan_cache::RowSelection;
+use crate::engine::planning::query_plan::QueryPlan;
+use crate::engine::planning::session::Engine;
 use crate::leader::catalog::Catalog;
 use crate::moment::Moment;
+use crate::routing::forwarding::Forwarding;
 use crate::routing::{self, NodeId};
 use crate::scheduling::stop::{Stop, StopReason};
 
@@ -45,7 +52,44 @@ enum WaitReason {
     NotHeld,
 }
 
-impl QueryRunner {
+/// Plans queries on the Leader.
+///
+/// Invariant: a plan and its context are built from the same catalog, which is returned with them.
+pub struct QueryPlanner {
+    node: Arc<NodeContext>,
+    relay: Arc<ScanRelay>,
+    billing: Arc<Billing>,
+    engine: Engine,
+    forwarding: Arc<dyn Forwarding>,
+    /// Numbers the query contexts; see [`QueryContext::turn`].
+    turn: AtomicU64,
+}
+
+/// A query that can be executed.
+pub struct ReadyPlan {
+    /// The catalog that the query is pinned to.
+    pub catalog: Arc<Catalog>,
+    pub context: Arc<QueryContext>,
+    pub plan: QueryPlan,
+    /// The time spent on this plan, including the wait for the CPU pool.
+    pub took: Duration,
+}
+
+impl QueryPlanner {
+    pub fn new(
+        node: Arc<NodeContext>,
+        relay: Arc<ScanRelay>,
+        billing: Arc<Billing>,
+        engine: Engine,
+        forwarding: Arc<dyn Forwarding>,
+    ) -> QueryPlanner {
+        QueryPlanner { node, relay, billing, engine, forwarding, turn: AtomicU64::new(0) }
+    }
+
+    pub(super) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
     /// Waits until this node's catalog is current, so that neither a plan nor a cached result is stale.
     pub(super) async fn until_synchronized(&self, deadline: Moment) -> Result<(), Failure> {
         let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
@@ -81,10 +125,10 @@ impl QueryRunner {
             let context = self.context(id, spec, stop, deadline, &catalog);
             let planning_since = self.node.now();
             let plan = {
-                let share = self.turn_share(id);
+                let share = self.billing.turn_share(id);
                 let turn = match &spec.ask {
-                    Ask::Sql(sql) if sql.len() > SHORT_SQL_BYTES => self.pool.long_turn(&share).await,
-                    _ => self.pool.turn(&share).await,
+                    Ask::Sql(sql) if sql.len() > SHORT_SQL_BYTES => self.billing.pool().long_turn(&share).await,
+                    _ => self.billing.pool().turn(&share).await,
                 };
                 let wanted = RowSelection {
                     limit: spec.limit,
@@ -92,9 +136,9 @@ impl QueryRunner {
                     time_zone: spec.time_zone,
                     parameters_only: spec.parameters_only,
                 };
-                let (plan, cpu) = self.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
+                let (plan, cpu) = self.billing.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
                 drop(turn);
-                self.bill_planning(id, cpu);
+                self.billing.bill_planning(id, cpu);
                 plan.map_err(|error| match stop.reason() {
                     Some(StopReason::Deadline) => expired(self.node.me()),
                     _ => plan_failure(error, self.node.me()),
@@ -108,6 +152,42 @@ impl QueryRunner {
                 Some(_) => self.pause(&mut changes, until).await,
             }
         }
+    }
+
+    fn context(
+        &self,
+        id: QueryId,
+        spec: &QuerySpec,
+        stop: &Stop,
+        deadline: Moment,
+        catalog: &Catalog,
+    ) -> Arc<QueryContext> {
+        let config = self.node.membership.config();
+        let share = self.billing.turn_share(id);
+        Arc::new(QueryContext {
+            query: id,
+            team: spec.team.clone(),
+            client: share.client,
+            weight: share.weight,
+            leader: self.node.membership.instance(),
+            relay: Arc::clone(&self.relay),
+            overview: Arc::new(self.overview()),
+            tables: Arc::clone(catalog.tables()),
+            forwarding: Arc::clone(&self.forwarding),
+            asynchronous: config.strategies.async_forwarding,
+            turn: self.turn.fetch_add(1, Ordering::Relaxed),
+            allow_partial: spec.allow_partial,
+            stop: stop.clone(),
+            deadline,
+            sink: Arc::default(),
+            scan_path: ScanPath::Any,
+            plain_texts: false,
+            meter: Arc::default(),
+        })
+    }
+
+    fn overview(&self) -> NodeOverview {
+        NodeOverview { membership: Arc::clone(&self.node.membership), relay: Arc::clone(&self.relay) }
     }
 
     /// Waits for news of the overlay, which come every second at least.
@@ -151,11 +231,7 @@ impl QueryRunner {
                 format!("the nodes disagree about {date}{of_table}: {said}; run overlay-ingest on the same files");
             return Some(WaitReason::Unknown(self.node.fail(Reason::Conflict, message)));
         }
-        let snapshot = super::membership::NodeOverview {
-            membership: Arc::clone(&self.node.membership),
-            relay: Arc::clone(&self.relay),
-        }
-        .snapshot();
+        let snapshot = self.overview().snapshot();
         let reachable = snapshot.graph.reachable(self.node.me());
         let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
         let placement = self.node.membership.placement();

@@ -1,8 +1,8 @@
 //! Puts a node together: what it is, what it computes with, whom it talks to, and the tasks that keep it going.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::Router;
@@ -11,15 +11,16 @@ use overlay_ingest::lengths::in_32_bits;
 use overlay_ingest::schema::observations;
 use overlay_ingest::{Copies, DateRange};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::adopted::{self, AdoptedLinks};
+use super::billing::Billing;
 use super::clients::ClientApi;
 use super::context::NodeContext;
 use super::copies::{CopyExchange, keep_copies};
+use super::core_monitor::CoreMonitor;
 use super::datasets::{DatasetKeeper, expire_uploads};
 use super::environment::Environment;
 use super::forwarded_queries::ForwardedQueries;
@@ -35,10 +36,14 @@ use super::lessons::LessonsInForce;
 use super::links::{Dialer, keep_announcing, keep_link};
 use super::log_stream::LogStreams;
 use super::membership::{self, Membership, ProcessFacts};
+use super::memory::MemoryMonitor;
 use super::peers::Peers;
 use super::probing::{GossipPort, Prober};
 use super::query_runner::QueryRunner;
+use super::query_runtimes::QueryRuntimes;
 use super::query_service::QueryService;
+use super::settling::QueryPlanner;
+use super::spool::ResultSpool;
 use super::spool_files::Spool;
 use super::sql_threads::SqlThreads;
 use super::state_dir::StateDir;
@@ -60,7 +65,6 @@ use crate::routing::{self, NodeId, forwarding};
 use crate::scheduling::admission::{Admission, AdmissionLimits};
 use crate::scheduling::fairness;
 use crate::scheduling::guarded_state::GuardedState;
-use crate::scheduling::result_reservations::ResultReservations;
 use crate::transport::access_control::AccessControl;
 use crate::transport::connection_limiter::ConnectionLimiter;
 use crate::transport::connector::Incoming;
@@ -132,7 +136,7 @@ impl Node {
             links: Arc::clone(&links),
             data: data.clone(),
             uploads,
-            pool: runner.pool.clone(),
+            pool: runner.pool().clone(),
             threads: environment.threads,
             given: Arc::default(),
             downloaded: Arc::default(),
@@ -144,7 +148,7 @@ impl Node {
             links: Arc::clone(&links),
             adopted: Arc::clone(&adopted),
             tracer: tracer.clone(),
-            pool: runner.pool.clone(),
+            pool: runner.pool().clone(),
             load: {
                 let runner = Arc::clone(&runner);
                 Arc::new(move || runner.load())
@@ -164,7 +168,7 @@ impl Node {
         let datasets = DatasetKeeper {
             node: Arc::clone(&node),
             copies: Arc::clone(&copies),
-            runner: Arc::clone(&runner),
+            billing: Arc::clone(&runner.billing),
             writing: Default::default(),
         };
         let tokens = Arc::new(JoinTokens::new(Arc::clone(&node)));
@@ -393,7 +397,7 @@ fn query_runner(
     let engine =
         Engine::new(memory, &config.tables(), &observations(), threads.max(2)).map_err(|error| cannot_start(&error))?;
     let cache = environment.is_real_host.then(|| HostCache::join(config)).flatten();
-    let relay = ScanRelay {
+    let relay = Arc::new(ScanRelay {
         me: node.me().clone(),
         store: Arc::new(Store::default()),
         remote: Arc::clone(links) as Arc<_>,
@@ -403,34 +407,37 @@ fn query_runner(
         schema: observations(),
         functions: engine.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
-    };
+    });
     let disk_bytes_max = config.limits.result_disk_bytes_max;
     let spool =
         Spool::open(node.membership.state_dir().path(), disk_bytes_max, plans.handle().clone(), &environment.disk)?;
     let unknown = |what: &str| NodeError::Engine(format!("the {what} strategy is not known"));
+    let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spool.space()))?));
+    let forwarding =
+        forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown("forwarding"))?;
+    let chunking = chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown("chunking"))?;
+    let (sql, holds_data) = (sql.map_err(|error| cannot_start(&error))?, node.membership.member().holds_data);
+    let rivals = if environment.is_real_host { super::threads::rivals_for_cores(config, node.me()) } else { [].into() };
+    let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !rivals.is_empty());
+    let work_clock = Arc::clone(&relay.work_clock);
+    let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, rivals, work_clock));
     Ok(QueryRunner {
         node: Arc::clone(node),
-        relay: Arc::new(relay),
-        engine,
-        registry: GuardedState::new(query_registry(config, Arc::clone(spool.space()))?),
-        forwarding: forwarding::by_name(&config.strategies.forwarding_strategy)
-            .map(Arc::from)
-            .ok_or_else(|| unknown("forwarding"))?,
-        chunking: chunking::by_name(&config.strategies.chunking_strategy)
-            .map(Arc::from)
-            .ok_or_else(|| unknown("chunking"))?,
-        cpu: plans.handle().clone(),
-        sql: sql.map_err(|error| cannot_start(&error))?,
-        io: Handle::current(),
-        holds_data: node.membership.member().holds_data,
-        pool,
-        rivals: if environment.is_real_host { super::threads::rivals_for_cores(config, node.me()) } else { [].into() },
-        reservations: ResultReservations::new(config.limits.result_bytes_max.saturating_add(disk_bytes_max)),
-        spool,
+        planner: QueryPlanner::new(
+            Arc::clone(node),
+            Arc::clone(&relay),
+            Arc::clone(&billing),
+            engine,
+            forwarding.into(),
+        ),
+        runtimes: QueryRuntimes::new(plans.handle().clone(), sql, holds_data),
+        results: ResultSpool::new(Arc::clone(node), Arc::clone(&registry), spool, chunking.into()),
+        memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
+        relay,
+        registry,
+        cores,
+        billing,
         cache,
-        turn: AtomicU64::new(0),
-        started: AtomicU64::new(0),
-        memory: OnceLock::new(),
     })
 }
 
@@ -510,9 +517,9 @@ fn keep_queries_going(
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            keeper.pool.lend();
-            keeper.sql.look();
-            keeper.look_at_memory();
+            keeper.pool().lend();
+            keeper.runtimes.sql().look();
+            keeper.memory.look_at_memory();
             places.close_unread(keeper.node.now());
             keeper.expire();
             keeper.tend_cache();
@@ -522,7 +529,7 @@ fn keep_queries_going(
     tasks.spawn(async move {
         loop {
             tokio::select! {
-                () = starter.pool.idled() => {}
+                () = starter.pool().idled() => {}
                 () = starter.node.membership.room_told() => {}
             }
             starter.pump();

@@ -11,10 +11,10 @@ use overlay_ingest::{Copies, CopyHead, Disk, Error, PartitionCopy, PartitionEntr
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::billing::Billing;
 use super::environment::Threads;
 use super::host_data::HostData;
 use super::membership::Membership;
-use super::query_runner::QueryRunner;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::routing::KnownPartition;
@@ -78,7 +78,7 @@ impl Uploads {
         self: &Arc<Self>,
         piece: UploadedPiece,
         threads: Threads,
-        runner: &QueryRunner,
+        billing: &Billing,
     ) -> Result<u64, Failure> {
         let (id, team) = (piece.partition, piece.team.clone());
         if let Some(entry) = self.entry(&id) {
@@ -92,7 +92,7 @@ impl Uploads {
             uploads.whole.keep(&copy)
         };
         let kept = async move { threads.blocking(keep).await };
-        match runner.in_turn_with_queries(&id, team.as_ref(), kept).await {
+        match billing.in_turn_with_queries(&id, team.as_ref(), kept).await {
             Ok(kept) => kept.map(|()| received).map_err(to_failure),
             Err(error) => Err(Failure::new(Reason::Ending, error.to_string())),
         }

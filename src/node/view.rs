@@ -149,10 +149,10 @@ impl StatusView {
         let own = membership.member();
         let (state, _) = membership.node_state();
         let held = self.runner.relay.store.ids();
-        let (turns_given, turns_waiting) = runner.pool.load();
+        let (turns_given, turns_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic().per_second(node.now());
         let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
-        let (plans, footers) = (runner.engine.plan_figures(), self.runner.relay.store.footers().figures());
+        let (plans, footers) = (runner.planner.engine().plan_figures(), self.runner.relay.store.footers().figures());
         let peer =
             |(peer, trip): (NodeId, Duration)| PeerMetrics { peer: peer.to_string(), round_trip_us: micros(trip) };
         let (host_cache_hits, host_cache_misses) = runner.cache.as_ref().map_or((0, 0), |cache| cache.lookups());
@@ -181,7 +181,7 @@ impl StatusView {
             result_disk_bytes: results.disk_bytes,
             result_disk_bytes_peak: results.disk_bytes_peak,
             result_disk_bytes_max: config.limits.result_disk_bytes_max,
-            result_bytes_reserved: runner.reservations.reserved_bytes(),
+            result_bytes_reserved: runner.results.reserved_bytes(),
             turns_given: turns_given as u64,
             turns_waiting: turns_waiting as u64,
             plan_cache_entries: plans.entries,
@@ -193,8 +193,8 @@ impl StatusView {
             footer_cache_misses: footers.misses,
             host_cache_hits,
             host_cache_misses,
-            plan_tasks: (runner.cpu.metrics().num_alive_tasks() + runner.sql.tasks()) as u64,
-            sql_threads_lost: runner.sql.lost(),
+            plan_tasks: runner.runtimes.plan_tasks() as u64,
+            sql_threads_lost: runner.runtimes.sql().lost(),
             cpu_ms: os::cpu_time(pid).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             memory_bytes: os::resident_bytes(pid),
             rows_per_s,
