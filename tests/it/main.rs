@@ -9,6 +9,8 @@ mod added_datasets;
 mod adopted;
 mod air_quality;
 mod answers;
+#[cfg(target_os = "linux")]
+mod append_cost;
 mod asking;
 mod cancel;
 mod change_over;

@@ -10,17 +10,14 @@
 //! In both, a seventh node joins and leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use std::{fs, io};
 
 use fastrand::Rng;
-use futures::future::BoxFuture;
 use overlay::api::failure::Failure;
 use overlay::api::reason::{FailureKind, Reason};
 use overlay::api::request::QuerySpec;
@@ -31,16 +28,13 @@ use overlay::datasets::ChangeId;
 use overlay::node::environment::Environment;
 use overlay::node::{Node, cluster_key};
 use overlay::routing::Role;
-use overlay::transport::connector::{Connection, Connector};
+use overlay::transport::connector::Connector;
 use overlay::transport::services::{DatasetAddition, DatasetEdit, JoinOffer};
-use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::merge::RowCounts;
 use overlay_ingest::{Cache, Layout};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
-use turmoil::net::TcpStream;
 
 use crate::asking::{read, sql};
 use crate::cluster::{Cluster, Setup, ingest};
@@ -50,7 +44,7 @@ use crate::simulation::{PORT, SimulatedNetwork, config_of, environment, seeds, s
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 const NAMES: [&str; 2] = ["fire", "smoke"];
 /// Two days of each team.
-const DAYS: [u8; 4] = [18, 19, 22, 23];
+pub const DAYS: [u8; 4] = [18, 19, 22, 23];
 const TROUBLE: Duration = Duration::from_secs(40);
 
 /// The day of August 2020 and the hour of a row.
@@ -59,7 +53,7 @@ type Rows = BTreeMap<Key, u8>;
 type Datasets = BTreeMap<&'static str, Rows>;
 
 /// Returns a parsed directory with one row. They are shared by all seeds, since parsing dominates their cost.
-fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
+pub fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
     static PARSING: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
     let (root, _turn) = (directory.join(format!("{day}-{hour}-{value}")), PARSING.lock());
     if !root.exists() {
@@ -72,14 +66,14 @@ fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Write {
+pub enum Write {
     Add { name: &'static str, key: Key, value: u8, replace: bool },
     Rename { name: &'static str, to: &'static str },
     Remove { name: &'static str },
 }
 
 #[derive(Debug, PartialEq)]
-enum Outcome {
+pub enum Outcome {
     Added(RowCounts),
     Edited,
     /// The dataset does not exist, or the new name does.
@@ -120,7 +114,7 @@ impl Write {
         (datasets, outcome)
     }
 
-    async fn send(self, client: &Client, uploads: &Path, change: ChangeId) -> Result<Outcome, Failure> {
+    pub async fn send(self, client: &Client, uploads: &Path, change: ChangeId) -> Result<Outcome, Failure> {
         let edit = async |name, edit| client.edit_dataset(name, &edit, change).await.map(|_| Outcome::Edited);
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
@@ -144,7 +138,7 @@ impl Write {
 type Timeline = Arc<Mutex<Vec<BTreeSet<Datasets>>>>;
 
 #[derive(Debug, Default)]
-struct Totals {
+pub struct Totals {
     acknowledged: u64,
     uncertain: u64,
     reads: u64,
@@ -154,92 +148,36 @@ struct Totals {
     departures: u64,
 }
 
-/// Bytes that each node has sent to other nodes, by host.
-type Traffic = Arc<Mutex<BTreeMap<String, usize>>>;
-
-/// The simulated network, counting both directions of the connections that one host opens.
-struct CountingNetwork {
-    from: &'static str,
-    traffic: Traffic,
-}
-
-impl Connector for CountingNetwork {
-    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let hosts = [self.from, &address[..1]].map(str::to_owned);
-        let traffic = Arc::clone(&self.traffic);
-        Box::pin(
-            async move { Ok(Connection::new(Counted { inner: TcpStream::connect(address).await?, hosts, traffic })) },
-        )
-    }
-}
-
-struct Counted {
-    inner: TcpStream,
-    /// The local and the remote host.
-    hosts: [String; 2],
-    traffic: Traffic,
-}
-
-impl Counted {
-    fn count(&self, sender: usize, bytes: usize) {
-        *self.traffic.lock().entry(self.hosts[sender].clone()).or_default() += bytes;
-    }
-}
-
-impl AsyncRead for Counted {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        Pin::new(&mut self.inner).poll_read(cx, buffer).map_ok(|()| self.count(1, buffer.filled().len() - before))
-    }
-}
-
-impl AsyncWrite for Counted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, bytes).map(|written| written.inspect(|bytes| self.count(0, *bytes)))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
-    }
-}
-
 /// One simulated cluster.
 #[derive(Clone)]
-struct World {
+pub struct World {
     seed: u64,
     config: Arc<Config>,
-    uploads: PathBuf,
+    pub uploads: PathBuf,
     totals: Arc<Mutex<Totals>>,
-    traffic: Traffic,
     /// Makes a node drain and restart, by its host.
     restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
 }
 
 impl World {
-    fn new(prepared: &Cluster, state: &Path, seed: u64, totals: &Arc<Mutex<Totals>>) -> World {
+    pub fn new(prepared: &Cluster, state: &Path, seed: u64, totals: &Arc<Mutex<Totals>>) -> World {
         let mut text = prepared.text.clone();
         (text["replicas"], text["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
         let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
         let uploads = prepared.folder().join("uploads");
-        World {
-            seed,
-            config: config_of(text, state),
-            uploads,
-            totals: Arc::clone(totals),
-            traffic: Traffic::default(),
-            restarts,
-        }
+        World { seed, config: config_of(text, state), uploads, totals: Arc::clone(totals), restarts }
     }
 
     fn start(&self) -> Sim<'static> {
+        self.start_with(|_| Arc::new(SimulatedNetwork))
+    }
+
+    /// Starts the configured nodes, each with the connector that `connector` returns for its host.
+    pub fn start_with(&self, connector: impl Fn(&'static str) -> Arc<dyn Connector>) -> Sim<'static> {
         let (mut sim, environment) = (simulator(self.seed, Duration::from_secs(400)), environment(self.seed));
         for host in HOSTS {
-            let connector = Arc::new(CountingNetwork { from: host, traffic: Arc::clone(&self.traffic) });
-            let (world, environment) = (self.clone(), Environment { connector, ..environment.clone() });
+            let (world, environment) =
+                (self.clone(), Environment { connector: connector(host), ..environment.clone() });
             sim.host(host, move || world.clone().serve(host, environment.clone()));
         }
         sim
@@ -267,14 +205,14 @@ impl World {
     }
 
     /// Returns a client that tries the nodes in the order of succession, starting at `first`.
-    fn client(&self, first: usize) -> Client {
+    pub fn client(&self, first: usize) -> Client {
         let mut addresses: Vec<String> = HOSTS.iter().chain(&["n"]).map(|host| format!("{host}:{PORT}")).collect();
         addresses.rotate_left(first);
         let key = cluster_key::read(&self.config).unwrap().unwrap();
         Client::among(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key)
     }
 
-    fn directory(&self, host: &str) -> PathBuf {
+    pub fn directory(&self, host: &str) -> PathBuf {
         self.config.state_dir.join(format!("nodes/{}@{PORT}", host.to_uppercase()))
     }
 
@@ -490,7 +428,7 @@ fn copy_tree(from: &Path, to: &Path) {
 }
 
 /// Advances the simulation by `millis`. Returns whether all clients have finished.
-fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
+pub fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
     let until = sim.elapsed() + Duration::from_millis(millis);
     let mut is_finished = false;
     while sim.elapsed() < until {
@@ -570,7 +508,7 @@ fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
     while !run_for(&mut sim, 100) {}
 }
 
-fn prepared() -> Cluster {
+pub fn prepared() -> Cluster {
     Cluster::prepare(&Setup { days: 8, sites: 1, ..Setup::default() })
 }
 
@@ -633,53 +571,4 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     write(&mut sim, 0, Write::Remove { name: "fire" });
     run_for(&mut sim, 80_000);
     assert_eq!(files().len(), before - 2);
-}
-
-/// The limit applies to each node. It is checked against the most that one node sends, including the partition and three
-/// seconds of heartbeats, plus what all six write apart from the partition's files.
-#[cfg(target_os = "linux")]
-#[test]
-fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
-    let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());
-    let days = std::env::var("OVERLAY_PARTITIONS").map_or(200, |days| days.parse().unwrap());
-    let (root, from) = (state.path().join("large"), "20200801".parse().unwrap());
-    generate(&root, &GenerateOptions { days, sites: 1, from, ..GenerateOptions::default() }).unwrap();
-    ingest(&root, Layout::default());
-    let world = World::new(&prepared, state.path(), 0, &Arc::default());
-    let (mut sim, client) = (world.start(), world.clone());
-    sim.host("n", || async { Ok(()) });
-    run_for(&mut sim, 2_000);
-    sim.client("loader", async move {
-        let cache = Arc::new(Cache::open(root.join(".overlay"))?);
-        let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-        let (tags, change) = (BTreeSet::new(), ChangeId(1));
-        let addition = DatasetAddition { name: "fire".into(), partitions, tags, team: None, replace: false, change };
-        client.client(0).add_dataset(&cache, addition, &UploadCount::default()).await?;
-        while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
-            sleep(Duration::from_secs(1)).await;
-        }
-        Ok(())
-    });
-    sim.run().unwrap();
-    run_for(&mut sim, 2_000);
-    // The simulation runs on this thread and has no sockets, so the thread writes nothing but the nodes' files.
-    let written = || -> usize {
-        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
-        counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
-    };
-    for (step, day) in (2..).zip(DAYS) {
-        let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
-        // The upload, the merged partition, and its two replicas.
-        let files = 4 * upload(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
-        world.traffic.lock().clear();
-        let before = written();
-        sim.client(format!("client{step}"), async move {
-            Ok(write.send(&client.client(0), &client.uploads, ChangeId(step)).await.map(drop)?)
-        });
-        sim.run().unwrap();
-        run_for(&mut sim, 3_000);
-        let (written, sent) = (written() - before, world.traffic.lock().clone());
-        println!("{days} partitions: all nodes wrote {written} bytes ({files} of Parquet), and sent {sent:?}");
-        assert!(sent.values().max().unwrap() + written - files <= 64 << 10);
-    }
 }
