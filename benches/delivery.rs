@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay::columnar::Chunk;
-use overlay::columnar::encoding;
-use overlay::columnar::encoding::ENCODINGS;
+use overlay::columnar::encoding::{self, ENCODINGS};
 use overlay::columnar::encoding::row_block::RowBlock;
-use overlay::delivery::ChunkState;
-use overlay::delivery::chunking;
+use overlay::delivery::{ChunkState, chunking};
 use overlay::delivery::result::{ChunkingParams, ResultBuffer};
 use overlay::moment::Moment;
 
@@ -32,7 +30,7 @@ pub fn bench(criterion: &mut Criterion) {
                         limit: None,
                         base: 200,
                         chunk_rows_max: 65_536,
-                        encoding: encoding::by_name(encoding::DEFAULT).expect("in the table").into(),
+                        encoding: encoding::by_name(overlay::api::request::DEFAULT_ENCODING).expect("in the table").into(),
                     };
                     let mut result = ResultBuffer::new(partition.batch.schema(), params);
                     zones.iter().for_each(|zone| result.append(zone.clone()).expect("its schema"));

@@ -14,8 +14,8 @@ use axum::Router;
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput};
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use futures::{StreamExt, stream};
+use futures::stream::{BoxStream, self};
+use futures::StreamExt;
 use overlay::api::answer::{AnswerHead, LeftOutDays, QueryHandle, QueryState, QueryStatus};
 use overlay::api::failure::Failure;
 use overlay::api::metrics::Metrics;
@@ -28,7 +28,7 @@ use overlay::datasets::{ChangeId, DatasetEntry};
 use overlay::delivery::message::ChunkMessage;
 use overlay::engine::exchange::scan_relay::ScanStream;
 use overlay::engine::message::ScanRequest;
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 use overlay::routing::trace::{Trace, TraceHop, TraceRequest};
 use overlay::transport::access_control::{AccessControl, CallerTrust};
 use overlay::transport::cluster_key::{ClusterKey, KeyStep};
@@ -37,11 +37,8 @@ use overlay::transport::connector::{Caller, Connection, Connector, Incoming, Sha
 use overlay::transport::leader::NodeConnection;
 use overlay::transport::listener::tcp_incoming;
 use overlay::transport::server::serve;
-use overlay::transport::services::{
-    AddOutcome, ClientService, ClientServices, CopyStream, DatasetAddition, DatasetEdit, DatasetService, FetchRequest,
-    Hello, HelloAnswer, JoinOffer, KeyRotation, LeaveOutcome, LogRequest, MemberService, News, NewsAnswer, PeerService,
-    SharedNews, UploadedPiece, Welcome,
-};
+use overlay::transport::services::{AddOutcome, ClientService, ClientServices, CopyStream, DatasetAddition, DatasetEdit, DatasetService, FetchRequest, Hello, HelloAnswer, JoinOffer, KeyRotation, LeaveOutcome, LogRequest, MemberService, News, NewsAnswer, SharedNews, UploadedPiece, Welcome};
+use overlay::transport::peer_service::PeerService;
 use overlay_ingest::PartitionId;
 use tokio::sync::mpsc;
 

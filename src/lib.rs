@@ -208,6 +208,7 @@ pub mod datasets;
 pub mod delivery;
 pub mod engine;
 pub mod front;
+pub mod ids;
 pub mod leader;
 pub mod moment;
 #[allow(clippy::disallowed_methods)]

@@ -10,7 +10,7 @@ use memchr::memchr2;
 use crate::csv::RECORD_BYTES_MAX;
 use crate::dataset::SourceFile;
 use crate::error::Error;
-use crate::partition::DAY_BYTES_MAX;
+use crate::partition_id::DAY_BYTES_MAX;
 
 /// More would be memory for nothing; a record and as much again must fit.
 const WINDOW_BYTES: usize = 64 << 20;

@@ -55,6 +55,7 @@ pub mod receipt;
 mod records;
 pub mod rejects;
 mod row;
+pub mod row_counts;
 pub mod run;
 pub mod schema;
 mod series;

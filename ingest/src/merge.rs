@@ -3,38 +3,18 @@
 //! The result depends only on the two sets of rows, so every node computes the same partition.
 
 use std::collections::BTreeMap;
-use std::ops::AddAssign;
 
 use arrow::array::{Array, RecordBatch};
 use arrow::compute::interleave;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
-use serde::{Deserialize, Serialize};
 
 use crate::copies::PartitionCopy;
 use crate::error::Error;
+use crate::row_counts::RowCounts;
 use crate::parquet_file::canonical_column;
-use crate::partition::DAY_BYTES_MAX;
+use crate::partition_id::DAY_BYTES_MAX;
 use crate::schema::{COLUMN_COUNT, ROW_ORDER, observations};
-
-/// Counts the incoming rows of a write by their effect.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowCounts {
-    /// Rows with a new key.
-    pub inserted: u64,
-    /// Rows whose key existed with different values.
-    pub updated: u64,
-    /// Rows that existed with the same values.
-    pub unchanged: u64,
-}
-
-impl AddAssign for RowCounts {
-    fn add_assign(&mut self, other: RowCounts) {
-        self.inserted += other.inserted;
-        self.updated += other.updated;
-        self.unchanged += other.unchanged;
-    }
-}
 
 /// The partition that holds the result of a merge.
 #[derive(Debug, Clone, PartialEq)]

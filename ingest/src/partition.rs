@@ -11,14 +11,13 @@ use crate::date::Date;
 use crate::day_files::{DayFiles, whole_file};
 use crate::error::Error;
 use crate::manifest::SourceEntry;
-use crate::partition_id::PartitionId;
+use crate::partition_id::{DAY_BYTES_MAX, PartitionId};
 use crate::rejects::Reject;
 use crate::schema::{LAYOUT_VERSION, Layout, schema_text};
 use crate::sorted::sorted_batch;
 use crate::stats::PartitionStats;
 
-/// Bytes of CSV that one day may have: what 32-bit offsets and row numbers can count.
-pub const DAY_BYTES_MAX: u64 = i32::MAX as u64;
+
 
 /// One UTC day of a data set, in memory.
 #[derive(Debug, Clone)]

@@ -7,6 +7,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::date::Date;
 
+/// Bytes of CSV that one day may have: what 32-bit offsets and row numbers can count.
+pub const DAY_BYTES_MAX: u64 = i32::MAX as u64;
+
 /// One UTC day of a data set in one exact form. The digest covers the data set's name, the schema, the parser and
 /// layout version, and the sorted names and digests of the source files; so equal ids mean equal rows in equal zones,
 /// whoever made them and from wherever they were loaded.

@@ -8,7 +8,7 @@ use overlay_ingest::{Date, DateRange};
 use serde::{Deserialize, Serialize};
 
 use super::query_id::QueryId;
-use crate::routing::{Link, NodeId, Team};
+use crate::ids::{Link, NodeId, Team};
 
 /// Where a query stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::reason::{FailureKind, Reason};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// A request that failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

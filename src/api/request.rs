@@ -6,9 +6,11 @@ use std::time::Duration;
 use overlay_ingest::DateRange;
 use overlay_ingest::plural::plural;
 
-use crate::columnar::encoding;
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::time_zone::TimeZone;
+
+/// The name of the chunk encoding that the Rust client and the command line request by default.
+pub const DEFAULT_ENCODING: &str = "packed";
 
 /// The most time a query or scan has, whatever is asked: about 32 years. gRPC cannot write times that are much longer,
 /// and clocks cannot add them.
@@ -124,7 +126,7 @@ impl QuerySpec {
             ask,
             time_zone: TimeZone::UTC,
             team: None,
-            encoding: encoding::DEFAULT,
+            encoding: DEFAULT_ENCODING,
             time_left: None,
             allow_partial: false,
             limit: None,

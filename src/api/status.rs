@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::answer::LeftOutDays;
-use crate::routing::{NodeId, Role, Team};
+use crate::ids::{NodeId, Role, Team};
 
 /// Appears in [`NodeStatus::waiting_for`], before the keys, when a neighbor rejects a node because of its configuration.
 pub const CONFIGURATIONS_DIFFER: &str = "differ in";

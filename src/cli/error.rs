@@ -73,7 +73,7 @@ impl CliError {
             let _ = write!(place, "node {node}");
         }
         if !failure.route.is_empty() {
-            let route = routing::names(&failure.route, " → ");
+            let route = crate::ids::names(&failure.route, " → ");
             let _ = write!(place, "{}route {route}", if place.is_empty() { "" } else { ", " });
         }
         if !place.is_empty() {

@@ -5,10 +5,8 @@ use std::time::Duration;
 use console::Term;
 use overlay_ingest::plural::plural;
 
-use crate::api::answer::NodeWork;
-use crate::api::answer::{CoverageSummary, Footer, QueryState};
-use crate::routing::{Link, NodeId};
-
+use crate::api::answer::{NodeWork, CoverageSummary, Footer, QueryState};
+use crate::ids::{Link, NodeId};
 use super::left_out;
 use super::table::{TextTable, bytes, grouped, terminal_width};
 

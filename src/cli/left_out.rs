@@ -5,7 +5,7 @@ use overlay_ingest::{DateRange, days};
 
 use super::table::grouped;
 use crate::api::answer::LeftOutDays;
-use crate::routing::Team;
+use crate::ids::Team;
 
 /// A line for each reason and table: why, which days, how many rows; with the team whose days they are.
 pub fn lines(left_out: &[LeftOutDays]) -> Vec<(Option<&Team>, String)> {

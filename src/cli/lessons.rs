@@ -15,7 +15,7 @@ use super::up;
 use crate::config::Config;
 use crate::node::lessons::Lessons;
 use crate::node::{os, state_dir};
-use crate::routing::{Link, NodeId};
+use crate::ids::{Link, NodeId};
 
 /// Does one of them, and says what there is to be seen.
 pub fn run(common: &Common, lesson: &Lesson) -> Result<Exit, CliError> {

@@ -9,13 +9,12 @@ use futures::StreamExt;
 use super::arguments::{Common, LogsArgs, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::interrupt::Interrupt;
-use super::own_folder;
-use super::spawn;
+use super::{own_folder, spawn};
 use super::target::{self, Target};
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
 use crate::node::log::{self, LogReader};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::services::LogRequest;
 
 /// How long the first answer may take.

@@ -6,7 +6,8 @@ use super::arguments::Common;
 use super::error::{CliError, Exit};
 use super::target;
 use crate::api::failure::Failure;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 use crate::transport::members::MemberConnection;
 
 /// What the Leader answers, and where it is.
@@ -63,7 +64,7 @@ pub fn rotate_key(common: &Common) -> Result<Exit, CliError> {
     if rotation.untold.is_empty() {
         return Ok(Exit::OK);
     }
-    eprintln!("not there, and shut out until they get it: {}", routing::names(&rotation.untold, " "));
+    eprintln!("not there, and shut out until they get it: {}", crate::ids::names(&rotation.untold, " "));
     eprintln!("copy STATE_DIR/cluster.key to their hosts, then start them again");
     Ok(Exit::PARTIAL)
 }

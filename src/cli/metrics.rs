@@ -11,7 +11,7 @@ use crate::api::failure::Failure;
 use crate::api::metrics::Metrics;
 use crate::api::prometheus::{self, ScrapeFormat};
 use crate::client::Client;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 

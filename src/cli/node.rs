@@ -11,13 +11,13 @@ use tracing_subscriber::EnvFilter;
 
 use super::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, NodeArgs};
 use super::error::{CliError, Exit};
-use super::own_folder;
+use super::{own_folder, unconfigured};
 use super::target::Target;
-use super::unconfigured;
 use crate::node::environment::Environment;
 use crate::node::log::{self, LOG_BYTES_MAX, LOGS_KEPT};
 use crate::node::{DRAIN_MAX, Node, begin_to_serve, io_threads, os};
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// Tasks between two looks at what else there is to do, of the threads that pass messages on. Less: more looks, a
 /// microsecond each.
@@ -86,7 +86,7 @@ fn configured(common: &Common, arguments: &NodeArgs) -> Result<(Target, NodeId),
     let target = Target::read_for_nodes(common, &arguments.overrides)?;
     let file = common.config.display();
     let Some(id) = &arguments.id else {
-        let known = routing::names(target.config.processes.keys(), ", ");
+        let known = crate::ids::names(target.config.processes.keys(), ", ");
         let what = format!("{file} has several processes, and it is not said which one this is");
         return Err(CliError::new(Exit::USAGE, what).hint(format!("--id ID; there are {known}")));
     };

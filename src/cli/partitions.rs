@@ -7,11 +7,11 @@ use overlay_ingest::plural::{agree, plural};
 
 use super::arguments::{Common, ListArgs, ListFormat};
 use super::error::{CliError, Exit};
-use super::left_out;
+use super::{left_out, target};
 use super::table::{TextTable, grouped};
-use super::target;
 use crate::api::status::{NodeStatus, PartitionStatus};
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// Shows them as the Leader sees them.
 pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
@@ -20,7 +20,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
     let status = runtime
         .block_on(client.status(Duration::from_secs(5)))
         .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
-    let names = |nodes: &[NodeId]| routing::names(nodes, " ");
+    let names = |nodes: &[NodeId]| crate::ids::names(nodes, " ");
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => {
             let json = serde_json::to_string_pretty(&status.partitions)

@@ -13,7 +13,8 @@ use super::lessons;
 use super::table::TextTable;
 use super::target::{self, Target};
 use crate::api::status::{MemberStatus, NodeStatus};
-use crate::routing::{self, Link, NodeId};
+use crate::routing;
+use crate::ids::{Link, NodeId};
 
 /// One link as the Leader sees it.
 #[derive(Debug, PartialEq, Serialize)]
@@ -53,7 +54,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
                     row.b,
                     row.kind,
                     row.state,
-                    routing::names(&row.heard_by, " "),
+                    crate::ids::names(&row.heard_by, " "),
                     row.over
                 );
             }
@@ -67,7 +68,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
                     link,
                     row.kind.into(),
                     row.state.into(),
-                    routing::names(&row.heard_by, " "),
+                    crate::ids::names(&row.heard_by, " "),
                     row.over.into(),
                 ]);
             }

@@ -23,9 +23,7 @@ use crate::api::answer::{Footer, QueryState};
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
-use crate::api::request::{BoundingBox, RangeFilter};
+use crate::api::request::{Ask, QuerySpec, BoundingBox, RangeFilter};
 use crate::client::{Client, is_leader_lost};
 use crate::delivery::cached_answer::CachedAnswer;
 use crate::engine::message::ScanPath;
@@ -33,7 +31,7 @@ use crate::engine::planning::plan_cache::RowSelection;
 use crate::engine::planning::sql_refusal::SQL_BYTES_MAX;
 use crate::node::host_cache;
 use crate::node::local::LocalOverlay;
-use crate::routing::Team;
+use crate::ids::Team;
 
 /// How long an interrupted query may take to end in order: to tell the Leader, and to write what is there.
 const END_MAX: Duration = Duration::from_secs(4);

@@ -14,7 +14,7 @@ use crate::api::reason::Reason;
 use crate::config::ProcessConfig;
 use crate::node::log::LOG_DIR;
 use crate::node::{THREADS_VARIABLE, os, state_dir};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// How long a node that was asked to end may take, above the time it gives to running queries.
 const END_MAX: Duration = Duration::from_secs(25);

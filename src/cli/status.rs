@@ -15,7 +15,8 @@ use crate::api::failure::Failure;
 use crate::api::status::{MemberStatus, NodeStatus};
 use crate::client::Client;
 use crate::node::state_dir;
-use crate::routing::{self, NodeId, Role};
+use crate::routing;
+use crate::ids::{NodeId, Role};
 
 /// How long one look may take.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,7 +160,7 @@ fn holes(status: &NodeStatus) -> String {
         let held = if last.is_empty() {
             "never held".to_owned()
         } else {
-            format!("last held by {}", routing::names(*last, " "))
+            format!("last held by {}", crate::ids::names(*last, " "))
         };
         let count = plural(grouped(dates.len() as u64), "partition");
         let ranges = days::named(&days::ranges(dates.iter().copied()));

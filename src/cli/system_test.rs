@@ -20,9 +20,7 @@ use super::target;
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::FailureKind;
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
-use crate::api::request::RangeFilter;
+use crate::api::request::{Ask, QuerySpec, RangeFilter};
 use crate::client::Client;
 use crate::columnar::encoding;
 use crate::columnar::encoding::schema::decode_schema;
@@ -328,6 +326,6 @@ fn rows_of(message: &ChunkMessage, schema: &mut Option<SchemaRef>) -> Result<Vec
         return Ok(Vec::new());
     }
     let schema = schema.as_ref().ok_or("the first message brings no schema")?;
-    let encoding = encoding::by_name(encoding::DEFAULT).ok_or("this program does not know its own encoding")?;
+    let encoding = encoding::by_name(crate::api::request::DEFAULT_ENCODING).ok_or("this program does not know its own encoding")?;
     encoding.decode(&message.data.joined(), &message.chunks, schema).map_err(|error| error.to_string())
 }

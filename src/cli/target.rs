@@ -13,7 +13,7 @@ use super::own_folder;
 use crate::client::Client;
 use crate::config::{Config, Overrides, join_host_port};
 use crate::node::{NodeError, dial_address, fingerprint, state_dir};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::{SharedConnector, Tcp};
 use crate::transport::unix_sockets::UnixSocketFirst;

@@ -7,7 +7,7 @@ use super::error::{CliError, Exit};
 use super::table::{TextTable, grouped};
 use super::target::{self, Target};
 use crate::client::Client;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::routing::trace::{Trace, TraceBranch, TraceHop};
 
 /// Draws it.

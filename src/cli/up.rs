@@ -7,18 +7,16 @@ use overlay_ingest::plural::plural;
 
 use super::arguments::{Common, DownArgs, UpArgs};
 use super::error::{CliError, Exit};
-use super::left_out;
-use super::lessons;
+use super::{left_out, lessons, status, unconfigured};
 use super::spawn::{self, Lifetime, NodeProcess};
-use super::status;
 use super::table::{TextTable, grouped};
 use super::target::{self, Target};
-use super::unconfigured;
 use crate::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use crate::client::Client;
 use crate::node::cluster_key::{self, KeyError};
 use crate::node::{os, state_dir};
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// How long processes may take until they serve.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -201,7 +199,7 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
         if all_served_at.elapsed() > START_MAX {
             let missing = started.iter().map(|process| &process.id);
             let missing = missing.filter(|id| !statuses.iter().any(|status| status.process_id == **id));
-            let names = routing::names(missing, ", ");
+            let names = crate::ids::names(missing, ", ");
             return Err(CliError::new(Exit::FAILED, format!("{names} did not serve within {} s", START_MAX.as_secs()))
                 .hint("look into logs/"));
         }

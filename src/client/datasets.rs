@@ -17,7 +17,7 @@ use super::leader_search::{LeaderSearch, is_elsewhere};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::datasets::ChangeId;
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::transport::datasets::DatasetConnection;
 use crate::transport::leader::NodeConnection;
 use crate::transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadedPiece};

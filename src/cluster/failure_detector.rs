@@ -10,16 +10,13 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foca::{
-    AccumulatingRuntime, Codec, Foca, Header, Identity, Member, Message, NoCustomBroadcast, PeriodicParams,
-    PostcardCodec, Runtime, State, Timer,
-};
+use foca::{AccumulatingRuntime, Codec, Foca, Header, Identity, Member, Message, NoCustomBroadcast, PeriodicParams, PostcardCodec, Runtime, State, Timer};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// With its signature a datagram fits into the 1,280 bytes that every path of IPv6 carries.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{FailureDetector, ProbeSettings, ProbeVerdict};
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 const SETTINGS: ProbeSettings = ProbeSettings {
     probe_interval: Duration::from_millis(500),

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value, json};
 
 use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
-use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Replicas, Role};
+use crate::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
+use crate::ids::{NodeId, Role};
 
 /// Below the state folder, for the data sets that a host does not have.
 const NO_DATA: &str = "no-data";
@@ -37,7 +38,7 @@ impl Config {
             }
             (id.to_owned(), text)
         };
-        let team = |(name, team): (&crate::routing::Team, &super::TeamConfig)| {
+        let team = |(name, team): (&crate::ids::Team, &super::TeamConfig)| {
             let mut text = json!({ "weight": team.weight });
             if let Some(range) = team.range {
                 text["from"] = json!(range.from.to_string());
@@ -152,7 +153,7 @@ impl Config {
     }
 
     /// The team leader whom a node of this team has its link to, else the Leader.
-    pub fn host_of(&self, team: &crate::routing::Team) -> &ProcessConfig {
+    pub fn host_of(&self, team: &crate::ids::Team) -> &ProcessConfig {
         let leads = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
         self.processes.values().find(leads).unwrap_or_else(|| self.leader())
     }

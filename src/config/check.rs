@@ -10,7 +10,8 @@ use super::error::{ConfigFault, Problems};
 use super::read::{Draft, DraftProcess};
 use super::{DatasetConfig, HttpPort, MembershipConfig, TeamConfig, is_loopback, join_host_port};
 use crate::cluster::failure_detector::SUSPECTED_AFTER_PROBES;
-use crate::routing::{self, Graph, Link, NodeId, Replicas, Role, Team};
+use crate::routing::{self, Graph, Replicas};
+use crate::ids::{Link, NodeId, Role, Team};
 use crate::suggestion::suggestion;
 
 type ProcessTable = BTreeMap<NodeId, DraftProcess>;
@@ -214,7 +215,7 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
     let components = graph.components(processes.keys());
     // While a link is wrong, what it would have connected is not worth a second message.
     if sound && components.len() > 1 {
-        let groups: Vec<String> = components.iter().map(|group| routing::names(group, " ")).collect();
+        let groups: Vec<String> = components.iter().map(|group| crate::ids::names(group, " ")).collect();
         let wrong = ConfigFault::new(format!("the overlay falls apart into {}", groups.join(" | ")));
         problems.add("processes", wrong.hint("every process must be reachable from every other"));
     }

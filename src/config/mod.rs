@@ -35,8 +35,8 @@ pub use value::{is_name, is_table_name};
 
 use crate::cluster::ProbeSettings;
 use crate::delivery::chunking;
-use crate::routing::forwarding;
-use crate::routing::{Graph, JoinedNodes, Link, MemberRole, NodeId, Replicas, Role, Team, Topology};
+use crate::routing::{forwarding, Graph, JoinedNodes, MemberRole, Replicas, Topology};
+use crate::ids::{Link, NodeId, Role, Team};
 use crate::scheduling::fairness;
 use crate::suggestion::suggestion;
 use error::Problems;

@@ -7,7 +7,8 @@ use overlay_ingest::Date;
 use super::HttpPort;
 use super::error::ConfigFault;
 use super::json::Tree;
-use crate::routing::{Replicas, Role};
+use crate::routing::Replicas;
+use crate::ids::Role;
 use crate::suggestion::suggestion;
 
 fn wrong<T>(must: impl std::fmt::Display, tree: &Tree) -> Result<T, ConfigFault> {

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Tombstones retained; beyond this the oldest is dropped. A node that was offline since then would restore its dataset.
 pub(super) const TOMBSTONES_MAX: usize = 10_000;

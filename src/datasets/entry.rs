@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ingest::Date;
-use overlay_ingest::merge::RowCounts;
+use overlay_ingest::row_counts::RowCounts;
 use serde::{Deserialize, Serialize};
 
 use super::version_vector::{Stamp, VersionVector};
-use crate::routing::{KnownPartition, NodeId, Team};
+use crate::routing::KnownPartition;
+use crate::ids::{NodeId, Team};
 
 /// Receipts retained per dataset. A retry is recognised unless this many later changes to the dataset precede it.
 pub(super) const RECEIPTS_MAX: usize = 256;

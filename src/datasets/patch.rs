@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 use super::version_vector::Stamp;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Partitions in all retained versions of all datasets, counted once per version: two versions of the largest catalog.
 pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Writers recorded per dataset. Beyond this the least recent is dropped. A state that only the dropped writer produced
 /// then appears concurrent, so the cost is a conflict and never a lost change.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_ingest::Date;
-use overlay_ingest::merge::RowCounts;
+use overlay_ingest::row_counts::RowCounts;
 
 use super::catalog::{DatasetCatalog, Proposal, is_removed, settled, side_names};
 use super::entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 use super::patch::RETAINED_PARTITIONS_MAX;
 use super::version_vector::{Stamp, WriterId};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Datasets that can exist at the same time. Every query pins all of them.
 pub(super) const DATASETS_MAX: usize = 1000;

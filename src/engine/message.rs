@@ -15,7 +15,8 @@ use crate::columnar::encoding::row_block::RowBlock;
 use crate::engine::aggregation::PartialAggregate;
 use crate::engine::wire_predicate::WirePredicate;
 use crate::routing::assignment::Order;
-use crate::routing::{Load, NodeId, Team};
+use crate::routing::Load;
+use crate::ids::{NodeId, Team};
 use crate::scheduling::share::{Flow, Share};
 
 /// One running process: an id and the start of it that is meant.

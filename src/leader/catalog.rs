@@ -14,7 +14,8 @@ use super::manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};
 use crate::api::answer::LeftOutDays;
 use crate::datasets::DatasetCatalog;
 use crate::engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
-use crate::routing::{Announcement, DatasetId, NodeId};
+use crate::routing::{Announcement, DatasetId};
+use crate::ids::NodeId;
 
 /// All partitions there are.
 #[derive(Debug, Clone)]

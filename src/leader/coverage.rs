@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ingest::PartitionId;
 
-use crate::api::answer::NodeWork;
-use crate::api::answer::{CoverageSummary, MissingPartition};
+use crate::api::answer::{NodeWork, CoverageSummary, MissingPartition};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
 use crate::engine::exchange::leaf_reader::PinnedTable;
-use crate::routing::{DatasetId, NodeId};
+use crate::routing::DatasetId;
+use crate::ids::NodeId;
 
 /// Judges a query that ended well. `tables` are what it was pinned to, by data set, `unheard` the members whose
 /// partitions nobody knows. Those of data sets that no leaf reads are not counted.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use overlay_ingest::Date;
 
 use crate::api::answer::LeftOutDays;
-use crate::routing::{DatasetId, Team};
+use crate::routing::DatasetId;
+use crate::ids::Team;
 
 /// Such days of one data set, by date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,14 +13,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_ingest::{Date, DateRange, PartitionId};
+use overlay_ingest::{Date, DateRange, PartitionId, PartitionStats};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::left_out::{LeftOut, LeftOutDay};
 use crate::datasets::{DatasetPartition, DatasetVersion};
 use crate::routing::known::{Inventory, ListVersion, UNLISTED, toggled};
-use crate::routing::{Announcement, DatasetId, KnownPartition, NodeId, PartitionStats, Team};
+use crate::routing::{Announcement, DatasetId, KnownPartition};
+use crate::ids::{NodeId, Team};
 
 /// What the configuration says about data.
 #[derive(Debug, Clone, PartialEq, Eq)]

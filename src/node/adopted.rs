@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 
 use super::links::{Dialer, keep_link};
 use super::membership::Membership;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::routing::adoption::{Adoption, AdoptionStep};
 use crate::scheduling::executor::Clock;
 use crate::transport::peer::PeerLinks;

@@ -22,7 +22,7 @@ use crate::columnar::RowSlice;
 use crate::columnar::encoding::checksum;
 use crate::engine::exchange::coverage::CoverageSink;
 use crate::leader::query_registry::QueryRegistry;
-use crate::routing::{NodeId, Team};
+use crate::ids::{NodeId, Team};
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::executor::Clock;
 use crate::scheduling::fairness::{Cost, TurnOrder};

@@ -14,7 +14,7 @@ use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
 use crate::config::fingerprint::Fingerprint;
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::scheduling::executor::Clock;
 
 /// Shared by everything that a node does.

@@ -16,11 +16,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use overlay_ingest::manifest::FILE_NAME;
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{
-    Cache, Dataset, DateRange, Error, Partition, PartitionCopy, PartitionId, identify_date, parse_date,
-};
+use overlay_ingest::{Cache, Dataset, DateRange, Error, Partition, PartitionCopy, PartitionId, identify_date, parse_date};
 use parking_lot::{Mutex, RwLock};
 use rayon::prelude::*;
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use overlay_ingest::manifest::FILE_NAME;
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 use overlay_ingest::{Cache, Dataset, Date, DateRange, Error, PartitionId, PartitionStats};
 
 use crate::config::DatasetConfig;

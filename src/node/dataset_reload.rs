@@ -25,7 +25,8 @@ use super::membership::Membership;
 use super::os;
 use crate::engine::storage::store::Store;
 use crate::routing::placement::Placement;
-use crate::routing::{DatasetId, NodeId};
+use crate::routing::DatasetId;
+use crate::ids::NodeId;
 
 /// How long a replaced partition is kept for queries that were planned before. Longer serves queries that ask one hop
 /// after the other; each second costs the memory of what was replaced.

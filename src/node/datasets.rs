@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use overlay_ingest::lengths::in_32_bits;
-use overlay_ingest::merge::{Merged, RowCounts, merge};
+use overlay_ingest::merge::{Merged, merge};
+use overlay_ingest::row_counts::RowCounts;
 use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{PartitionId, observations};
 use tokio::sync::Mutex;
@@ -32,11 +33,10 @@ use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::config::is_table_name;
 use crate::datasets::writes::partitions_to_merge;
-use crate::datasets::{
-    Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetFault, DatasetPartition, Proposal,
-};
+use crate::datasets::{Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetFault, DatasetPartition, Proposal};
 use crate::engine::planning::sql_policy;
-use crate::routing::{KnownPartition, NodeId};
+use crate::routing::KnownPartition;
+use crate::ids::NodeId;
 use crate::transport::services::{AddOutcome, CopyStream, DatasetAddition, DatasetEdit, DatasetService, UploadedPiece};
 
 /// How long nodes may fetch without one more partition being held.

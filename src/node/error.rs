@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{cluster_key, load, state_dir};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::server;
 
 /// Why a node could not start or go on. All of it needs a person.

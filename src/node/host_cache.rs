@@ -20,7 +20,7 @@ use super::{fingerprint, os};
 use crate::config::Config;
 use crate::engine::exchange::scan_cache::{RecordingRoom, ScanCache, ScanRecording};
 use crate::engine::message::ZoneScan;
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::transport::cached_scan;
 
 /// Entries that are being written; further ones are not kept. Writing takes no turn, and holds their rows.

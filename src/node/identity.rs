@@ -11,7 +11,8 @@ use super::error::NodeError;
 use super::links::Dialer;
 use crate::api::reason::Reason;
 use crate::config::{Config, join_host_port};
-use crate::routing::{JoinState, JoinedNode, NodeId};
+use crate::routing::{JoinState, JoinedNode};
+use crate::ids::NodeId;
 use crate::transport::peer::PeerLink;
 use crate::transport::services::Hello;
 

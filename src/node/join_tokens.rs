@@ -21,7 +21,7 @@ use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::engine::message::NodeInstance;
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Unused tokens. A further one displaces the oldest.

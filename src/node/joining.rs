@@ -17,7 +17,8 @@ use super::membership::datasets::unix_ms;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::config::is_name;
-use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Team};
+use crate::routing::{JoinState, JoinedNode, JoinedNodes};
+use crate::ids::{NodeId, Team};
 use crate::transport::cluster_key::KeyStep;
 use crate::transport::services::{Hello, JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
 

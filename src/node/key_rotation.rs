@@ -15,7 +15,7 @@ use super::context::NodeContext;
 use super::join_tokens::JoinTokens;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::cluster_key::{ClusterKey, KeyStep};
 use crate::transport::connector::SharedConnector;
 use crate::transport::leader::NodeConnection;

@@ -26,7 +26,8 @@ use super::links::Dialer;
 use super::membership::Membership;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::routing::{self, JoinState, JoinedNode, NodeId, Replicas, Team};
+use crate::routing::{self, JoinState, JoinedNode, Replicas};
+use crate::ids::{NodeId, Team};
 use crate::transport::services::{Hello, LeaveOutcome};
 
 /// How long a handover may go on without one more partition being confirmed.
@@ -250,7 +251,7 @@ impl Departures {
                     plural(count, "other member"),
                     alive.len(),
                     agree(alive.len(), "is", "are"),
-                    routing::names(absent, ", ")
+                    crate::ids::names(absent, ", ")
                 );
                 return Err(self.node.fail(Reason::NotHeld, message));
             }

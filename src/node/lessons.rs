@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
-use crate::routing::{Link, NodeId};
+use crate::ids::{Link, NodeId};
 use crate::transport::connector::SharedConnector;
 use crate::transport::disturbed::{Disturbance, DisturbedConnector};
 

@@ -11,7 +11,7 @@ use super::lessons::LessonsInForce;
 use super::membership::Membership;
 use super::os;
 use crate::api::reason::{FailureKind, Reason};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::connector::SharedConnector;
 use crate::transport::peer::{PeerLink, PeerLinks};

@@ -10,7 +10,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use super::os::{FileIdentity, file_identity};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// The folder of log files, below the current folder.
 pub const LOG_DIR: &str = "logs";

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::log::{LINES_MAX, LogReader};
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::services::LogRequest;
 
 /// Readers of one node's log at once; more are refused. Each costs an open file and a look every `POLL_INTERVAL`.

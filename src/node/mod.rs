@@ -68,7 +68,7 @@ use tokio::task::JoinSet;
 use crate::config::fingerprint::Fingerprint;
 use crate::config::{Config, join_host_port};
 use crate::engine::storage::store::Store;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::scheduling::admission::AdmissionCounters;
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::transport::connector::Tcp;

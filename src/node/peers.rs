@@ -20,14 +20,14 @@ use crate::engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use crate::engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use crate::engine::scan::Output;
 use crate::routing::trace::{TraceHop, TraceRequest};
-use crate::routing::{self, Load, NodeId};
+use crate::routing::{self, Load};
+use crate::ids::NodeId;
 use crate::scheduling::cpu_pool::CpuPool;
 use crate::scheduling::fairness::{Cost, Share};
 use crate::scheduling::stop::{Stop, StopReason};
 use crate::transport::peer::PeerLinks;
-use crate::transport::services::{
-    CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, PeerService, SharedNews,
-};
+use crate::transport::services::{CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews};
+use crate::transport::peer_service::PeerService;
 
 /// Scans under way at one node, at most: the Leader's 100 running queries with ten leaves each. More are refused.
 const SCANS_MAX: usize = 1000;
@@ -100,7 +100,7 @@ impl PeerService for Peers {
             return Err(Failure::new(Reason::OldLeader, message).at(me));
         }
         if request.hops.contains(me) {
-            let route = routing::names(&request.hops, " → ");
+            let route = crate::ids::names(&request.hops, " → ");
             let message = format!("loop: {me} is on the route already ({route})");
             return Err(Failure::new(Reason::Loop, message).at(me));
         }

@@ -24,7 +24,7 @@ use crate::cluster::failure_detector::DATAGRAM_BYTES_MAX;
 use crate::cluster::{FailureDetector, ProbeVerdict};
 use crate::config::{ProcessConfig, join_host_port};
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::cluster_key::{ClusterKey, SIGNATURE_BYTES};
 use crate::transport::datagrams::DatagramSocket;
 

@@ -7,7 +7,7 @@ use crate::api::reason::{FailureKind, Reason};
 use crate::engine::exchange::leaf_reader::ReadError;
 use crate::engine::planning::session::PlanError;
 use crate::engine::planning::sql_error::{planner_message, without_internals};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Why a query could not be planned, for its client.
 pub(super) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {

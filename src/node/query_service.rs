@@ -28,7 +28,7 @@ use crate::delivery::message::ChunkMessage;
 use crate::engine::planning::sql_parameters;
 use crate::engine::planning::sql_refusal::{SQL_BYTES_MAX, SqlRefusal};
 use crate::leader::query_registry::{ChunkLookup, ReadyChunks};
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::scheduling::executor::ScanPool;
 use crate::scheduling::fairness::{self, Cost, Share};
 

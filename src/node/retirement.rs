@@ -12,7 +12,7 @@ use overlay_ingest::{Copies, Disk, PartitionCopy, PartitionId};
 
 use super::state_dir::StateDir;
 use crate::config::Config;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Below the state directory.
 const REMOVED: &str = "removed";

@@ -20,8 +20,7 @@ use super::query_failure::{expired, plan_failure};
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
+use crate::api::request::{Ask, QuerySpec};
 use crate::engine::exchange::leaf_reader::{Overview, QueryContext};
 use crate::engine::exchange::scan_relay::ScanRelay;
 use crate::engine::message::ScanPath;
@@ -31,7 +30,8 @@ use crate::engine::planning::session::Engine;
 use crate::leader::catalog::CatalogSnapshot;
 use crate::moment::Moment;
 use crate::routing::forwarding::Forwarding;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 use crate::scheduling::stop::{Stop, StopReason};
 
 /// How long a query waits for things to settle, at most: nodes look for new data every second. Longer rides
@@ -206,7 +206,7 @@ impl QueryPlanner {
     /// Members of which nobody knows what they have, as a failure; and whether their word may come in a moment.
     fn unheard(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
         let first = members.first()?;
-        let names = routing::names(members, ", ");
+        let names = crate::ids::names(members, ", ");
         let verb = agree(members.len(), "has", "have");
         let message = format!("{names} {verb} never announced, so nobody knows which dates are missing");
         let failure = self.node.fail(Reason::NeverAnnounced, message);

@@ -61,7 +61,8 @@ use crate::engine::planning::session::Engine;
 use crate::engine::storage::store::Store;
 use crate::front;
 use crate::leader::query_registry::QueryRegistry;
-use crate::routing::{self, NodeId, forwarding};
+use crate::routing::{self, forwarding};
+use crate::ids::NodeId;
 use crate::scheduling::admission::{Admission, AdmissionLimits};
 use crate::scheduling::fairness;
 use crate::scheduling::guarded_state::GuardedState;
@@ -84,7 +85,7 @@ impl Node {
     /// Leader's placement.
     pub async fn start(config: Arc<Config>, id: &NodeId, mut environment: Environment) -> Result<Node, NodeError> {
         let Some(process) = config.process(id).cloned() else {
-            let known = routing::names(config.processes.keys(), ", ");
+            let known = crate::ids::names(config.processes.keys(), ", ");
             return Err(NodeError::UnknownProcess { id: id.clone(), known });
         };
         let fingerprint = fingerprint(&config);

@@ -27,7 +27,8 @@ use serde::de::DeserializeOwned;
 use crate::config::Config;
 use crate::config::fingerprint::Fingerprint;
 use crate::routing::announcements::incarnation_max;
-use crate::routing::{JoinedNodes, NodeId};
+use crate::routing::JoinedNodes;
+use crate::ids::NodeId;
 
 const INCARNATION: &str = "incarnation";
 const ADDRESS: &str = "address";

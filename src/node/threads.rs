@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use super::os;
 use crate::config::Config;
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::scheduling::cpu_pool::Perform;
 use crate::scheduling::executor::Clock;
 

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
+
 use super::context::NodeContext;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
@@ -15,10 +17,10 @@ use crate::engine::storage::store::Store;
 use crate::routing::assignment::{Branch, split};
 use crate::routing::path::shortest;
 use crate::routing::trace::{Trace, TraceBranch, TraceHop, TraceRequest};
-use crate::routing::{NodeId, Order};
+use crate::ids::NodeId;
+use crate::routing::Order;
 use crate::transport::micros;
 use crate::transport::peer::PeerLinks;
-use futures::future::join_all;
 
 /// How much of its time a node keeps for itself, so that a branch that hangs is told of and does not hang its asker.
 const HOP_MARGIN: Duration = Duration::from_millis(100);

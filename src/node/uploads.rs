@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 use overlay_ingest::{Copies, CopyHead, Disk, Error, PartitionCopy, PartitionEntry, PartitionId};
 use parking_lot::Mutex;
 use tokio::time::Instant;

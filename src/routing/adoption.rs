@@ -16,8 +16,7 @@
 
 use std::time::Duration;
 
-use super::NodeId;
-
+use crate::ids::NodeId;
 use crate::moment::Moment;
 
 /// How long the Leader may be silent: three exchanges over a link. Less takes a busy Leader for a lost one.

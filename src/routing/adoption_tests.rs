@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::routing::graph::tests::random_connected;
-use crate::routing::{Graph, Link};
+use crate::routing::Graph;
+use crate::ids::Link;
 
 const TICK: Duration = Duration::from_millis(250);
 

@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::known::{UNLISTED, toggled};
-use super::{Graph, KnownPartition, Link, NodeId, Placement};
-
+use super::{Graph, KnownPartition, Placement};
+use crate::ids::{Link, NodeId};
 use crate::moment::Moment;
 
 /// A clock that was never set is taken to be later than this: the second in which 2020 began.

@@ -16,7 +16,8 @@ use overlay_ingest::PartitionId;
 
 use super::forwarding::HopCandidate;
 use super::path::shortest;
-use super::{Announcements, Forwarding, Graph, Link, Load, NodeId, NodeState, Path, Role, Team, Topology};
+use super::{Announcements, Forwarding, Graph, Load, NodeState, Path, Topology};
+use crate::ids::{Link, NodeId, Role, Team};
 
 /// What is known of one node.
 #[derive(Debug, Clone)]

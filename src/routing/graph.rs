@@ -4,35 +4,8 @@
 //! Invariant: a link is held once whichever end is named first, and no node is linked to itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 
-use super::NodeId;
-
-/// Two nodes that can speak to each other, in id order.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Link {
-    low: NodeId,
-    high: NodeId,
-}
-
-impl Link {
-    /// The link between two nodes; the order in which they are named does not matter.
-    pub fn between(a: &NodeId, b: &NodeId) -> Link {
-        let (low, high) = if a <= b { (a, b) } else { (b, a) };
-        Link { low: low.clone(), high: high.clone() }
-    }
-
-    /// Both ends, the lower id first.
-    pub fn ends(&self) -> (&NodeId, &NodeId) {
-        (&self.low, &self.high)
-    }
-}
-
-impl fmt::Display for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.low, self.high)
-    }
-}
+use crate::ids::{Link, NodeId};
 
 /// A set of links. A node without links is not in it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -131,7 +104,7 @@ impl FromIterator<Link> for Graph {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::super::names;
+    use crate::ids::names;
     use super::*;
 
     /// `"A-B A-E"` as a graph; ids hold no `-` in tests.

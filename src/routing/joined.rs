@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Link, MemberRole, NodeId, Role, Team, Topology};
+use crate::ids::{Link, NodeId, Role, Team};
+use super::{MemberRole, Topology};
 
 /// Entries that are kept; beyond this the oldest removal is forgotten.
 const JOINED_MAX: usize = 1000;
@@ -174,7 +175,8 @@ impl JoinedNodes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::{Graph, names};
+    use crate::routing::Graph;
+    use crate::ids::names;
 
     fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
         let (team, host) = ("green".into(), "10.0.0.7".into());

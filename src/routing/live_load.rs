@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Load, NodeId};
-
+use super::Load;
+use crate::ids::NodeId;
 use crate::moment::Moment;
 
 /// How long a reply counts, and an order without one. Higher trusts old replies; lower tries a busy node again sooner.

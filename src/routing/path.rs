@@ -13,7 +13,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Graph, Link, NodeId};
+use super::Graph;
+use crate::ids::{Link, NodeId};
 
 /// The nodes from the reader to the holder, both included; one node if the reader holds the data itself.
 /// Written `A → E → F`.

@@ -33,7 +33,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::known::toggled;
-use super::{Graph, NodeId, Team};
+use super::Graph;
+use crate::ids::{NodeId, Team};
 
 /// On how many members each partition is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

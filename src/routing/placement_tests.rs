@@ -218,8 +218,8 @@ fn copies_that_move_when_nodes_come_and_go() {
             least += copies / (size(team) + 1);
             let mut next = now.clone();
             next.members.insert(id.clone(), team.into());
-            next.graph.insert(crate::routing::Link::between(&id, &"A".into()));
-            next.graph.insert(crate::routing::Link::between(&id, &leader.into()));
+            next.graph.insert(crate::ids::Link::between(&id, &"A".into()));
+            next.graph.insert(crate::ids::Link::between(&id, &leader.into()));
             moved += copies_moved(&now, &next);
             joined.push(id);
             now = next;

@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Announcements, NodeId, NodeState, Topology};
+use super::{Announcements, NodeState, Topology};
+use crate::ids::NodeId;
 use crate::moment::Moment;
 
 /// For how long a node may be without any link. One whose process has ended loses them all at once; one that is there
@@ -79,7 +80,8 @@ mod tests {
 
     use super::*;
     use crate::routing::announcements::Novelty;
-    use crate::routing::{Announcement, Graph, Link, Load, MemberRole, Role};
+    use crate::routing::{Announcement, Graph, Load, MemberRole};
+    use crate::ids::{Link, Role};
 
     const FORGET_AFTER: Duration = Duration::from_secs(5);
 

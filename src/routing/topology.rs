@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Graph, Link, NodeId, Role, Team};
+use super::Graph;
+use crate::ids::{Link, NodeId, Role, Team};
 
 /// What a node is in the overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]

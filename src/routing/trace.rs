@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{NodeId, Order, Role, Team};
+use crate::ids::{NodeId, Role, Team};
+use super::Order;
 
 /// What one node is asked: to visit what lies behind it on these paths.
 #[derive(Debug, Clone, PartialEq, Eq)]

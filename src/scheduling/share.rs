@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::api::query_id::QueryId;
-use crate::routing::Team;
+use crate::ids::Team;
 
 /// Whom a query is billed to: a team, or `none` for queries that name none. `none` is capped like a team.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

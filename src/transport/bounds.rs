@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 
 use super::status::malformed;
 use crate::api::failure::Failure;

@@ -5,7 +5,8 @@ use overlay_host::{CacheKey, EntryKind};
 use overlay_ingest::PartitionId;
 use prost::Message;
 
-use super::convert_peer::{partition_ref, scan_message_from_wire, scan_message_to_wire, zone_scan_to_wire};
+use super::convert_peer::partition_ref;
+use super::convert_scan::{scan_message_from_wire, scan_message_to_wire, zone_scan_to_wire};
 use super::wire;
 use crate::engine::message::{ScanMessage, ZoneAnswer, ZoneScan};
 

@@ -10,7 +10,7 @@ use overlay_ingest::Date;
 
 use super::status::{malformed, micros};
 use crate::api::failure::Failure;
-use crate::routing::{NodeId, Role, Team};
+use crate::ids::{NodeId, Role, Team};
 
 /// A domain type that protobuf messages represent as `W`.
 pub(super) trait Wire<W>: Sized {

@@ -6,18 +6,14 @@ use super::chunk_batch::ChunkBatch;
 use super::convert::{Wire, message, representation};
 use super::status::{malformed, millis, time_left};
 use super::wire;
-use crate::api::answer::LeftOutDays;
-use crate::api::answer::NodeWork;
-use crate::api::answer::{CoverageSummary, Footer, MissingPartition, QueryHandle, QueryState, QueryStatus};
+use crate::api::answer::{LeftOutDays, NodeWork, CoverageSummary, Footer, MissingPartition, QueryHandle, QueryState, QueryStatus};
 use crate::api::failure::Failure;
 use crate::api::query_id::QueryId;
 use crate::api::reason::Reason;
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
-use crate::api::request::{BoundingBox, RangeFilter};
+use crate::api::request::{Ask, QuerySpec, BoundingBox, RangeFilter};
 use crate::columnar::encoding::{ChunkMeta, ENCODINGS};
 use crate::delivery::message::ChunkMessage;
-use crate::routing::Link;
+use crate::ids::Link;
 use crate::time_zone::TimeZone;
 
 pub(super) fn query_id(uid: &str) -> Result<QueryId, Failure> {

@@ -4,25 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ingest::PartitionId;
 use overlay_ingest::lengths::in_32_bits;
-use overlay_ingest::merge::RowCounts;
+use overlay_ingest::row_counts::RowCounts;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bounds::each_once;
-use super::convert_peer::{
-    ascending, incarnation, is_address, known_from_wire, known_to_wire, names, nodes, partition_id, partition_ids,
-    partition_ref,
-};
+use super::convert_peer::{ascending, incarnation, is_address, known_from_wire, known_to_wire, names, nodes, partition_id, partition_ids, partition_ref};
 use super::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedNews, UploadedPiece};
 use super::status::malformed;
 use super::wire;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, ProposalId, Receipt, Stamp,
-    VersionPatch,
-};
+use crate::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, ProposalId, Receipt, Stamp, VersionPatch};
 use crate::routing::known::{Inventory, ListVersion, UNLISTED};
-use crate::routing::{JoinState, JoinedNode, JoinedNodes, NodeId, Team};
+use crate::routing::{JoinState, JoinedNode, JoinedNodes};
+use crate::ids::{NodeId, Team};
 
 /// No writer reaches this counter, and the next ones cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;

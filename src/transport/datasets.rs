@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::stream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{stream, StreamExt, TryStreamExt};
 use overlay_ingest::PartitionId;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -13,17 +12,13 @@ use tonic::{Request, Response, Status};
 
 use super::cluster_key::ClusterKey;
 use super::convert_copy::{copy_piece_from_wire, copy_piece_to_wire};
-use super::convert_dataset::{
-    addition_from_wire, addition_to_wire, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, ids,
-    outcome_from_wire, outcome_to_wire, piece_from_wire, piece_to_wire, refs, wants_from_wire, wants_to_wire,
-};
+use super::convert_dataset::{addition_from_wire, addition_to_wire, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, ids, outcome_from_wire, outcome_to_wire, piece_from_wire, piece_to_wire, refs, wants_from_wire, wants_to_wire};
 use super::convert_peer::{partition_id, partition_ref};
-use super::server::WireStream;
+use super::{WireStream, MESSAGE_BYTES_MAX, wire};
 use super::services::{AddOutcome, CopyStream, DatasetAddition, DatasetEdit, DatasetService, UploadedPiece};
 use super::status::{from_status, to_status};
 use super::wire::datasets_client::DatasetsClient;
 use super::wire::datasets_server::{Datasets, DatasetsServer};
-use super::{MESSAGE_BYTES_MAX, wire};
 use crate::api::failure::Failure;
 use crate::datasets::{ChangeId, DatasetEntry};
 

@@ -17,7 +17,7 @@ use super::convert::Wire;
 use super::convert_answer::{batch_from_wire, chunk_from_wire, query_id, spec_to_wire, state};
 use super::datasets::DatasetConnection;
 use super::members::MemberConnection;
-use super::peer::channel;
+use super::channel::channel;
 use super::services::LogRequest;
 use super::status::{from_status, malformed, millis};
 use super::wire::overlay_client::OverlayClient;

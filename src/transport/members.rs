@@ -17,7 +17,7 @@ use super::wire;
 use super::wire::members_client::MembersClient;
 use super::wire::members_server::{Members, MembersServer};
 use crate::api::failure::Failure;
-use crate::routing::{NodeId, Team};
+use crate::ids::{NodeId, Team};
 
 /// By their number on the wire.
 const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle];

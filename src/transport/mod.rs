@@ -19,6 +19,7 @@ pub mod access_control;
 pub mod access_policy;
 mod bounds;
 pub mod cached_scan;
+pub mod channel;
 mod chunk_batch;
 pub mod cluster_key;
 mod coalescing;
@@ -30,6 +31,7 @@ mod convert_answer;
 mod convert_copy;
 mod convert_dataset;
 mod convert_peer;
+mod convert_scan;
 mod convert_status;
 mod convert_trace;
 mod counted_calls;
@@ -41,6 +43,7 @@ pub mod leader;
 pub mod listener;
 pub mod members;
 pub mod peer;
+pub mod peer_service;
 mod request_bodies;
 pub mod server;
 pub mod services;
@@ -76,7 +79,14 @@ pub(crate) const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Streams on one connection. More wait for a place on it.
 pub(crate) const STREAMS_MAX: u32 = 256;
 
-pub(crate) mod wire {
+/// The response stream of a server-streaming call.
+pub type WireStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
+
+/// The types generated from `proto/`.
+pub mod wire {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("overlay.v1");
+
+    /// The encoded descriptors of all services, for gRPC reflection.
+    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, stream};
+use futures::stream::{BoxStream, self};
+use futures::{FutureExt, StreamExt};
 use hyper_util::rt::TokioIo;
 use overlay_ingest::PartitionId;
 use parking_lot::RwLock;
@@ -14,57 +14,25 @@ use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::channel::{AddressOf, channel};
 use super::cluster_key::ClusterKey;
 use super::connector::SharedConnector;
 use super::convert::Wire;
 use super::convert_copy::{copy_piece_from_wire, fetch_request_to_wire};
-use super::convert_dataset;
-use super::convert_peer::{
-    announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes,
-    partition_ids, partition_ref, scan_message_from_wire, scan_request_to_wire,
-};
+use super::{convert_dataset, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, wire};
+use super::convert_peer::{announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes, partition_ids, partition_ref};
+use super::convert_scan::{scan_message_from_wire, scan_request_to_wire};
 use super::convert_trace::trace_request_to_wire;
 use super::services::{CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews};
 use super::status::{from_status, millis};
 use super::wire::peer_client::PeerClient;
-use super::{CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, wire};
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
 use crate::engine::exchange::scan_relay::{RemoteError, RemoteScan};
 use crate::engine::message::{ScanMessage, ScanRequest};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::routing::trace::{TraceHop, TraceRequest};
 use crate::scheduling::stop::{Stop, StopReason};
-
-/// How long dialling may take before the neighbour counts as unreachable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often an idle connection is probed, and how long the answer may take. Plans and scans of a busy node starve
-/// the answers, so less than 10 s kills healthy connections.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A channel to an address that is looked up whenever it is dialled.
-pub(super) fn channel(connector: SharedConnector, address: AddressOf) -> Channel {
-    // The name in the URI is not looked up: the connector asks for the address.
-    Endpoint::from_static("http://overlay")
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .tcp_nodelay(true)
-        .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-            let (connector, address) = (Arc::clone(&connector), address());
-            async move {
-                let address = address.ok_or_else(|| std::io::Error::other("its address is not known yet"))?;
-                connector.connect(address).await.map(TokioIo::new)
-            }
-        }))
-}
-
-/// Gives the address to dial, which may not be known yet or may change.
-pub type AddressOf = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// A neighbour.
 #[derive(Clone)]

@@ -22,22 +22,18 @@ use super::connector::{Caller, Incoming};
 use super::convert::Wire;
 use super::convert_answer::{batch_to_wire, chunk_to_wire, query_id, spec_from_wire};
 use super::convert_copy::{copy_piece_to_wire, fetch_request_from_wire};
-use super::convert_dataset;
-use super::convert_peer::{partition_id, partition_ref, scan_message_to_wire, scan_request_from_wire};
+use super::{convert_dataset, datasets, members, CLIENT_MESSAGE_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, WireStream, wire};
+use super::convert_peer::{partition_id, partition_ref};
+use super::convert_scan::{scan_message_to_wire, scan_request_from_wire};
 use super::convert_trace::trace_request_from_wire;
 use super::counted_calls::CountedCalls;
-use super::datasets;
 use super::leader::WANTS_LEADER;
-use super::members;
 use super::peer::{news_answer_to_wire, news_from_wire};
-use super::services::{ClientService, ClientServices, Hello, LinkKind, LogRequest, PeerService};
+use super::services::{ClientService, ClientServices, Hello, LinkKind, LogRequest};
+use super::peer_service::PeerService;
 use super::status::to_status;
 use super::wire::overlay_server::{Overlay, OverlayServer};
 use super::wire::peer_server::{Peer, PeerServer};
-use super::{
-    CLIENT_MESSAGE_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
-    STREAM_WINDOW_BYTES, STREAMS_MAX, wire,
-};
 use crate::api::answer::AnswerHead;
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
@@ -47,7 +43,7 @@ use crate::columnar::encoding::schema::encode_schema;
 use crate::delivery::message::ChunkMessage;
 use crate::engine::message::{ScanMessage, ZoneAnswer};
 use crate::engine::scan::PART_BYTES_MAX;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// How often clients and neighbours are probed, and how long they may take to answer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -106,7 +102,7 @@ pub fn serve(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let described = || {
         tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin")))
+            .register_encoded_file_descriptor_set(wire::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let written = "the build wrote descriptors";
@@ -145,9 +141,6 @@ fn serve_routes(
 }
 
 struct PeerWire(Arc<dyn PeerService>);
-
-/// What a call answers with, some at a time.
-pub(super) type WireStream<T> = BoxStream<'static, Result<T, Status>>;
 
 #[async_trait]
 impl Peer for PeerWire {

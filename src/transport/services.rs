@@ -20,13 +20,12 @@ use crate::api::request::QuerySpec;
 use crate::api::status::NodeStatus;
 use crate::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch};
 use crate::delivery::message::ChunkMessage;
-use crate::engine::exchange::scan_relay::ScanStream;
-use crate::engine::message::ScanRequest;
 use crate::routing::announcements::{Announcement, Load};
 use crate::routing::known::{Inventory, ListVersion};
 use crate::routing::path::Path;
 use crate::routing::trace::{Trace, TraceHop, TraceRequest};
-use crate::routing::{JoinedNodes, NodeId, Team};
+use crate::routing::JoinedNodes;
+use crate::ids::{NodeId, Team};
 use crate::transport::cluster_key::KeyStep;
 
 /// The first word of a link.
@@ -135,37 +134,6 @@ impl SharedNews {
 
 /// The pieces of a copy as they come.
 pub type CopyStream = BoxStream<'static, Result<CopyPiece, Failure>>;
-
-/// For neighbours.
-#[async_trait]
-pub trait PeerService: Send + Sync + 'static {
-    /// Whether this neighbour may link to us.
-    async fn hello(&self, hello: Hello) -> Result<HelloAnswer, Failure>;
-
-    /// Takes news in; quick and without waiting.
-    fn announce(&self, news: News) -> Result<NewsAnswer, Failure>;
-
-    /// Starts a scan. The work ends when the stream is dropped.
-    fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure>;
-
-    /// Visits what lies behind this node.
-    async fn trace(&self, request: TraceRequest) -> Result<TraceHop, Failure>;
-
-    /// A copy of a partition that this node has, or one behind it.
-    async fn fetch(&self, request: FetchRequest) -> Result<CopyStream, Failure>;
-
-    /// The copies in this node's folder, ascending.
-    fn list_copies(&self) -> Vec<PartitionId>;
-
-    /// Sees to it that a whole copy is there; gives whether it had to be made.
-    async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure>;
-
-    /// Removes a copy, unless it may be the last; gives whether there was one.
-    async fn delete_copy(&self, partition: PartitionId) -> Result<bool, Failure>;
-
-    /// Takes in what the neighbour knows, and says what it lacks.
-    fn exchange_shared(&self, news: SharedNews) -> SharedNews;
-}
 
 /// A piece of a partition that a client sends.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,8 @@ use tonic_types::{ErrorDetails, StatusExt};
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
 use crate::api::request::TIME_LEFT_MAX;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 const DOMAIN: &str = "overlay";
 
@@ -55,7 +56,7 @@ pub(crate) fn to_status(failure: Failure) -> Status {
         metadata.insert("node".to_owned(), node.to_string());
     }
     if !failure.route.is_empty() {
-        metadata.insert("route".to_owned(), routing::names(&failure.route, " "));
+        metadata.insert("route".to_owned(), crate::ids::names(&failure.route, " "));
     }
     if !failure.dates.is_empty() {
         metadata.insert("dates".to_owned(), failure.dates.iter().take(400).cloned().collect::<Vec<_>>().join(" "));

@@ -4,7 +4,7 @@ use overlay::api::answer::QueryState;
 use overlay::api::reason::FailureKind;
 use overlay::api::request::QuerySpec;
 use overlay::api::status::NodeStatus;
-use overlay::routing::{Link, NodeId};
+use overlay::ids::{Link, NodeId};
 
 use crate::asking::{Answer, range};
 use crate::cluster::{Cluster, Graph, Setup, until};

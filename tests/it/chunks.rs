@@ -12,7 +12,7 @@ use overlay::api::request::QuerySpec;
 use overlay::columnar::encoding;
 use overlay::columnar::encoding::schema::decode_schema;
 use overlay::delivery::message::ChunkMessage;
-use overlay::routing::Team;
+use overlay::ids::Team;
 use serde_json::{Value, json};
 
 use crate::asking::{range, sql};

@@ -17,7 +17,7 @@ use overlay::client::Client;
 use overlay::config::Config;
 use overlay::node::environment::Environment;
 use overlay::node::{Node, NodeError, cluster_key};
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 use overlay::transport::cluster_key::ClusterKey;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;

@@ -9,7 +9,7 @@ use overlay::api::failure::Failure;
 use overlay::api::reason::FailureKind;
 use overlay::api::request::QuerySpec;
 use overlay::node::NodeError;
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 
 use crate::asking::{Answer, range, sql};
 use crate::cluster::{Cluster, Graph, Setup, parse, until};

@@ -9,7 +9,7 @@ use overlay::api::query_id::QueryId;
 use overlay::api::request::QuerySpec;
 use overlay::engine::exchange::scan_relay::RemoteScan;
 use overlay::engine::message::{NodeInstance, ScanMessage, ScanRequest, ZonePayload, ZoneScan};
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 use overlay::routing::assignment::Order;
 use overlay::routing::path::Path;
 use overlay::transport::connector::Tcp;

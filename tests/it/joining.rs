@@ -11,7 +11,7 @@ use overlay::api::reason::Reason;
 use overlay::api::status::NodeStatus;
 use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
 use overlay::node::{NodeError, cluster_key};
-use overlay::routing::{NodeId, Role};
+use overlay::ids::{NodeId, Role};
 use overlay::transport::services::JoinOffer;
 use serde_json::json;
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use overlay::config::Config;
 use overlay::node::state_dir::{is_locked, local_address, local_pid};
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 use overlay_ingest::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};

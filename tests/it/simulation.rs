@@ -26,7 +26,7 @@ use overlay::client::Client;
 use overlay::config::Config;
 use overlay::node::environment::{Entropy, Environment, Threads};
 use overlay::node::{Node, cluster_key};
-use overlay::routing::NodeId;
+use overlay::ids::NodeId;
 use overlay::transport::connection_limiter::ConnectionLimiter;
 use overlay::transport::connector::{Connection, Connector, Incoming};
 use overlay::transport::datagrams::{DatagramNetwork, DatagramSocket};

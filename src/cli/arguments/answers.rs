@@ -7,8 +7,7 @@ use overlay_ingest::Date;
 
 use super::strategies::family_help;
 use crate::api::request::BoundingBox;
-use crate::columnar::encoding;
-use crate::columnar::encoding::ENCODINGS;
+use crate::columnar::encoding::{self, ENCODINGS};
 use crate::time_zone::TimeZone;
 
 /// What rows look like on stdout or in a file.
@@ -146,7 +145,7 @@ pub struct AnswerArgs {
     /// Fail if the Leader dies during the query, instead of resuming on the next Leader
     #[arg(long)]
     pub no_resume: bool,
-    #[arg(long, default_value = encoding::DEFAULT, value_name = "NAME", value_parser = encoding, help = encoding_help())]
+    #[arg(long, default_value = crate::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = encoding, help = encoding_help())]
     pub encoding: &'static str,
     /// Use a result from the host cache without contacting the Leader, if it was current at most this long ago
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "local")]

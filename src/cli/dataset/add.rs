@@ -23,7 +23,7 @@ use super::watch::{FinishedFiles, POLL_INTERVAL};
 use crate::client::Client;
 use crate::client::datasets::{UploadCount, new_change_id};
 use crate::node::os;
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::transport::services::{AddOutcome, DatasetAddition};
 
 /// How long `--watch` waits after a failed write.

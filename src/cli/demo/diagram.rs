@@ -1,6 +1,6 @@
 //! Draws the demo's cluster, whose links are those of `configs/one_host.json`.
 
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 const CLUSTER: &str = "\
 A ──── B ──── C

@@ -4,7 +4,7 @@ use std::env;
 use std::path::Path;
 
 use super::sandbox::CONFIG;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Longer commands are continued with a backslash, except on Windows.
 const LINE_CHARS_MAX: usize = 76;

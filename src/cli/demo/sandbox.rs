@@ -2,8 +2,7 @@
 //!
 //! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
 
-use std::env;
-use std::fs;
+use std::{env, fs};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,7 +22,8 @@ use crate::cli::status::not_ready;
 use crate::cli::target::Target;
 use crate::client::Client;
 use crate::node::os;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// The demo's configuration, except for its ports and paths.
 const SHIPPED: &str = include_str!("../../../configs/one_host.json");
@@ -275,7 +275,7 @@ impl Sandbox {
             [] => {
                 let mut ids = ids;
                 ids.sort();
-                Ok(routing::names(&ids, " "))
+                Ok(crate::ids::names(&ids, " "))
             }
             failures => Err(CliError::new(Exit::FAILED, failures.join("; "))),
         }

@@ -15,7 +15,7 @@ use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::table::{TextTable, bytes, grouped, wrap};
 use crate::client::Client;
-use crate::routing::{NodeId, Role};
+use crate::ids::{NodeId, Role};
 
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";

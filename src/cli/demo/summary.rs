@@ -8,7 +8,7 @@ use super::queries::QueryResult;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::table::{TextTable, bytes, grouped};
 use crate::cli::{footer, output};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Formats a row count: `1,200 rows`.
 pub fn rows(count: u64) -> String {

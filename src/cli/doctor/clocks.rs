@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeAnswer};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Clocks that differ by more make logs of two hosts hard to read side by side. Nothing in an answer rests on them.
 const SKEW_MAX_US: u64 = 500_000;

@@ -12,7 +12,8 @@ use crate::cli::target::{ingest_command, mending};
 use crate::config::{Config, DatasetConfig};
 use crate::leader::left_out::LeftOut;
 use crate::node::{DataSource, LocalDates};
-use crate::routing::{self, NodeId, Team};
+use crate::routing;
+use crate::ids::{NodeId, Team};
 
 /// Bytes of the cache that are read to compare them with their digests; of a larger one only lengths are compared.
 const VERIFY_BYTES_MAX: u64 = 2 << 30;
@@ -47,7 +48,7 @@ fn of_team(
     of_no_team: &LeftOut,
     flag: &str,
 ) -> Vec<Finding> {
-    let ids = routing::names(members, " ");
+    let ids = crate::ids::names(members, " ");
     let ingest = ingest_command(&dataset.root, flag);
     let dates = match LocalDates::look(dataset, range) {
         Ok(dates) => dates,

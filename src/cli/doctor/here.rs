@@ -16,7 +16,7 @@ use crate::config::{Config, ProcessConfig};
 use crate::node::cluster_key::{self, KeyError};
 use crate::node::os::{DiskSpace, disk_space};
 use crate::node::{log, state_dir};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Less free space than this will soon be a problem, or is one: a node writes its state and up to 32 MiB of logs.
 const FREE_LOW: u64 = 1 << 30;

@@ -12,7 +12,8 @@ use crate::api::status::PartitionStatus;
 use crate::cli::table::grouped;
 use crate::config::Config;
 use crate::node::log;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// What the Leader still misses.
 pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
@@ -25,7 +26,7 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
         let verb = agree(status.unheard.len(), "has", "have");
         let text = format!(
             "{} {verb} never announced: nobody knows their days, so queries on those of their teams fail",
-            routing::names(&status.unheard, " ")
+            crate::ids::names(&status.unheard, " ")
         );
         let hosts = status.unheard.iter().filter_map(|id| config.process(id)).map(|process| process.host.as_str());
         let hosts = hosts.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" and ");
@@ -42,7 +43,7 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
     if !holes.is_empty() {
         let dates: Vec<&str> = holes.iter().map(|hole| hole.date.as_str()).collect();
         let last = holes.iter().flat_map(|hole| hole.holders.iter().chain(&hole.last_holders));
-        let last = routing::names(last.collect::<BTreeSet<_>>(), " ");
+        let last = crate::ids::names(last.collect::<BTreeSet<_>>(), " ");
         let held = if last.is_empty() { String::new() } else { format!("; last held by {last}") };
         let (count, all) = (holes.len(), status.partitions.len());
         let text = format!("nobody alive holds {count} of {}: {}{held}", plural(all, "day"), few(&dates));

@@ -9,7 +9,8 @@ use crate::cli::left_out::lines;
 use crate::config::Config;
 use crate::leader::left_out::{LeftOut, LeftOutDay};
 use crate::node::days_here;
-use crate::routing::{DatasetId, Team};
+use crate::routing::DatasetId;
+use crate::ids::Team;
 
 /// The days on this host that are in no team's dates, by data set.
 pub fn of_no_team(config: &Config) -> Vec<LeftOut> {

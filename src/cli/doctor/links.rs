@@ -8,7 +8,7 @@ use super::nodes::hears;
 use super::probe::{Probe, elsewhere};
 use crate::api::status::MemberStatus;
 use crate::config::Config;
-use crate::routing::{NodeId, names};
+use crate::ids::{NodeId, names};
 
 /// Whether each link is live in both directions: each end dials the other.
 pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
@@ -90,7 +90,7 @@ mod tests {
     use super::super::probe::{ClockOffset, ProbeAnswer};
     use super::*;
     use crate::api::status::NodeStatus;
-    use crate::routing::Role;
+    use crate::ids::Role;
 
     /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
     fn probe_of_a() -> Probe {

@@ -12,7 +12,8 @@ use crate::cli::table::grouped;
 use crate::cli::target::Target;
 use crate::config::fingerprint::is_of_program;
 use crate::node::fingerprint;
-use crate::routing::{self, NodeId};
+use crate::routing;
+use crate::ids::NodeId;
 
 /// Who answers, as whom, and with which configuration and version; then, host by host, who does not.
 pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
@@ -29,7 +30,7 @@ pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
         }
     }
     for ((host, why), those) in absent {
-        let ids = routing::names(those.iter().map(|probe| &probe.id), " ");
+        let ids = crate::ids::names(those.iter().map(|probe| &probe.id), " ");
         let ports = those.iter().filter_map(|probe| probe.address.as_deref()?.rsplit(':').next());
         let ports = ports.collect::<Vec<_>>().join(" ");
         findings.push(match why {
@@ -40,7 +41,7 @@ pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
             }
             Some(why) => {
                 let heard = those.iter().filter(|probe| is_heard(probes, &probe.id)).map(|probe| &probe.id);
-                let heard = match routing::names(heard, " ") {
+                let heard = match crate::ids::names(heard, " ") {
                     none if none.is_empty() => none,
                     heard => format!("; yet nodes that answer hear {heard}"),
                 };

@@ -7,7 +7,7 @@ use crate::api::status::NodeStatus;
 use crate::cli::target::Target;
 use crate::client::Client;
 use crate::config::Config;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::connector::dial;
 
 /// How long one node is asked.

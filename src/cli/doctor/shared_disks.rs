@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::finding::Finding;
 use super::probe::Probe;
 use crate::config::Config;
-use crate::routing::{self, NodeId, Replicas};
+use crate::routing::{self, Replicas};
+use crate::ids::NodeId;
 
 /// One finding for each disk that several have in common. On one host that is as it must be; those on several hosts are
 /// given copies that are to be independent of each other.
@@ -23,7 +24,7 @@ pub fn shared(config: &Config, probes: &[Probe]) -> Vec<Finding> {
 fn judge(replicas: Replicas, those: &[&Probe]) -> Finding {
     let ids: Vec<&NodeId> = those.iter().map(|probe| &probe.id).collect();
     let hosts: BTreeSet<&str> = those.iter().map(|probe| probe.host.as_str()).collect();
-    let text = format!("{} keep their copies on one disk", routing::names(ids, " "));
+    let text = format!("{} keep their copies on one disk", crate::ids::names(ids, " "));
     match hosts.len() == 1 || replicas == Replicas::Count(1) {
         true => Finding::ok(text),
         false => Finding::warning(

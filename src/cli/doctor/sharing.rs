@@ -10,7 +10,7 @@ use crate::cli::peers::transport;
 use crate::cli::table::bytes;
 use crate::config::Config;
 use crate::node::host_cache;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Nothing while no node of this host runs.
 pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Finding> {

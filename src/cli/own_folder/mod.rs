@@ -16,7 +16,8 @@ use crate::config::{Config, join_host_port};
 use crate::node::cluster_key::{self, KeyError};
 use crate::node::retirement::RetiredDirectory;
 use crate::node::state_dir;
-use crate::routing::{JoinedNodes, NodeId};
+use crate::routing::JoinedNodes;
+use crate::ids::NodeId;
 use crate::transport::cluster_key::ClusterKey;
 
 /// The cluster's key, for containers, where nobody copies files.

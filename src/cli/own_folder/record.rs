@@ -11,7 +11,7 @@ use super::{OwnAddress, state_path};
 use crate::cli::error::{CliError, Exit};
 use crate::config::{Config, HttpPort, Newcomer, ProcessConfig, join_host_port};
 use crate::node::{cluster_key, state_dir};
-use crate::routing::{NodeId, Role, Team};
+use crate::ids::{NodeId, Role, Team};
 
 /// A node of this host that joined.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use crate::cli::own_folder::{OwnAddress, follow_port, founded, is_displaced, pro
 use crate::cli::target::{self, Target};
 use crate::config::{Config, DEFAULT_TABLE, join_host_port};
 use crate::node::{check_not_running, state_dir};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// What its one team is called, unless `--team` says otherwise.
 const TEAM: &str = "all";

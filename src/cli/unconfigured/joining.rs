@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::config::Config;
 use crate::node::check_not_running;
 use crate::node::retirement::{RetiredDirectory, restore_replicas};
-use crate::routing::{NodeId, Team};
+use crate::ids::{NodeId, Team};
 use crate::transport::cluster_key::ClusterKey;
 use crate::transport::services::{JoinOffer, Welcome};
 

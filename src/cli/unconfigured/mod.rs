@@ -9,7 +9,7 @@ use super::error::{CliError, Exit};
 use super::own_folder::{self, record, state_path};
 use super::target::{self, Target};
 use crate::config::is_name;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn prepare() -> Result<(), CliError> {

@@ -97,9 +97,6 @@ pub const ENCODINGS: &[Line] = &[
     Line { name: "json", make: || Box::new(json::JsonEncoding), help: "arrays of objects: readable by anything" },
 ];
 
-/// The one that is used unless another is asked for.
-pub const DEFAULT: &str = "packed";
-
 /// The encoding of that name; none if there is no such encoding.
 pub fn by_name(name: &str) -> Option<Box<dyn Encoding>> {
     ENCODINGS.iter().find(|line| line.name == name).map(|line| (line.make)())

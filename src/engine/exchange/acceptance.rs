@@ -15,13 +15,13 @@
 use std::collections::BTreeMap;
 
 use overlay_ingest::lengths::in_32_bits;
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 use overlay_ingest::plural::{agree, plural};
 use overlay_ingest::{PartitionId, ZONE_ROWS};
 
 use crate::columnar::RowSlice;
 use crate::engine::message::{How, ZoneAnswer};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 
 /// The most zones that a partition can have: more rows than a day has bytes do not go into more. Each is kept track of.
 const ZONES_MAX: u64 = DAY_BYTES_MAX.div_ceil(ZONE_ROWS as u64);
@@ -124,7 +124,7 @@ impl Progress {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ZoneOrigin {
-    node: crate::routing::NodeId,
+    node: crate::ids::NodeId,
     attempt: u32,
 }
 
@@ -155,7 +155,7 @@ pub struct Acceptance {
     accepted_zones: u64,
     partitions: BTreeMap<PartitionId, Progress>,
     /// Zones of which not all parts are there, by zone and sender.
-    parts: BTreeMap<(PartitionId, u32, crate::routing::NodeId), PartialZone>,
+    parts: BTreeMap<(PartitionId, u32, crate::ids::NodeId), PartialZone>,
     cut: Vec<TruncatedZone>,
 }
 

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use crate::api::answer::NodeWork;
 use crate::api::reason::FailureKind;
 use crate::engine::message::{BranchFailure, How};
-use crate::routing::{DatasetId, NodeId};
+use crate::routing::DatasetId;
+use crate::ids::NodeId;
 
 /// What became of one partition in one leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]

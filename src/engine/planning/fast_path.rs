@@ -29,6 +29,7 @@ use datafusion::sql::sqlparser::ast;
 
 use arrow::datatypes::SchemaRef;
 
+use super::filter::filter_expr;
 use super::leaf::OverlayScanExec;
 use super::row_count::RowCountExec;
 use super::sql_policy;
@@ -158,7 +159,7 @@ impl ShortPlanner {
         if columns.is_empty() {
             columns.extend(0..self.schema.fields().len());
         }
-        Some(ShortAsk { dataset, want: Want::Columns(columns), condition: filter.to_expr(partitions, zone).ok()? })
+        Some(ShortAsk { dataset, want: Want::Columns(columns), condition: filter_expr(filter, partitions, zone).ok()? })
     }
 
     /// The plan; nothing is sent yet.

@@ -13,20 +13,19 @@ use crate::engine::functions::datetime::call;
 use crate::engine::functions::datetime::zone_rules::ZoneRules;
 use crate::time_zone::TimeZone;
 
-impl RangeFilter {
     /// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
-    pub fn to_expr(&self, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
+    pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
         let mut conditions = Vec::new();
-        if let Some(parameter) = &self.parameter {
+        if let Some(parameter) = &filter.parameter {
             conditions.push(same_parameter(parameter, partitions));
         }
-        if let Some(min) = self.min {
+        if let Some(min) = filter.min {
             conditions.push(col("concentration").gt_eq(lit(min)));
         }
-        if let Some(max) = self.max {
+        if let Some(max) = filter.max {
             conditions.push(col("concentration").lt_eq(lit(max)));
         }
-        if let Some(dates) = self.dates {
+        if let Some(dates) = filter.dates {
             let start_of = |date: Date| {
                 let seconds = ZoneRules::from(zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;
                 lit(ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())))
@@ -34,7 +33,7 @@ impl RangeFilter {
             conditions.push(col("utc").gt_eq(start_of(dates.from)));
             conditions.push(col("utc").lt(start_of(dates.to.next())));
         }
-        if let Some(bbox) = self.bbox {
+        if let Some(bbox) = filter.bbox {
             conditions.push(col("latitude").between(lit(bbox.south), lit(bbox.north)));
             let longitude = |west: f64, east: f64| col("longitude").between(lit(west), lit(east));
             conditions.push(match bbox.west > bbox.east {
@@ -42,23 +41,22 @@ impl RangeFilter {
                 true => longitude(bbox.west, 180.0).or(longitude(-180.0, bbox.east)),
             });
         }
-        if let Some(agency) = &self.agency {
+        if let Some(agency) = &filter.agency {
             // Some names of the data set end with a blank.
             conditions.push(lower(btrim(vec![col("agency")])).eq(lit(agency.trim().to_lowercase())));
         }
-        if let Some(part) = &self.site_contains {
+        if let Some(part) = &filter.site_contains {
             conditions.push(contains(lower(col("site_name")), lit(part.to_lowercase())));
         }
-        if let Some(hour) = self.hour {
+        if let Some(hour) = filter.hour {
             conditions
                 .push(call("date_part", vec![lit("hour"), col("utc"), lit(zone.name())])?.eq(lit(f64::from(hour))));
         }
-        if let Some(min) = self.aqi_min {
+        if let Some(min) = filter.aqi_min {
             conditions.push(col("aqi").gt_eq(lit(min)));
         }
         Ok(conditions.into_iter().reduce(Expr::and))
     }
-}
 
 /// Where every partition says which parameters it has, the spellings that occur are compared with, which statistics
 /// can decide; else every value is brought to lower case, which they cannot.

@@ -17,8 +17,8 @@ use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSe
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
-use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::stream::{BoxStream, self};
+use futures::{Stream, StreamExt, TryStreamExt};
 use overlay_ingest::PartitionId;
 use overlay_ingest::plural::plural;
 
@@ -31,7 +31,8 @@ use crate::engine::message::{PartialStage, ScanPath, ZoneScan};
 use crate::engine::range_predicate::RangePredicate;
 use crate::engine::storage::count_index;
 use crate::routing::assignment::{FailedPaths, Order};
-use crate::routing::{DatasetId, EXCHANGE, NodeId};
+use crate::routing::{DatasetId, EXCHANGE};
+use crate::ids::NodeId;
 
 /// A scan of the table wherever it lies.
 #[derive(Debug)]

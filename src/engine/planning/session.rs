@@ -32,6 +32,7 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 
+use super::filter::filter_expr;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::fast_path::ShortPlanner;
 use super::fixed_order::in_fixed_order;
@@ -441,7 +442,7 @@ fn plan_range(
     let asked = tables.of(dataset).ok_or_else(missing)?;
     let schema = asked.table.schema();
     let mut builder = LogicalPlanBuilder::scan(&*asked.name, asked.source(), None)?;
-    if let Some(condition) = filter.to_expr(asked.table.partitions(), zone)? {
+    if let Some(condition) = filter_expr(filter, asked.table.partitions(), zone)? {
         builder = builder.filter(condition)?;
     }
     if !filter.columns.is_empty() {

@@ -27,6 +27,7 @@ use futures::future::Either;
 use futures::{Stream, StreamExt, stream};
 use overlay_ingest::PartitionId;
 use tokio::sync::oneshot;
+use overlay_ingest::lengths::in_32_bits;
 
 use super::message::{How, ZoneAnswer, ZonePayload};
 use crate::api::reason::FailureKind;
@@ -37,13 +38,12 @@ use crate::columnar::zone_rows::ZoneRows;
 use crate::engine::storage::pre_aggregates::PreAggregates;
 use crate::engine::storage::store::PartitionStorage;
 use crate::engine::storage::zone::Zone;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::scheduling::executor::{Clock, ScanPool};
 use crate::scheduling::share::Share;
 use crate::scheduling::stop::Stop;
 use evaluation::{Evaluation, RowCost};
 use job::{RowRange, Task, Tasks, ZoneLook, Zones};
-use overlay_ingest::lengths::in_32_bits;
 use predicate::{EvaluationError, Matches, ZoneFilter};
 use zone_stage::ZoneStage;
 

@@ -13,7 +13,7 @@ use crate::api::failure::Failure;
 use crate::api::reason::Reason;
 use crate::api::request::{Ask, QuerySpec};
 use crate::columnar::encoding::row_block;
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::time_zone::TimeZone;
 use crate::transport::cluster_key;
 use crate::transport::connector::Caller;

@@ -8,8 +8,7 @@ use tonic::Status;
 
 use crate::api::failure::Failure;
 use crate::api::reason::Reason;
-use crate::routing;
-use crate::transport;
+use crate::{routing, transport};
 
 /// The failure as the status of a call.
 pub fn to_status(failure: Failure) -> Status {
@@ -21,7 +20,7 @@ pub fn to_status(failure: Failure) -> Status {
         let _ = write!(message, " at {node}");
     }
     if !failure.route.is_empty() {
-        let _ = write!(message, " (route {})", routing::names(&failure.route, " → "));
+        let _ = write!(message, " (route {})", crate::ids::names(&failure.route, " → "));
     }
     if let Some(hint) = hint(&failure) {
         let _ = write!(message, "\nhint: {hint}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use overlay_ingest::partition::DAY_BYTES_MAX;
+use overlay_ingest::partition_id::DAY_BYTES_MAX;
 use overlay_ingest::plural::plural;
 use overlay_ingest::{CopyHead, PartitionCopy, PartitionId};
 

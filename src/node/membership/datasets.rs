@@ -8,7 +8,7 @@ use super::Membership;
 use crate::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
 use crate::node::journal::Journal;
 use crate::node::state_dir::{StateDir, StateError};
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::transport::services::SharedNews;
 
 const DATASETS_FILE: &str = "datasets.json";

@@ -9,7 +9,8 @@ use tokio::sync::Notify;
 
 use super::Membership;
 use crate::moment::Moment;
-use crate::routing::{Announcement, Announcements, NodeId};
+use crate::routing::{Announcement, Announcements};
+use crate::ids::NodeId;
 use crate::transport::services::{HelloAnswer, News, NewsAnswer};
 
 /// A link counts as live this long after its last good exchange.

@@ -6,7 +6,8 @@ use super::Membership;
 use crate::config::join_host_port;
 use crate::routing::adoption::LeaderContact;
 use crate::routing::announcements::{Announcements, NodeState};
-use crate::routing::{Graph, NodeId, Replicas};
+use crate::routing::{Graph, Replicas};
+use crate::ids::NodeId;
 
 impl Membership {
     /// How this node is, and what it waits for.

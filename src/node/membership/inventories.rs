@@ -10,7 +10,8 @@ use crate::leader::manifest::{StoredChange, StoredManifest};
 use crate::node::journal::Journal;
 use crate::node::state_dir::{StateDir, StateError};
 use crate::routing::known::{Inventory, ListVersion, UNLISTED};
-use crate::routing::{Announcement, Announcements, NodeId};
+use crate::routing::{Announcement, Announcements};
+use crate::ids::NodeId;
 
 const MANIFEST_FILE: &str = "manifest.json";
 /// A message takes no further inventory once it has this many partitions, which is about 5 MB.

@@ -13,7 +13,8 @@ use crate::api::reason::Reason;
 use crate::config::{Config, join_host_port};
 use crate::node::dial_address;
 use crate::node::state_dir::{JOINED_FILE, StateDir, StateError};
-use crate::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, NodeId, Placement, Topology};
+use crate::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
+use crate::ids::NodeId;
 
 /// This node's replica of the member table.
 ///

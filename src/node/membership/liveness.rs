@@ -8,7 +8,8 @@ use crate::cluster::member_state::Evidence;
 use crate::cluster::{Liveness, MemberState, ProbeVerdict};
 use crate::moment::Moment;
 use crate::routing::succession::UnlinkedNodes;
-use crate::routing::{Announcements, NodeId, NodeState, Topology};
+use crate::routing::{Announcements, NodeState, Topology};
+use crate::ids::NodeId;
 
 /// What the failure detector needs to know of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]

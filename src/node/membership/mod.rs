@@ -31,11 +31,11 @@ use crate::moment::Moment;
 use crate::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
 use crate::routing::known::KnownPartition;
 use crate::routing::placement::Placement;
-use crate::routing::{LiveLoads, MemberRole, NodeId, Topology, succession};
+use crate::routing::{LiveLoads, MemberRole, Topology, succession};
+use crate::ids::NodeId;
 use crate::scheduling::executor::Clock;
 use crate::scheduling::guarded_state::GuardedState;
 use crate::transport::services::{News, NewsAnswer};
-
 use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;

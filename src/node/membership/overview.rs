@@ -12,7 +12,8 @@ use crate::engine::exchange::leaf_reader::Overview;
 use crate::engine::exchange::scan_relay::ScanRelay;
 use crate::routing::assignment::{Order, Snapshot};
 use crate::routing::path::shortest;
-use crate::routing::{Cores, Load, NodeId};
+use crate::routing::{Cores, Load};
+use crate::ids::NodeId;
 
 /// For how long a node's word tells what its cores have to do. Busy nodes reply many times a second. One that has said
 /// nothing for so long may stand still, and what it was ordered must not keep the others from work; or it is at long

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay_ingest::PartitionId;
+use overlay_ingest::{PartitionId, PartitionStats};
 
 use super::{Membership, MembershipState, ProcessFacts};
 use crate::engine::storage::store::Store;
 use crate::moment::Moment;
 use crate::routing::announcements::{Announcement, Load, NodeState, SyncReport};
-use crate::routing::known::{KnownPartition, PartitionStats, UNLISTED, known_digest};
-use crate::routing::{NodeId, Placement};
+use crate::routing::known::{KnownPartition, UNLISTED, known_digest};
+use crate::ids::NodeId;
+use crate::routing::Placement;
 
 /// The part of this node's announcement that no other component determines.
 ///

@@ -19,7 +19,8 @@ use crate::node::state_dir::{StateDir, StateError};
 use crate::routing::announcements::Announcements;
 use crate::routing::known::KnownPartition;
 use crate::routing::placement::{Placement, PlacementInput, ToPlace, place};
-use crate::routing::{NodeId, Topology};
+use crate::ids::NodeId;
+use crate::routing::Topology;
 
 const PLACEMENT_FILE: &str = "placement.json";
 

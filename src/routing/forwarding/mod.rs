@@ -12,7 +12,8 @@ mod capacity;
 mod parallel;
 mod round_robin;
 
-use super::{Load, NodeId};
+use super::Load;
+use crate::ids::NodeId;
 
 /// A node that could be asked.
 #[derive(Debug, Clone, PartialEq)]

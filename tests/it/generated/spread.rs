@@ -14,7 +14,8 @@ use overlay::engine::message::{ScanMessage, ScanRequest};
 use overlay::engine::scan::Output;
 use overlay::engine::storage::store::{HeldPartition, Store};
 use overlay::engine::wire_predicate::WirePredicate;
-use overlay::routing::{Graph, Link, NodeId};
+use overlay::routing::Graph;
+use overlay::ids::{Link, NodeId};
 use overlay::scheduling::stop::Stop;
 use overlay_ingest::Partition;
 

@@ -15,7 +15,7 @@ use overlay::api::query_id::QueryId;
 use overlay::cli::support::request::Manner;
 use overlay::client::Client;
 use overlay::columnar::encoding;
-use overlay::routing::Team;
+use overlay::ids::Team;
 use overlay_bench::record::{Record, Status};
 use overlay_ingest::lengths::in_32_bits;
 
@@ -37,7 +37,7 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Dur
     let name: Arc<str> = format!("{}/cancel", scenarios.label).into();
     let begun = Instant::now();
     let at = |time: Instant| time.duration_since(begun).as_micros() as i64;
-    let manner = Manner { deadline: Duration::from_secs(5), retry: false, encoding: encoding::DEFAULT };
+    let manner = Manner { deadline: Duration::from_secs(5), retry: false, encoding: overlay::api::request::DEFAULT_ENCODING };
     let mut records = Vec::new();
     // What ran before has to be gone first.
     until_free(nodes).await;

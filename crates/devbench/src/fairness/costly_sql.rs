@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use overlay::cli::support::request::{Manner, send};
 use overlay::client::Client;
 use overlay::columnar::encoding;
-use overlay::routing::Team;
+use overlay::ids::Team;
 use overlay_bench::record::Status;
 
 use super::data::costly;
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Nothing was measured, because a statement ended otherwise than by its time or a refusal.
 pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Result<T, String> {
     let client = Client::new(&nodes.leader);
-    let manner = Manner { deadline: TIME, retry: false, encoding: encoding::DEFAULT };
+    let manner = Manner { deadline: TIME, retry: false, encoding: overlay::api::request::DEFAULT_ENCODING };
     let sending = async |first: usize| -> Result<Infallible, String> {
         for question in costly().iter().cycle().skip(first) {
             let sent = send(&client, question, Some(Team::from(GREEDY)), manner).await;

@@ -35,10 +35,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use overlay::api::request::Ask;
 use overlay::cli::support::generator::{self, LoadRun};
-use overlay::cli::support::key_in;
+use overlay::cli::support::{key_in, about, rows_as_text};
 use overlay::cli::support::machine::{self, CpuMeter};
 use overlay::cli::support::request::{Manner, MixQuery, send};
-use overlay::cli::support::{about, rows_as_text};
 use overlay::cli::{CliError, Exit};
 use overlay::client::Client;
 use overlay::columnar::encoding;
@@ -51,10 +50,7 @@ use super::nodes::Nodes;
 use configuration::{FairnessNodes, configuration, strategy};
 use data::GeneratedData;
 use goals::{Memory, StrategyFigures};
-use measures::{
-    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
-    Runs,
-};
+use measures::{CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS, Runs};
 use scenarios::{PhaseTimes, Scenarios};
 
 /// How the run with six processes is told from that with one.
@@ -424,7 +420,7 @@ async fn questions(leader: &str, parameter: &str) -> Result<(Arc<MixQuery>, Vec<
     });
     let mut counted = Vec::new();
     for mut question in std::iter::once(data::scan(parameter)).chain(smalls) {
-        let manner = Manner { deadline: Duration::from_secs(60), retry: true, encoding: encoding::DEFAULT };
+        let manner = Manner { deadline: Duration::from_secs(60), retry: true, encoding: overlay::api::request::DEFAULT_ENCODING };
         let sent = send(&client, &question, None, manner).await;
         if sent.status != record::Status::Ok || sent.rows == 0 {
             let why = sent.why.unwrap_or_else(|| "it has no rows".to_owned());

@@ -13,7 +13,7 @@ use std::time::Duration;
 use overlay::cli::support::generator::{LoadRun, RequestSource};
 use overlay::cli::support::request::{Manner, MixQuery};
 use overlay::columnar::encoding;
-use overlay::routing::Team;
+use overlay::ids::Team;
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 
 use super::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};
@@ -220,7 +220,7 @@ impl Scenarios {
             timing: Timing { pace, from: Duration::ZERO, until },
             teams: WeightedChoice::one(Some(Team::from(team))),
             questions,
-            manner: Manner { deadline: DEADLINE, retry: false, encoding: encoding::DEFAULT },
+            manner: Manner { deadline: DEADLINE, retry: false, encoding: overlay::api::request::DEFAULT_ENCODING },
             outstanding_max: OUTSTANDING_MAX,
         }
     }

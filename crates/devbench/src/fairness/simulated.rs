@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay::cli::support::generator::LoadRun;
 use overlay::cli::support::request::MixQuery;
-use overlay::routing::Team;
+use overlay::ids::Team;
 use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing};
 

@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use super::request::{Manner, MixQuery, RequestOutcome, send};
 use crate::client::Client;
 use crate::node::begin_to_serve;
-use crate::routing::Team;
+use crate::ids::Team;
 
 /// From the start to the first request: the threads are running by then.
 const LEAD: Duration = Duration::from_millis(20);

@@ -227,7 +227,7 @@ fn host(member: &MemberStatus) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::{NodeId, Role};
+    use crate::ids::{NodeId, Role};
 
     fn member(id: &str, address: &str, rows: u64) -> MemberStatus {
         MemberStatus {

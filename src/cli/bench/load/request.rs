@@ -14,10 +14,9 @@ use overlay_ingest::plural::plural;
 use crate::api::answer::QueryState;
 use crate::api::failure::Failure;
 use crate::api::reason::{FailureKind, Reason};
-use crate::api::request::Ask;
-use crate::api::request::QuerySpec;
+use crate::api::request::{Ask, QuerySpec};
 use crate::client::{Answer, Client};
-use crate::routing::Team;
+use crate::ids::Team;
 use crate::time_zone::TimeZone;
 
 /// What is allowed beyond the query's own time before a Leader that says nothing is given up.

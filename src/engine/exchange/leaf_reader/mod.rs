@@ -26,9 +26,8 @@ use crate::columnar::encoding::checksum;
 use crate::columnar::encoding::row_block::RowBlock;
 use crate::engine::message::{BranchFailure, How, PartialStage, ScanMessage, ScanRequest, ZoneAnswer, ZonePayload};
 use crate::engine::scan::Output;
-use crate::routing::NodeId;
+use crate::ids::{NodeId, Link};
 use crate::routing::assignment::{FailedPaths, Order};
-use crate::routing::graph::Link;
 use crate::scheduling::meter::Usage;
 use crate::scheduling::stop::{Stop, StopReason};
 

@@ -17,7 +17,8 @@ use crate::engine::message::{NodeInstance, ScanPath, ZoneScan};
 use crate::moment::Moment;
 use crate::routing::assignment::{Assignment, FailedPaths, Order, Snapshot, assign};
 use crate::routing::forwarding::Forwarding;
-use crate::routing::{self, DatasetId, Load, NodeId, Team};
+use crate::routing::{self, DatasetId, Load};
+use crate::ids::{NodeId, Team};
 use crate::scheduling::meter::Meter;
 use crate::scheduling::stop::Stop;
 
@@ -166,7 +167,7 @@ fn describe_gaps(gaps: &[(PartitionId, Gap)]) -> String {
     let mut text = format!("{} {} missing", plural(gaps.len(), "partition"), agree(gaps.len(), "is", "are"));
     let mut by_cause: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for (id, gap) in gaps {
-        let route = routing::names(&gap.route, " → ");
+        let route = crate::ids::names(&gap.route, " → ");
         let node = gap.node.as_ref().map_or_else(|| "nobody".to_owned(), NodeId::to_string);
         let place = if route.is_empty() { node } else { format!("{node} (route {route})") };
         by_cause.entry((place, gap.message.clone())).or_default().push(id.date.to_string());

@@ -19,7 +19,7 @@ use crate::engine::message::ScanPath;
 use crate::engine::scan::evaluation::RowCost;
 use crate::engine::scan::predicate::ZoneFilter;
 use crate::moment::Moment;
-use crate::routing::NodeId;
+use crate::ids::NodeId;
 use crate::scheduling::executor::{InlinePool, Job, ScanPool};
 use crate::scheduling::share::{Flow, Share};
 use crate::scheduling::stop::{Stop, StopReason};
@@ -199,7 +199,7 @@ fn a_few_zones_need_no_turn() {
     let schema = overlay_ingest::schema::observations();
     let filter = RangeFilter { min: Some(5.0), ..RangeFilter::default() };
     let pinned = [PinnedPartition { id: days[0].id, stats: None }];
-    let expr = filter.to_expr(&pinned, Default::default()).unwrap().unwrap();
+    let expr = crate::engine::planning::filter::filter_expr(&filter, &pinned, Default::default()).unwrap().unwrap();
     let predicate =
         SessionContext::new().create_physical_expr(expr, &Arc::clone(&schema).to_dfschema().unwrap()).unwrap();
     let scanned = |count: usize| {
