@@ -7,8 +7,10 @@ use std::{env, fs};
 use protox::prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let files = protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto"], ["proto"])?;
+    // Cargo runs this script in `crates/transport`.
+    let directory = "../../proto";
+    println!("cargo:rerun-if-changed={directory}");
+    let files = protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto"], [directory])?;
     // For who asks the server which calls there are.
     fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), files.encode_to_vec())?;
     // Rows are passed on as they came, not copied out of the message.
@@ -20,10 +22,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     ];
     rows.iter()
         .fold(tonic_prost_build::configure(), |builder, path| builder.bytes(path))
-        .extern_path(".overlay.v1.ChunkBatch", "crate::transport::chunk_batch::ChunkBatch")
+        .extern_path(".overlay.v1.ChunkBatch", "crate::chunk_batch::ChunkBatch")
         // In one order, so that the same message has the same bytes.
         .btree_map(".")
-        .codec_path("crate::transport::codec::SizedCodec")
+        .codec_path("crate::codec::SizedCodec")
         .compile_fds(files)?;
     Ok(())
 }

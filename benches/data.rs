@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use overlay::config::Config;
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_core::{Date, DateRange};
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Date, DateRange, Partition, progress};
+use overlay_ingest::{Cache, Dataset, Partition, progress};
 use serde_json::json;
 
 /// A data set with its Parquet cache.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::columnar::Chunk;
-use overlay::columnar::encoding::{self, ENCODINGS};
-use overlay::columnar::encoding::row_block::RowBlock;
-use overlay::delivery::{ChunkState, chunking};
+use overlay::delivery::ChunkState;
 use overlay::delivery::result::{ChunkingParams, ResultBuffer};
-use overlay::moment::Moment;
+use overlay_columnar::Chunk;
+use overlay_columnar::encoding::row_block::RowBlock;
+use overlay_columnar::encoding::{self, ENCODINGS};
+use overlay_core::moment::Moment;
+use overlay_scheduler::chunking;
 
 pub fn bench(criterion: &mut Criterion) {
     for data in super::data::all() {
@@ -30,7 +31,9 @@ pub fn bench(criterion: &mut Criterion) {
                         limit: None,
                         base: 200,
                         chunk_rows_max: 65_536,
-                        encoding: encoding::by_name(overlay::api::request::DEFAULT_ENCODING).expect("in the table").into(),
+                        encoding: encoding::by_name(overlay_core::api::request::DEFAULT_ENCODING)
+                            .expect("in the table")
+                            .into(),
                     };
                     let mut result = ResultBuffer::new(partition.batch.schema(), params);
                     zones.iter().for_each(|zone| result.append(zone.clone()).expect("its schema"));

@@ -2,7 +2,7 @@
 //! each data set, one thread; rows a second.
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::engine::storage::store::HeldPartition;
+use overlay_engine::storage::store::HeldPartition;
 use overlay_ingest::Cache;
 
 pub fn bench(criterion: &mut Criterion) {

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::api::request::Ask;
-use overlay::api::request::RangeFilter;
-use overlay::engine::message::ScanPath;
-use overlay::engine::planning::plan_cache::RowSelection;
-use overlay::node::local::LocalOverlay;
+use overlay::node::query::local::LocalOverlay;
+use overlay_core::api::request::{Ask, RangeFilter};
+use overlay_engine::message::ScanPath;
+use overlay_engine::planning::plan_cache::RowSelection;
 
 pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("threads can be started");

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::api::request::Ask;
-use overlay::node::local::LocalOverlay;
+use overlay::node::query::local::LocalOverlay;
+use overlay_core::api::request::Ask;
 
 const STATEMENTS: [(&str, &str); 3] = [
     ("by parameter", "SELECT parameter, count(*), avg(concentration) FROM observations GROUP BY parameter"),

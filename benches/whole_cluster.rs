@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::api::request::Ask;
-use overlay::api::request::QuerySpec;
-use overlay::api::request::RangeFilter;
-use overlay::client::Client;
 use overlay::node::Node;
-use overlay::node::environment::Environment;
+use overlay::node::runtime::environment::Environment;
+use overlay_client::Client;
+use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
 
 fn spec(ask: Ask) -> QuerySpec {
     QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::of(ask) }

@@ -12,25 +12,25 @@
 //!
 //! | room | what is in it | and not |
 //! |---|---|---|
-//! | [`api`] | the words of requests, answers, failures and status | anything that acts |
-//! | [`columnar`] | encodings of columns and of rows on their way: dictionary, run-end, frame of reference, Arrow IPC, JSON | who wants them |
-//! | [`cluster`] | who is alive: the failure detector, and what a member is by it and by its links | sockets, and what follows from a death |
-//! | [`routing`] | who is in the overlay, who holds what, which way leads there | connections |
-//! | [`datasets`] | data sets that are added while the overlay runs: how changes on all sides come together | their files |
-//! | [`scheduling`] | cores and memory: the CPU scheduler, admission, fairness, reservations, cancel | what is computed |
-//! | [`engine`] | `storage` of partitions, `scan` of their zones, in memory or from files, `aggregation` of what these give, `exchange` with other nodes, `planning` of queries, `functions` of plans | who may start |
+//! | [`overlay_core::api`] | the words of requests, answers, failures and status | anything that acts |
+//! | [`overlay_columnar`] | encodings of columns and of rows on their way: dictionary, run-end, frame of reference, Arrow IPC, JSON | who wants them |
+//! | [`overlay_cluster::liveness`] | who is alive: the failure detector, and what a member is by it and by its links | sockets, and what follows from a death |
+//! | [`overlay_cluster::routing`] | who is in the overlay, who holds what, which way leads there | connections |
+//! | [`overlay_cluster::datasets`] | data sets that are added while the overlay runs: how changes on all sides come together | their files |
+//! | [`overlay_scheduler`] | cores and memory: the CPU scheduler, admission, fairness, reservations, cancel | what is computed |
+//! | [`overlay_engine`] | `storage` of partitions, `scan` of their zones, in memory or from files, `aggregation` of what these give, `exchange` with other nodes, `planning` of queries, `functions` of plans | who may start |
 //! | [`delivery`] | results: how they are cut into chunks, kept, spilled to disk and evicted | how bytes travel |
 //! | [`leader`] | what there is to be asked for, every query from its arrival to its end, whether the answer is whole | how it is computed |
-//! | [`transport`] | the wire: gRPC, messages and whether they can be (`convert_*`), connections with their sockets, buffers and limits | what they mean |
+//! | [`overlay_transport`] | the wire: gRPC, messages and whether they can be (`convert_*`), connections with their sockets, buffers and limits | what they mean |
 //! | [`node`] | a process: its start and end, the data on its host, its folder with lock and state, its neighbours, queries of a Leader | decisions |
-//! | [`front`] | other protocols, turned into the calls of our own clients: `http`, `flight_sql` | who may start, and what rows there are |
-//! | [`client`] | asks a Leader, and comes back when it was refused | the terminal |
+//! | [`frontend`] | other protocols, turned into the calls of our own clients: `http`, `flight_sql` | who may start, and what rows there are |
+//! | [`overlay_client`] | asks a Leader, and comes back when it was refused | the terminal |
 //! | [`cli`] | the program: a file for each command, output, `demo`, `doctor`, and what `overlay bench` sends | figures of loads: package `bench` |
 //! | [`config`] | the configuration: read, checked, compared by fingerprint | |
 //!
-//! [`time_zone`] names a session's time zone; `engine::planning::sql::session_time` applies it to a plan.
+//! [`overlay_core::time_zone`] names a session's time zone; `engine::planning::sql::session_time` applies it to a plan.
 //!
-//! All of them tell time in [`moment`]s. No two of them import each other; a test holds the whole table of who sees
+//! All of them tell time in [`overlay_core::moment`]s. No two of them import each other; a test holds the whole table of who sees
 //! whom (`tests/it/imports.rs`), and that no more than three files use each other in a circle.
 //!
 //! Three more packages stand below this one and know nothing of it: `ingest`, from CSV to partitions, `host`, the folder
@@ -38,35 +38,35 @@
 //!
 //! # The journey of a query
 //!
-//! 1. [`transport::server`] turns the message into an [`api::request::QuerySpec`]; `node::query_service`, which every
-//!    front end calls, checks what can be judged unparsed and offers it to [`scheduling::admission`], which queues it,
+//! 1. [`rpc::server`] turns the message into an [`overlay_core::api::request::QuerySpec`]; `node::query_service`, which every
+//!    front end calls, checks what can be judged unparsed and offers it to [`overlay_scheduler::admission`], which queues it,
 //!    starts it, or sheds it. A node that does not lead asks the Leader instead (`node::forwarded_queries`).
-//! 2. Its task (`node::query_runner`) pins the [`leader::catalog`] and plans with [`engine::planning::session`]: a
-//!    range query is a small logical plan, SQL passes [`engine::planning::sql_policy`] first, and
-//!    [`engine::planning::sql`] writes out what DataFusion would answer otherwise than SQL means. Both end in leaves,
-//!    [`engine::planning::leaf`], with what could be pruned left out; what is asked most gets there by the fast path of
-//!    [`engine::planning::fast_path`], and SQL that was asked before by [`engine::planning::plan_cache`].
-//! 3. A leaf's [`engine::exchange::leaf_reader`] makes an assignment ([`routing::assignment`]) and runs it on this
-//!    node's [`engine::exchange::scan_relay`]: own partitions from the [`engine::storage::store`], in memory or on
+//! 2. Its task (`node::query_runner`) pins the [`leader::catalog_snapshot`] and plans with [`overlay_engine::planning::session`]: a
+//!    range query is a small logical plan, SQL passes [`overlay_engine::planning::sql_policy`] first, and
+//!    [`overlay_engine::planning::sql`] writes out what DataFusion would answer otherwise than SQL means. Both end in leaves,
+//!    [`overlay_engine::planning::leaf`], with what could be pruned left out; what is asked most gets there by the fast path of
+//!    [`overlay_engine::planning::fast_path`], and SQL that was asked before by [`overlay_engine::planning::plan_cache`].
+//! 3. A leaf's [`overlay_engine::exchange::leaf_reader`] makes an assignment ([`overlay_cluster::routing::assignment`]) and runs it on this
+//!    node's [`overlay_engine::exchange::scan_relay`]: own partitions from the [`overlay_engine::storage::store`], in memory or on
 //!    disk, the others by `Scan` to the next hop, which does the same. Zones are decided by their bounds (zone maps),
-//!    counted from an index, compared, or left to DataFusion ([`engine::scan`]). Where the plan groups the rows or
-//!    wants the first of an order, a zone gives that instead ([`engine::message::PartialStage`]), and nodes on the way make
+//!    counted from an index, compared, or left to DataFusion ([`overlay_engine::scan`]). Where the plan groups the rows or
+//!    wants the first of an order, a zone gives that instead ([`overlay_engine::message::PartialStage`]), and nodes on the way make
 //!    one of the groups that come by (`engine::exchange::state_merge`). Where there would be nearly as many groups as
-//!    rows, rows travel ([`engine::planning::aggregate_pushdown`]), as they do for joins and windows. Which of these it is,
-//!    the [`engine::planning::exchange_strategy`] decides.
-//! 4. Zones come back packed ([`columnar::encoding::row_block`]), several in one block, and stay so unless somebody
-//!    looks at rows; each is taken once ([`engine::exchange::acceptance`]); what is missing is asked for again, from
+//!    rows, rows travel ([`overlay_engine::planning::aggregate_pushdown`]), as they do for joins and windows. Which of these it is,
+//!    the [`overlay_engine::planning::exchange_strategy`] decides.
+//! 4. Zones come back packed ([`overlay_columnar::encoding::row_block`]), several in one block, and stay so unless somebody
+//!    looks at rows; each is taken once ([`overlay_engine::exchange::zone_deduplication`]); what is missing is asked for again, from
 //!    another holder or over another path (failover); what stays missing is a failure, or with `allow_partial` a named
 //!    gap.
-//! 5. Rows go into the [`delivery::store`], beyond its memory onto disk ([`delivery::spool`]), and leave it as chunks
-//!    ([`delivery::chunking`], [`columnar::encoding`]), none larger than any client takes
-//!    ([`columnar::encoding::size`]).
-//! 6. [`leader::coverage`] judges whether every partition is accounted for; only then the last chunk and the footer go
-//!    out, which also names the days that the data set has and no team ([`leader::left_out`]).
+//! 5. Rows go into the [`delivery::store`], beyond its memory onto disk ([`delivery::spill`]), and leave it as chunks
+//!    ([`overlay_scheduler::chunking`], [`overlay_columnar::encoding`]), none larger than any client takes
+//!    ([`overlay_columnar::encoding::size`]).
+//! 6. [`leader::coverage_check`] judges whether every partition is accounted for; only then the last chunk and the footer go
+//!    out, which also names the days that the data set has and no team ([`leader::unassigned_days`]).
 //!
-//! Everything that computes for a query is scheduled: zones, plans, what plans compute ([`scheduling::scheduled_plan`])
-//! and chunks wait for [`scheduling::cpu_scheduler`], which divides a node's cores among teams, their clients and their
-//! queries; what it all cost, refusals among it, goes to the account of [`scheduling::fairness`]. SQL is planned and
+//! Everything that computes for a query is scheduled: zones, plans, what plans compute ([`overlay_engine::execution::scheduled_plan`])
+//! and chunks wait for [`overlay_scheduler::cpu_scheduler`], which divides a node's cores among teams, their clients and their
+//! queries; what it all cost, refusals among it, goes to the account of [`overlay_scheduler::fairness`]. SQL is planned and
 //! computed on threads of its own (`node::sql_threads`), so that none of it keeps range queries waiting, and the memory
 //! of the process has one account beside those of its parts (`node::memory`).
 //!
@@ -74,29 +74,29 @@
 //! journey may be shorter: a holder sends what the same scan gave before (`engine::exchange::scan_cache`), the Leader goes
 //! from step 1 to step 5 (`node::answer_cache`), or the client reads the answer where it lies (`client::host_answers`).
 //!
-//! Replies carry how busy their nodes are ([`routing::live_load`]), so that the next assignment may go by it, and how
+//! Replies carry how busy their nodes are ([`overlay_cluster::routing::live_load`]), so that the next assignment may go by it, and how
 //! many queries run at the same time.
 //!
-//! Meanwhile members probe each other with datagrams ([`cluster::failure_detector`], `node::probing`). Over the links
-//! each announces what it knows, holds and hears, whenever that changes ([`routing::announcements`],
+//! Meanwhile members probe each other with datagrams ([`overlay_cluster::liveness::failure_detector`], `node::probing`). Over the links
+//! each announces what it knows, holds and hears, whenever that changes ([`overlay_cluster::routing::announcements`],
 //! `node::membership`). The Leader places partitions on the members of their team
-//! ([`routing::placement`]), again once one is gone for good; each node loads its own (`node::loading`), and keeps a
+//! ([`overlay_cluster::routing::placement`]), again once one is gone for good; each node loads its own (`node::loading`), and keeps a
 //! copy of them that it starts from and hands to others (`node::copies`). A node that is cut off from the Leader makes
-//! a link of its own for the time being ([`routing::adoption`], `node::adopted`). Who leads each node finds out for
-//! itself ([`routing::succession`]). A data set that is ingested again is taken over by the nodes while they run
+//! a link of its own for the time being ([`overlay_cluster::routing::adoption`], `node::adopted`). Who leads each node finds out for
+//! itself ([`overlay_cluster::routing::succession`]). A data set that is ingested again is taken over by the nodes while they run
 //! (`node::dataset_reload`), and queries wait until they agree (`node::settling`). Every request is checked against
-//! one deny-by-default table ([`transport::access_policy`]); calls that change state need the [`transport::cluster_key`].
+//! one deny-by-default table ([`overlay_transport::access_policy`]); calls that change state need the [`overlay_transport::cluster_key`].
 //!
-//! More nodes may join while it runs ([`routing::joined`], `node::joining`): every node has them in its topology. Each
+//! More nodes may join while it runs ([`overlay_cluster::routing::member_table`], `node::joining`): every node has them in its topology. Each
 //! publishes its own address, and stops if another process has its id (`node::identity`). A member is removed after
 //! others have confirmed its partitions (`node::leaving`), and deletes only replicas that it saw elsewhere
-//! ([`node::retirement`]). A node without a configuration file joins others or begins an overlay of its own, and writes down
+//! ([`node::membership::retirement`]). A node without a configuration file joins others or begins an overlay of its own, and writes down
 //! what it made up (`cli::unconfigured`).
 //!
 //! The Leader executes dataset writes (`node::datasets`). It merges the uploads (`node::uploads`) by row key, waits for
-//! their replicas, and commits a change of the replicated [`datasets::catalog`] in two rounds. A node serves neither
+//! their replicas, and commits a change of the replicated [`overlay_cluster::datasets::catalog`] in two rounds. A node serves neither
 //! queries nor writes before it has caught up with the members that it can reach (`node::membership::synchronization`).
-//! `docs/consistency.md` states the guarantees. The Leader's [`leader::catalog`] lists added datasets after configured ones.
+//! `docs/consistency.md` states the guarantees. The Leader's [`leader::catalog_snapshot`] lists added datasets after configured ones.
 //!
 //! A query that was refused comes back when the Leader said, within its time (`client::retry`), and an answer whose
 //! Leader dies in the middle of it is gone on with by the next one (`client::handed_out`). `overlay bench` and
@@ -182,10 +182,10 @@
 //!
 //! - An answer that ends well counts every row of the pinned manifest once, or names what is missing.
 //! - Nothing grows without a bound: queue, results, messages, scans, plans' memory, retries (`docs/bounds.md`).
-//! - The rooms decide; [`node`], [`client`] and [`transport`] own tasks, timers and connections, and only [`transport`]
+//! - The rooms decide; [`node`], [`overlay_client`] and [`overlay_transport`] own tasks, timers and connections, and only [`overlay_transport`]
 //!   sees the wire.
 //! - No room that decides reads a clock or draws a random number: both are passed in, as are executors, connector and
-//!   listener ([`node::environment`]). So a whole cluster runs in one thread, from a seed (`tests/it/simulation.rs`).
+//!   listener ([`node::runtime::environment`]). So a whole cluster runs in one thread, from a seed (`tests/it/simulation.rs`).
 //!
 //! # What is not here yet
 //!
@@ -195,26 +195,13 @@
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-pub mod api;
 // These three own clocks, tasks and threads; the others are given them.
 #[allow(clippy::disallowed_methods)]
 pub mod cli;
-#[allow(clippy::disallowed_methods)]
-pub mod client;
-pub mod cluster;
-pub mod columnar;
 pub mod config;
-pub mod datasets;
 pub mod delivery;
-pub mod engine;
-pub mod front;
-pub mod ids;
+pub mod frontend;
 pub mod leader;
-pub mod moment;
 #[allow(clippy::disallowed_methods)]
 pub mod node;
-pub mod routing;
-pub mod scheduling;
-pub mod suggestion;
-pub mod time_zone;
-pub mod transport;
+pub mod rpc;

@@ -6,9 +6,9 @@ use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray, RecordBatch};
 use arrow::datatypes::{
     ArrowPrimitiveType, DataType, Float64Type, Int8Type, Int16Type, Int32Type, TimeUnit, TimestampSecondType,
 };
+use overlay_core::stats::{Bounds, ColumnStats, PARAMETERS_MAX, PartitionStats};
 
 use crate::schema::LISTED;
-use crate::stats::{Bounds, ColumnStats, PARAMETERS_MAX, PartitionStats};
 
 /// Returns the statistics of a batch. A column without a non-null value has no bounds. Distinct strings are listed only
 /// for the low-cardinality columns that the schema names.

@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use overlay_core::plural::plural;
+
 use crate::error::Error;
 use crate::manifest::{Manifest, PartitionEntry, other_layout_version, path_in};
 use crate::parquet_file::decode;
 use crate::partition::Partition;
 use crate::partition_file::PartitionFile;
-use crate::plural::plural;
 use crate::schema::LAYOUT_VERSION;
 
 /// The Parquet cache of a data set, as it was committed last.

@@ -8,12 +8,13 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use overlay_core::PartitionId;
+
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
 use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
-use crate::partition_id::PartitionId;
 
 const LOCK_NAME: &str = "_lock";
 /// What a cache had besides before its files had underscores.

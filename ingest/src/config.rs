@@ -3,14 +3,13 @@
 //! Everything else in it, and whether it is right, is the business of `overlay config check`.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use overlay_core::{Date, DateRange};
 use overlay_ingest::commented_json::plain_json;
 use overlay_ingest::config_file::{PathBase, Project};
-use overlay_ingest::receipt::Team;
-use overlay_ingest::{Date, DateRange};
+use overlay_ingest::report::Team;
 use serde::Deserialize;
 
 /// The configuration, as far as ingest needs it.

@@ -13,9 +13,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use overlay_core::{Date, DateRange};
 use serde::{Deserialize, Serialize};
 
-use crate::date::{Date, DateRange};
 use crate::error::Error;
 
 /// Why a file that looks like data was not read.

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::date::Date;
-use crate::plural::plural;
+use overlay_core::Date;
+use overlay_core::plural::plural;
 
 /// Why a run, or the loading of a partition, was refused or failed. [`Error::hint`] says what to do about it.
 #[derive(Debug, thiserror::Error)]

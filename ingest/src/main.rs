@@ -11,10 +11,10 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use overlay_ingest::generate::generate_with;
-use overlay_ingest::plural::plural;
+use overlay_core::plural::plural;
+use overlay_ingest::airnow::generate::generate_with;
 use overlay_ingest::progress::Bar;
-use overlay_ingest::receipt::Receipt;
+use overlay_ingest::report::Receipt;
 use overlay_ingest::run::run;
 use overlay_ingest::{Dataset, Error};
 

@@ -12,16 +12,15 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use overlay_core::stats::PartitionStats;
+use overlay_core::{Date, DateRange, PartitionId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::dataset::{Dataset, Refusal, SourceFile};
-use crate::date::{Date, DateRange};
 use crate::error::Error;
-use crate::partition_id::PartitionId;
 use crate::rejects::Reason;
 use crate::schema::{LAYOUT_VERSION, Layout};
-use crate::stats::PartitionStats;
 
 /// Version of the cache's own form.
 pub const FORMAT_VERSION: u32 = 2;

@@ -8,12 +8,12 @@ use arrow::array::{Array, RecordBatch};
 use arrow::compute::interleave;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
+use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::row_counts::RowCounts;
 
-use crate::copies::PartitionCopy;
 use crate::error::Error;
-use crate::row_counts::RowCounts;
 use crate::parquet_file::canonical_column;
-use crate::partition_id::DAY_BYTES_MAX;
+use crate::replicas::PartitionCopy;
 use crate::schema::{COLUMN_COUNT, ROW_ORDER, observations};
 
 /// The partition that holds the result of a merge.

@@ -18,7 +18,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::SortingColumn;
 use parquet::file::properties::WriterProperties;
 
-use crate::dictionary::canonical;
+use crate::airnow::dictionary::canonical;
 use crate::schema::{ROW_ORDER, in_file, is_of_file, observations};
 
 /// Values that a column's writer takes at once, where a zone is a multiple of that.

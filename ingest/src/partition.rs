@@ -1,23 +1,21 @@
 //! One day's files to one day's rows, and the name of the result.
 //!
-//! The rows' order (see [`crate::sorted`]) depends on the rows alone, so every host that reads the same files has the
+//! The rows' order (see [`crate::airnow::sorted`]) depends on the rows alone, so every host that reads the same files has the
 //! same zones under the same id.
 
 use arrow::array::RecordBatch;
+use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::stats::PartitionStats;
+use overlay_core::{Date, PartitionId};
 
+use crate::airnow::day_files::{DayFiles, whole_file};
+use crate::airnow::sorted::sorted_batch;
 use crate::batch_stats::batch_stats;
 use crate::dataset::{Dataset, Refusal};
-use crate::date::Date;
-use crate::day_files::{DayFiles, whole_file};
 use crate::error::Error;
 use crate::manifest::SourceEntry;
-use crate::partition_id::{DAY_BYTES_MAX, PartitionId};
 use crate::rejects::Reject;
 use crate::schema::{LAYOUT_VERSION, Layout, schema_text};
-use crate::sorted::sorted_batch;
-use crate::stats::PartitionStats;
-
-
 
 /// One UTC day of a data set, in memory.
 #[derive(Debug, Clone)]

@@ -20,6 +20,7 @@ use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+use overlay_core::plural::plural;
 use parking_lot::Mutex;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
@@ -33,7 +34,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Error;
 use crate::parquet_file::in_unit_of;
-use crate::plural::plural;
 use crate::schema::{is_of_file, observations};
 
 /// A file whose digest was compared, ready to be read in pieces.
@@ -287,12 +287,13 @@ mod tests {
     use arrow::array::AsArray;
     use arrow::compute::{cast, max, min};
     use arrow::datatypes::{DataType, Int64Type};
+    use overlay_core::DateRange;
 
     use super::*;
-    use crate::generate::{GenerateOptions, generate};
+    use crate::airnow::generate::{GenerateOptions, generate};
     use crate::run::{RunOptions, run};
     use crate::schema::Layout;
-    use crate::{Cache, Dataset, DateRange, PartitionEntry, progress};
+    use crate::{Cache, Dataset, PartitionEntry, progress};
 
     struct Made {
         folder: tempfile::TempDir,

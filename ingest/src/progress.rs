@@ -1,7 +1,7 @@
 //! How far a run is: told to whoever listens, drawn as a bar if that is a terminal.
 
-use crate::plural::plural;
 use indicatif::{ProgressBar, ProgressStyle};
+use overlay_core::plural::plural;
 
 /// Hears of every file that is done. Called from several threads at once.
 pub trait Progress: Sync {

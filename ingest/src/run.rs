@@ -12,16 +12,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use overlay_core::{Date, DateRange};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
+use crate::airnow::day_files::whole_file;
+use crate::background_sync::{Finish, finishing};
 use crate::cache_writer::{CacheWriter, encoded};
 use crate::dataset::{Dataset, Refusal, SourceFile};
-use crate::date::{Date, DateRange};
-use crate::day_files::whole_file;
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::finishing::{Finish, finishing};
 use crate::manifest::{FORMAT_VERSION, Manifest, PartitionEntry, RejectsSpan, SourceEntry, dataset_of, path_in};
 use crate::partition::parse_date_with;
 use crate::progress::Progress;

@@ -3,12 +3,11 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use overlay_ingest::plural::{agree, plural};
-
-use crate::api::failure::Failure;
-pub use crate::api::reason::Exit;
-use crate::api::reason::{FailureKind, Reason};
-use crate::routing;
+use overlay_cluster::routing;
+use overlay_core::api::failure::Failure;
+pub use overlay_core::api::reason::Exit;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::plural::{agree, plural};
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
@@ -73,7 +72,7 @@ impl CliError {
             let _ = write!(place, "node {node}");
         }
         if !failure.route.is_empty() {
-            let route = crate::ids::names(&failure.route, " → ");
+            let route = overlay_core::ids::names(&failure.route, " → ");
             let _ = write!(place, "{}route {route}", if place.is_empty() { "" } else { ", " });
         }
         if !place.is_empty() {

@@ -3,7 +3,7 @@
 use clap::{Command, CommandFactory};
 
 use super::commands::Arguments;
-use super::table::wrap;
+use super::output::table::wrap;
 
 /// Every command belongs to exactly one group. Summaries come from the commands' definitions.
 const GROUPS: [(&str, &[&str]); 6] = [

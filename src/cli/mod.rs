@@ -2,48 +2,17 @@
 //!
 //! stdout is data only. Progress, footers and errors go to stderr.
 
-#[macro_use]
-mod stdout;
-
 mod arguments;
-mod bench;
-mod check;
 mod commands;
-mod config_check;
-mod control;
-mod dataset;
-mod demo;
-mod doctor;
 mod error;
-mod footer;
-mod get;
 mod help;
-mod host_cache;
 mod interrupt;
-mod left_out;
-mod lessons;
-mod logs;
-mod manual;
-mod members;
-mod metrics;
-mod metrics_table;
-mod node;
-mod nothing;
+mod local_state;
 mod output;
-mod own_folder;
-mod partitions;
-mod peers;
-mod place;
-mod query;
 mod spawn;
-mod status;
 pub mod support;
-mod system_test;
-mod table;
 mod target;
-mod trace;
 mod unconfigured;
-mod up;
 
 use std::process::ExitCode;
 
@@ -52,7 +21,7 @@ use clap::parser::ValueSource;
 
 pub use error::{CliError, Exit};
 
-use crate::node::os;
+use crate::node::runtime::os;
 use arguments::NodeArgs;
 use commands::{Arguments, Command, ConfigCommand, ControlCommand, KeyCommand};
 
@@ -77,40 +46,40 @@ pub fn run() -> ExitCode {
         matches!(arguments.command, Command::Demo(_) | Command::Node(NodeArgs { join: Some(_), .. }));
     if !is_self_contained
         && is_config_default
-        && let Some(file) = own_folder::discover()
+        && let Some(file) = local_state::discover()
     {
         arguments.common.config = file;
     }
     let common = &arguments.common;
     let done = match arguments.command {
-        Command::Demo(demo) => demo::run(&demo),
-        Command::Node(node) => node::run(common, &node),
-        Command::JoinToken { revoke: false } => members::token(common),
-        Command::JoinToken { revoke: true } => members::revoke_tokens(common),
-        Command::Leave { id, force } => members::leave(common, &id, force),
-        Command::Key(KeyCommand::Rotate) => members::rotate_key(common),
-        Command::Up(up) => up::run(common, &up),
-        Command::Down(down) => up::down(common, &down),
-        Command::Status(status) => status::run(common, &status),
-        Command::Query(query) => query::run_range(common, query),
-        Command::Get(get) => get::run(common, get),
-        Command::Sql(sql) => query::run_sql(common, sql),
-        Command::Metrics(metrics) => metrics::run(common, &metrics),
-        Command::Trace(trace) => trace::run(common, &trace),
-        Command::Check(check) => check::run(common, &check),
-        Command::Control(ControlCommand::Fairness { name }) => control::fairness(common, &name),
-        Command::Dataset(dataset) => dataset::run(common, dataset),
-        Command::HostCache { command, json } => host_cache::run(common, command, json),
-        Command::Peers(peers) => peers::run(common, &peers),
-        Command::Logs(logs) => logs::run(common, &logs),
-        Command::Doctor(doctor) => doctor::run(common, &doctor),
-        Command::Partitions(partitions) => partitions::run(common, &partitions),
-        Command::Lesson(lesson) => lessons::run(common, &lesson),
-        Command::Bench(bench) => bench::run(common, &bench),
-        Command::Test(test) => system_test::run(&test),
-        Command::Config(ConfigCommand::Check { file }) => config_check::run(common, file),
-        Command::Completions { shell } => manual::completions(shell),
-        Command::Man { folder } => manual::man(folder.as_deref()),
+        Command::Demo(demo) => commands::demo::run(&demo),
+        Command::Node(node) => commands::node::run(common, &node),
+        Command::JoinToken { revoke: false } => commands::members::token(common),
+        Command::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
+        Command::Leave { id, force } => commands::members::leave(common, &id, force),
+        Command::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),
+        Command::Up(up) => commands::up::run(common, &up),
+        Command::Down(down) => commands::up::down(common, &down),
+        Command::Status(status) => commands::status::run(common, &status),
+        Command::Query(query) => commands::query::run_range(common, query),
+        Command::Get(get) => commands::get::run(common, get),
+        Command::Sql(sql) => commands::query::run_sql(common, sql),
+        Command::Metrics(metrics) => commands::metrics::run(common, &metrics),
+        Command::Trace(trace) => commands::trace::run(common, &trace),
+        Command::Check(check) => commands::check::run(common, &check),
+        Command::Control(ControlCommand::Fairness { name }) => commands::control::fairness(common, &name),
+        Command::Dataset(dataset) => commands::dataset::run(common, dataset),
+        Command::HostCache { command, json } => commands::host_cache::run(common, command, json),
+        Command::Peers(peers) => commands::peers::run(common, &peers),
+        Command::Logs(logs) => commands::logs::run(common, &logs),
+        Command::Doctor(doctor) => commands::doctor::run(common, &doctor),
+        Command::Partitions(partitions) => commands::partitions::run(common, &partitions),
+        Command::Lesson(lesson) => commands::lessons::run(common, &lesson),
+        Command::Bench(bench) => commands::bench::run(common, &bench),
+        Command::Test(test) => commands::system_test::run(&test),
+        Command::Config(ConfigCommand::Check { file }) => commands::config_check::run(common, file),
+        Command::Completions { shell } => commands::manual::completions(shell),
+        Command::Man { folder } => commands::manual::man(folder.as_deref()),
     };
     match done {
         Ok(exit) => exit.into(),

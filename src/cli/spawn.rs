@@ -6,15 +6,17 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use overlay_core::NodeId;
+use overlay_core::api::reason::Reason;
+
 use super::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, OverrideArgs};
 use super::error::{CliError, Exit};
-use super::own_folder;
+use super::local_state;
 use super::target::Target;
-use crate::api::reason::Reason;
 use crate::config::ProcessConfig;
-use crate::node::log::LOG_DIR;
-use crate::node::{THREADS_VARIABLE, os, state_dir};
-use crate::ids::NodeId;
+use crate::node::THREADS_VARIABLE;
+use crate::node::runtime::log::LOG_DIR;
+use crate::node::runtime::{os, state_dir};
 
 /// How long a node that was asked to end may take, above the time it gives to running queries.
 const END_MAX: Duration = Duration::from_secs(25);
@@ -60,7 +62,7 @@ pub fn start(
 ) -> Result<NodeProcess, CliError> {
     let failed = |what: &str, error: &std::io::Error| CliError::caused(Exit::FAILED, format!("{id}: {what}"), error);
     let program = std::env::current_exe().map_err(|error| failed("this program cannot be found", &error))?;
-    let project = own_folder::project();
+    let project = local_state::project();
     std::fs::create_dir_all(project.directory.join(LOG_DIR))
         .map_err(|error| failed("the folder logs cannot be made", &error))?;
     let stderr = File::create(stderr_path(id)).map_err(|error| failed("its log cannot be written", &error))?;
@@ -118,7 +120,7 @@ fn override_flags(overrides: &OverrideArgs) -> Vec<(&'static str, String)> {
 }
 
 fn stderr_path(id: &NodeId) -> PathBuf {
-    own_folder::project().directory.join(LOG_DIR).join(format!("{id}.err"))
+    local_state::project().directory.join(LOG_DIR).join(format!("{id}.err"))
 }
 
 /// What a process that ended said last.

@@ -4,19 +4,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_client::Client;
+use overlay_core::NodeId;
 use overlay_ingest::config_file::SHIPPED;
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::{SharedConnector, Tcp};
+use overlay_transport::unix_sockets::UnixSocketFirst;
 use tokio::runtime::Runtime;
 
 use super::arguments::{Common, OverrideArgs};
 use super::error::{CliError, Exit};
-use super::own_folder;
-use crate::client::Client;
+use super::local_state;
 use crate::config::{Config, Overrides, join_host_port};
-use crate::node::{NodeError, dial_address, fingerprint, state_dir};
-use crate::ids::NodeId;
-use crate::transport::cluster_key::ClusterKey;
-use crate::transport::connector::{SharedConnector, Tcp};
-use crate::transport::unix_sockets::UnixSocketFirst;
+use crate::node::runtime::state_dir;
+use crate::node::{NodeError, dial_address, fingerprint};
 
 /// For what is only looked up.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ pub struct Target {
     pub fingerprint: String,
     /// See [`config_flag`].
     flag: String,
-    /// See [`own_folder::is_displaced`].
+    /// See [`local_state::is_displaced`].
     is_displaced: bool,
 }
 
@@ -37,10 +38,10 @@ impl Target {
     /// Reads the file of `--config`. Where none is named and there is none, what runs in this folder without one is meant.
     pub fn read(common: &Common, overrides: &OverrideArgs) -> Result<Target, CliError> {
         if !common.names_configuration()
-            && let Some(mut config) = own_folder::configuration()
+            && let Some(mut config) = local_state::configuration()
         {
             apply(&mut config, overrides)?;
-            return Ok(Target { is_displaced: own_folder::is_displaced(&config), ..Target::of(config) });
+            return Ok(Target { is_displaced: local_state::is_displaced(&config), ..Target::of(config) });
         }
         let file = common.file();
         if !common.names_configuration() && !file.exists() {
@@ -55,7 +56,7 @@ impl Target {
         let target = Target::read(common, overrides)?;
         let mut config = Config::clone(&target.config);
         apply_variables(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
-        own_folder::keep_given_key(&config.state_dir)?;
+        local_state::keep_given_key(&config.state_dir)?;
         Ok(Target { config: Arc::new(config), ..target })
     }
 
@@ -104,7 +105,7 @@ impl Target {
     fn current_client(&self, runtime: &Runtime) -> Result<Client, CliError> {
         let client = self.client()?;
         let is_running = self.config.processes.keys().any(|id| state_dir::is_locked(&self.config, id));
-        if is_running || own_folder::members(&self.config).is_empty() {
+        if is_running || local_state::members(&self.config).is_empty() {
             return Ok(client);
         }
         let Ok(status) = runtime.block_on(client.status(LOOK_TIMEOUT)) else { return Ok(client) };
@@ -115,7 +116,7 @@ impl Target {
     /// Returns a client that tries `first`, then the members in the order of succession.
     fn client_from(&self, first: Option<String>) -> Result<Client, CliError> {
         self.check_not_displaced()?;
-        let members = own_folder::members(&self.config);
+        let members = local_state::members(&self.config);
         let address = |id: &NodeId| {
             dial_address(&self.config, id)
                 .or_else(|| members.member(id).map(|node| join_host_port(&node.host, node.port)))
@@ -146,7 +147,7 @@ impl Target {
 
     /// The cluster's key, if this host has it. Without it nodes refuse what not everybody may do, and say so.
     fn key(&self) -> ClusterKey {
-        own_folder::key_in(&self.config.state_dir)
+        local_state::key_in(&self.config.state_dir)
     }
 
     /// The address of a process, if it is known.
@@ -222,8 +223,8 @@ pub fn leader(common: &Common, runtime: &Runtime) -> Result<Client, CliError> {
     if !common.leader.is_empty() {
         let client = Client::among(Arc::new(Tcp), common.leader.clone());
         // The environment comes first, because this directory may belong to another cluster.
-        let key = own_folder::given_key().unwrap_or_else(|| {
-            Target::read(common, &OverrideArgs::default()).map_or_else(|_| own_folder::key(), |target| target.key())
+        let key = local_state::given_key().unwrap_or_else(|| {
+            Target::read(common, &OverrideArgs::default()).map_or_else(|_| local_state::key(), |target| target.key())
         });
         return Ok(client.with_key(key));
     }
@@ -242,7 +243,7 @@ pub fn config_flag(common: &Common) -> String {
 }
 
 fn flag_of(config: &Path) -> String {
-    let is_default = config == own_folder::project().path().as_deref().unwrap_or(Path::new(SHIPPED));
+    let is_default = config == local_state::project().path().as_deref().unwrap_or(Path::new(SHIPPED));
     if is_default { String::new() } else { format!(" --config {}", config.display()) }
 }
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::path::PathBuf;
 
-use overlay_ingest::plural::plural;
+use overlay_core::plural::plural;
 
 /// One thing to put right.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

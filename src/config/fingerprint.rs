@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use overlay_cluster::routing::Replicas;
+use overlay_core::Link;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Config;
-use crate::ids::Link;
-use crate::routing::Replicas;
 
 const RELEASE: &str = "release";
 
@@ -51,7 +51,7 @@ impl Fingerprint {
         add("adopt_links".into(), &config.adopt_links.to_string());
         // Files without it agree with those from before there was such a key.
         if !config.succession.is_empty() {
-            add("succession".into(), &crate::ids::names(&config.succession, " "));
+            add("succession".into(), &overlay_core::ids::names(&config.succession, " "));
         }
         for (id, process) in config.processes.iter().filter(|(id, _)| config.is_shared(id)) {
             add(format!("processes.{id}.role"), &process.role.to_string());

@@ -6,16 +6,16 @@
 //! all processes, there is one Leader, each day belongs to at most one team, and each team with days has somebody who
 //! holds data.
 
-mod agreed;
-mod check;
+mod environment;
 mod error;
 pub mod fingerprint;
 mod json;
 mod overrides;
 mod read;
 mod section;
+mod shared;
+mod validate;
 mod value;
-mod variables;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -24,21 +24,21 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_core::{Date, DateRange};
 use overlay_ingest::config_file::PathBase;
-use overlay_ingest::{Date, DateRange};
 
-pub use agreed::Newcomer;
 pub use error::{ConfigError, ConfigFault, Problem};
 pub use fingerprint::Fingerprint;
 pub use overrides::Overrides;
+pub use shared::Newcomer;
 pub use value::{is_name, is_table_name};
 
-use crate::cluster::ProbeSettings;
-use crate::delivery::chunking;
-use crate::routing::{forwarding, Graph, JoinedNodes, MemberRole, Replicas, Topology};
-use crate::ids::{Link, NodeId, Role, Team};
-use crate::scheduling::fairness;
-use crate::suggestion::suggestion;
+use overlay_cluster::liveness::ProbeSettings;
+use overlay_cluster::routing::{Graph, JoinedNodes, MemberRole, Replicas, Topology, forwarding};
+use overlay_core::suggestion::suggestion;
+use overlay_core::{Link, NodeId, Role, Team};
+use overlay_scheduler::{chunking, fairness};
+
 use error::Problems;
 
 /// The table name of a configured dataset that specifies none.
@@ -329,7 +329,7 @@ impl Config {
         let problems = Problems::default();
         let draft = read::read(&tree, &problems);
         if let Some(draft) = &draft {
-            check::check(draft, &problems);
+            validate::check(draft, &problems);
         }
         let problems = problems.into_vec();
         match draft.and_then(read::Draft::finish) {

@@ -3,11 +3,12 @@
 
 use std::path::PathBuf;
 
+use overlay_core::NodeId;
+
 use super::error::{ConfigFault, Problems};
 use super::json::Tree;
 use super::value::{address, bytes_or_none, one_of, path, whole, whole_u32};
 use super::{Config, ConfigError, chunking_names, fairness_names, forwarding_names};
-use crate::ids::NodeId;
 
 /// What the flags of `overlay node` say; `None` leaves the file's setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

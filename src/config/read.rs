@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use overlay_ingest::DateRange;
+use overlay_cluster::routing::EXCHANGE;
+use overlay_core::DateRange;
 
 use super::error::{ConfigFault, Problems};
 use super::json::Tree;
 use super::section::ConfigSection;
 use super::value::*;
 use super::*;
-use crate::routing::EXCHANGE;
 
 /// A file as far as it could be read. `None` means a problem was noted.
 pub(super) struct Draft {

@@ -4,9 +4,10 @@
 use std::cell::RefCell;
 use std::collections::HashSet;
 
+use overlay_core::suggestion::suggestion;
+
 use super::error::{ConfigFault, Problems};
 use super::json::Tree;
-use crate::suggestion::suggestion;
 
 /// One object of the file.
 pub(super) struct ConfigSection<'a> {

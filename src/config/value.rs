@@ -2,14 +2,13 @@
 
 use std::path::PathBuf;
 
-use overlay_ingest::Date;
+use overlay_cluster::routing::Replicas;
+use overlay_core::suggestion::suggestion;
+use overlay_core::{Date, Role};
 
 use super::HttpPort;
 use super::error::ConfigFault;
 use super::json::Tree;
-use crate::routing::Replicas;
-use crate::ids::Role;
-use crate::suggestion::suggestion;
 
 fn wrong<T>(must: impl std::fmt::Display, tree: &Tree) -> Result<T, ConfigFault> {
     Err(ConfigFault::new(format!("must be {must} (is {tree})")))

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use overlay_columnar::encoding::Encoding;
+use overlay_columnar::{Chunk, RowSlice};
+
 use super::GoneReason;
-use super::spool::{SpillReadError, SpilledBatch};
-use crate::columnar::encoding::Encoding;
-use crate::columnar::{Chunk, RowSlice};
+use super::spill::{SpillReadError, SpilledBatch};
 
 /// A chunk as it was cut: some of its rows may be on disk. What the same index gives at every read is the same rows.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,25 +1,22 @@
 //! From accepted rows to the chunks a client reads: how a result is cut, kept and encoded.
 //!
-//! Decides where chunks begin and end ([`chunking`]), how long a result stays, in how much memory and how much of it on
-//! disk ([`store`], [`spool`]). What its bytes look like is [`crate::columnar::encoding`]'s. Leaves to others which
+//! Decides where chunks begin and end ([`overlay_scheduler::chunking`]), how long a result stays, in how much memory and how much of it on
+//! disk ([`store`], [`spill`]). What its bytes look like is [`overlay_columnar::encoding`]'s. Leaves to others which
 //! rows belong to a result (the leader's acceptance) and how bytes travel (`transport`). Plain synchronous code: `now`
-//! is a [`crate::moment::Moment`], of one clock in every call.
+//! is a [`overlay_core::moment::Moment`], of one clock in every call.
 //!
 //! Invariant: a row once appended is in exactly one chunk, and a chunk once handed out is the same at every later read.
 
-pub mod cached_answer;
 mod chunk;
-pub mod chunking;
-pub mod message;
 mod reading_speed;
 pub mod result;
 mod rows;
-pub mod spool;
+pub mod spill;
 pub mod store;
 
 pub use chunk::{ChunkPlan, ChunkState, Piece, SpillReadCache};
 
-use crate::api::reason::Reason;
+use overlay_core::api::reason::Reason;
 
 /// Why rows that may once have been there cannot be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::moment::Moment;
+use overlay_core::moment::Moment;
 
 /// How many measurements count: enough to smooth a hiccup, few enough to follow a change within a few chunks.
 const SAMPLES_MAX: usize = 8;

@@ -6,12 +6,12 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use overlay_columnar::RowSlice;
+use overlay_columnar::encoding::size::{Portion, Size};
+use overlay_columnar::footprint::{self, Dictionary, Footprint};
+
 use super::Piece;
-use super::spool::SpilledBatch;
-use crate::columnar::RowSlice;
-use crate::columnar::encoding::size::{Portion, Size};
-use crate::columnar::footprint;
-use crate::columnar::footprint::{Dictionary, Footprint};
+use super::spill::SpilledBatch;
 
 /// What a batch on disk costs in memory: where it lies, rounded up.
 pub(super) const SPOOLED_BYTES: u64 = 160;
@@ -261,10 +261,10 @@ mod tests {
 
     use arrow::array::{AsArray, DictionaryArray, Int64Array, RecordBatch, StringArray};
     use arrow::datatypes::{Int32Type, Int64Type};
+    use overlay_columnar::encoding::row_block::RowBlock;
 
     use super::*;
-    use crate::columnar::encoding::row_block::RowBlock;
-    use crate::delivery::spool::tests::{InMemory, write};
+    use crate::delivery::spill::tests::{InMemory, write};
     use crate::delivery::{ChunkPlan, SpillReadCache};
 
     fn numbers(range: std::ops::Range<i64>) -> RecordBatch {

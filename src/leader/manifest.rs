@@ -3,7 +3,7 @@
 //! now is not in it (`routing::assignment`), nor what a query does about what is missing (coverage).
 //!
 //! A node's word counts for the days of its own team only; what it says of others' only shows which days the data set
-//! has that none of their team can hold ([`super::left_out`]). What a live node says beats what a dead one said; of
+//! has that none of their team can hold ([`super::unassigned_days`]). What a live node says beats what a dead one said; of
 //! what only dead nodes said, the latest change stands. Two ids said now by live nodes for one day are a conflict:
 //! nobody can know which is meant, and queries that touch the day must be refused. Its entry stays, with the id that
 //! most nodes say and with all who say one, so that placement does not move data about while files are being replaced.
@@ -13,15 +13,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_ingest::{Date, DateRange, PartitionId, PartitionStats};
+use overlay_cluster::datasets::{DatasetPartition, DatasetVersion};
+use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED, toggled};
+use overlay_cluster::routing::{Announcement, DatasetId, KnownPartition};
+use overlay_core::stats::PartitionStats;
+use overlay_core::{Date, DateRange, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::left_out::{LeftOut, LeftOutDay};
-use crate::datasets::{DatasetPartition, DatasetVersion};
-use crate::routing::known::{Inventory, ListVersion, UNLISTED, toggled};
-use crate::routing::{Announcement, DatasetId, KnownPartition};
-use crate::ids::{NodeId, Team};
+use super::unassigned_days::{LeftOut, LeftOutDay};
 
 /// What the configuration says about data.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 use std::sync::Arc;
 
+use overlay_cluster::routing::inventory::known_digest;
+use overlay_cluster::routing::{Load, NodeState};
+
 use super::*;
-use crate::routing::known::known_digest;
-use crate::routing::{Load, NodeState};
 
 const FIRST: DatasetId = DatasetId(0);
 

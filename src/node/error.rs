@@ -3,9 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{cluster_key, load, state_dir};
-use crate::ids::NodeId;
-use crate::transport::server;
+use overlay_core::NodeId;
+
+use super::data::read_partitions;
+use super::membership::key_file;
+use super::runtime::state_dir;
+use crate::rpc::server;
 
 /// Why a node could not start or go on. All of it needs a person.
 #[derive(Debug, thiserror::Error)]
@@ -21,11 +24,11 @@ pub enum NodeError {
     #[error(transparent)]
     State(#[from] state_dir::StateError),
     #[error(transparent)]
-    Key(#[from] cluster_key::KeyError),
+    Key(#[from] key_file::KeyError),
     #[error("the engine cannot start: {0}")]
     Engine(String),
     #[error("loading failed")]
-    Load(#[from] load::LoadError),
+    Load(#[from] read_partitions::LoadError),
     #[error("serving failed")]
     Serve(#[source] server::ServeError),
 }
@@ -39,7 +42,7 @@ impl NodeError {
     /// What is wrong with the data, if that is what it is.
     pub fn data(&self) -> Option<&overlay_ingest::Error> {
         match self {
-            NodeError::Data { source, .. } | NodeError::Load(load::LoadError::Data(source)) => Some(source),
+            NodeError::Data { source, .. } | NodeError::Load(read_partitions::LoadError::Data(source)) => Some(source),
             _ => None,
         }
     }
@@ -58,7 +61,7 @@ impl NodeError {
             return error.hint().map(str::to_owned);
         }
         match self {
-            NodeError::Load(load::LoadError::TooLarge { .. }) => {
+            NodeError::Load(read_partitions::LoadError::TooLarge { .. }) => {
                 let hint =
                     "run overlay-ingest: what does not fit is then read from its cache; or raise limits.data_bytes_max";
                 Some(hint.to_owned())

@@ -2,90 +2,45 @@
 //!
 //! Tasks, timers and connections live here and in `client` and `transport`; what they decide by lives in the parts.
 
-mod adopted;
-mod answer_cache;
-mod billing;
-mod clients;
-pub mod cluster_key;
-mod context;
-mod copies;
-mod core_monitor;
-mod data;
-mod data_source;
-mod dataset_reload;
-mod datasets;
-pub mod environment;
+pub mod data;
 mod error;
-mod forwarded_queries;
-pub mod host_cache;
-mod host_data;
-mod identity;
-mod join_tokens;
-mod joining;
-mod journal;
-mod key_rotation;
-mod known_hosts;
-mod leaving;
-pub mod lessons;
-mod links;
-mod load;
-mod loading;
-pub mod local;
-pub mod log;
-mod log_stream;
 mod membership;
-mod memory;
-mod memory_account;
-pub mod os;
-mod peers;
-mod probing;
-mod query_failure;
-mod query_runner;
-mod query_runtimes;
-mod query_service;
-pub mod retirement;
-mod settling;
-mod spool;
-mod spool_files;
-mod sql_threads;
+pub mod query;
+pub mod runtime;
+pub mod services;
 mod start;
-pub mod state_dir;
-mod threads;
-mod trace;
-mod traffic;
-mod uploads;
-mod view;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::NodeId;
+use overlay_engine::storage::store::Store;
 use overlay_host::HostFolder;
 use overlay_ingest::schema::{LAYOUT_VERSION, observations};
+use overlay_scheduler::admission::AdmissionCounters;
+use overlay_scheduler::cpu_pool::CpuPool;
+use overlay_transport::connector::Tcp;
+use overlay_transport::services::{Hello, LinkKind};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::config::fingerprint::Fingerprint;
 use crate::config::{Config, join_host_port};
-use crate::engine::storage::store::Store;
-use crate::ids::NodeId;
-use crate::scheduling::admission::AdmissionCounters;
-use crate::scheduling::cpu_pool::CpuPool;
-use crate::transport::connector::Tcp;
-use crate::transport::peer::PeerLink;
-use crate::transport::server;
-use crate::transport::services::{Hello, LinkKind};
+use crate::rpc::peer_link::PeerLink;
+use crate::rpc::server;
 
-pub use data::{DataSource, LocalData, LocalDates, days_here};
+pub use data::local_partitions::{DataSource, LocalData, LocalDates, days_here};
 pub use error::NodeError;
-pub use threads::{THREADS_VARIABLE, begin_to_serve, io_threads};
+pub use runtime::threads::{THREADS_VARIABLE, begin_to_serve, io_threads};
 
-use adopted::AdoptedLinks;
-use context::NodeContext;
-use log_stream::LogStreams;
-use query_runner::QueryRunner;
-use retirement::RetiredDirectory;
-use threads::SideRuntime;
+use query::runner::QueryRunner;
+use runtime::context::NodeContext;
+use runtime::log_stream::LogStreams;
+use runtime::threads::SideRuntime;
+
+use membership::adopted_links::AdoptedLinks;
+use membership::retirement::RetiredDirectory;
 
 /// Changes with every change of the wire that old nodes do not understand.
 pub const PROTOCOL_VERSION: u32 = 7;
@@ -106,7 +61,7 @@ pub fn fingerprint(config: &Config) -> Fingerprint {
 pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
     let process = config.process(id)?;
     match process.port {
-        0 => state_dir::local_address(config, id),
+        0 => runtime::state_dir::local_address(config, id),
         port => Some(join_host_port(&process.host, port)),
     }
 }
@@ -114,11 +69,11 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
 /// Fails with `ID_IN_USE` if the node runs at its configured address. To be called before it starts here.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
-    let (key, dialled) = (cluster_key::read(config)?.unwrap_or_default(), address.clone());
+    let (key, dialled) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
     let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(dialled.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
     let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
-    if identity::is_in_use(&link, hello).await { Err(NodeError::runs_at(id, &address)) } else { Ok(()) }
+    if membership::identity::is_in_use(&link, hello).await { Err(NodeError::runs_at(id, &address)) } else { Ok(()) }
 }
 
 /// A node that runs. Dropping it ends it at once; [`Node::drain`] ends it in order.
@@ -244,7 +199,7 @@ impl Drop for Node {
 
 #[cfg(test)]
 mod tests {
-    use super::environment::Environment;
+    use super::runtime::environment::Environment;
     use super::*;
 
     /// What a registry says after an invariant failed may be wrong, so nobody is to hear it.

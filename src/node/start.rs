@@ -6,73 +6,74 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::Router;
+use overlay_cluster::routing::{self, forwarding};
+use overlay_core::lengths::in_32_bits;
+use overlay_core::{DateRange, NodeId};
+use overlay_engine::exchange::scan_relay::ScanRelay;
+use overlay_engine::planning::session::Engine;
+use overlay_engine::storage::store::Store;
 use overlay_host::HostFolder;
-use overlay_ingest::lengths::in_32_bits;
+use overlay_ingest::Copies;
 use overlay_ingest::schema::observations;
-use overlay_ingest::{Copies, DateRange};
+use overlay_scheduler::admission::{Admission, AdmissionLimits};
+use overlay_scheduler::guarded_state::GuardedState;
+use overlay_scheduler::{chunking, fairness};
+use overlay_transport::access_control::AccessControl;
+use overlay_transport::connection_limiter::ConnectionLimiter;
+use overlay_transport::connector::Incoming;
+use overlay_transport::services::{ClientServices, LinkKind};
+use overlay_transport::unix_sockets::{self, UnixSocketFirst};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::adopted::{self, AdoptedLinks};
-use super::billing::Billing;
-use super::clients::ClientApi;
-use super::context::NodeContext;
-use super::copies::{CopyExchange, keep_copies};
-use super::core_monitor::CoreMonitor;
-use super::datasets::{DatasetKeeper, expire_uploads};
-use super::environment::Environment;
-use super::forwarded_queries::ForwardedQueries;
-use super::host_cache::HostCache;
-use super::host_data::HostData;
-use super::identity::keep_identity;
-use super::join_tokens::JoinTokens;
-use super::joining::{MemberKeeper, keep_joined_links};
-use super::key_rotation::KeyKeeper;
-use super::known_hosts::KnownHosts;
-use super::leaving::Departures;
-use super::lessons::LessonsInForce;
-use super::links::{Dialer, keep_announcing, keep_link};
-use super::log_stream::LogStreams;
-use super::membership::{self, Membership, ProcessFacts};
-use super::memory::MemoryMonitor;
-use super::peers::Peers;
-use super::probing::{GossipPort, Prober};
-use super::query_runner::QueryRunner;
-use super::query_runtimes::QueryRuntimes;
-use super::query_service::QueryService;
-use super::settling::QueryPlanner;
-use super::spool::ResultSpool;
-use super::spool_files::Spool;
-use super::sql_threads::SqlThreads;
-use super::state_dir::StateDir;
-use super::threads::{SideRuntime, thread_budget};
-use super::trace::Tracer;
-use super::uploads::{self, Uploads};
-use super::view::StatusView;
-use super::{Node, NodeError, cluster_key, fingerprint, loading, os};
+use super::data::local_datasets::HostData;
+use super::data::placement_follower;
+use super::data::replicas::{CopyExchange, keep_copies};
+use super::data::uploads::{self, Uploads};
+use super::data::writes::{DatasetKeeper, expire_uploads};
+use super::membership::adopted_links::{self, AdoptedLinks};
+use super::membership::identity::keep_identity;
+use super::membership::join::{MemberKeeper, keep_joined_links};
+use super::membership::join_tokens::JoinTokens;
+use super::membership::key_rotation::KeyKeeper;
+use super::membership::known_hosts::KnownHosts;
+use super::membership::leave::Departures;
+use super::membership::link_tasks::{Dialer, keep_announcing, keep_link};
+use super::membership::probing::{GossipPort, Prober};
+use super::membership::{self, Membership, ProcessFacts, key_file};
+use super::query::billing::Billing;
+use super::query::core_monitor::CoreMonitor;
+use super::query::forwarding::ForwardedQueries;
+use super::query::planner::QueryPlanner;
+use super::query::runner::QueryRunner;
+use super::query::runtimes::QueryRuntimes;
+use super::query::service::QueryService;
+use super::query::spill::ResultSpool;
+use super::query::spill_files::Spool;
+use super::runtime::context::NodeContext;
+use super::runtime::environment::Environment;
+use super::runtime::host_cache::HostCache;
+use super::runtime::injected_faults::LessonsInForce;
+use super::runtime::log_stream::LogStreams;
+use super::runtime::memory_pressure::MemoryMonitor;
+use super::runtime::os;
+use super::runtime::sql_threads::SqlThreads;
+use super::runtime::state_dir::StateDir;
+use super::runtime::threads::{SideRuntime, thread_budget};
+use super::services::client::ClientApi;
+use super::services::peer::Peers;
+use super::services::status::StatusView;
+use super::services::trace::Tracer;
+use super::{Node, NodeError, fingerprint};
 use crate::config::{Config, HttpPort, ProcessConfig, join_host_port};
-use crate::delivery::chunking;
-use crate::delivery::spool::SpoolSpace;
+use crate::delivery::spill::SpoolSpace;
 use crate::delivery::store::{ResultStore, StoreLimits};
-use crate::engine::exchange::scan_relay::ScanRelay;
-use crate::engine::planning::session::Engine;
-use crate::engine::storage::store::Store;
-use crate::front;
+use crate::frontend;
 use crate::leader::query_registry::QueryRegistry;
-use crate::routing::{self, forwarding};
-use crate::ids::NodeId;
-use crate::scheduling::admission::{Admission, AdmissionLimits};
-use crate::scheduling::fairness;
-use crate::scheduling::guarded_state::GuardedState;
-use crate::transport::access_control::AccessControl;
-use crate::transport::connection_limiter::ConnectionLimiter;
-use crate::transport::connector::Incoming;
-use crate::transport::peer::PeerLinks;
-use crate::transport::server;
-use crate::transport::services::{ClientServices, LinkKind};
-use crate::transport::unix_sockets::{self, UnixSocketFirst};
+use crate::rpc::peer_link::PeerLinks;
+use crate::rpc::server;
 
 /// Connections that a node holds, and at most half of the descriptors that its process may have: the others are for its
 /// files and its own connections to neighbours. More cost memory that nothing counts.
@@ -85,12 +86,12 @@ impl Node {
     /// Leader's placement.
     pub async fn start(config: Arc<Config>, id: &NodeId, mut environment: Environment) -> Result<Node, NodeError> {
         let Some(process) = config.process(id).cloned() else {
-            let known = crate::ids::names(config.processes.keys(), ", ");
+            let known = overlay_core::ids::names(config.processes.keys(), ", ");
             return Err(NodeError::UnknownProcess { id: id.clone(), known });
         };
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
-        let key = cluster_key::of_host(&config, config.leader().host == process.host)?;
+        let key = key_file::of_host(&config, config.leader().host == process.host)?;
         let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
         if environment.is_real_host && config.unix_sockets {
             port = port.with_unix_socket(&config);
@@ -189,14 +190,14 @@ impl Node {
         let clients = ClientServices { direct, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
-            HttpPort::Default | HttpPort::Own(_) => front::http_routes(&clients.any_node),
+            HttpPort::Default | HttpPort::Own(_) => frontend::http_routes(&clients.any_node),
         };
-        let fronts = front::grpc_routes(&clients.any_node).merge(http.clone());
+        let fronts = frontend::grpc_routes(&clients.any_node).merge(http.clone());
         let access = Arc::new(AccessControl {
             key: key.clone(),
             trust: Arc::new(KnownHosts::new(Arc::clone(&node), port.number)),
             host_name: process.host.clone(),
-            front_rejection: front::rejection,
+            front_rejection: frontend::rejection,
         });
         let end = closed(closing.clone());
         let (health, serving) =
@@ -231,7 +232,7 @@ impl Node {
         tasks.spawn(async move { match keeper.await {} });
         if let Some(data) = &data {
             let store = &runner.relay.store;
-            let loader = loading::keep_loaded(Arc::clone(&copies), Arc::clone(store), Arc::clone(data));
+            let loader = placement_follower::keep_loaded(Arc::clone(&copies), Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { Ok(loader.await.map(|never| match never {})?) });
             let keeper = keep_copies(copies, Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { match keeper.await {} });
@@ -420,7 +421,8 @@ fn query_runner(
         forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown("forwarding"))?;
     let chunking = chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown("chunking"))?;
     let (sql, holds_data) = (sql.map_err(|error| cannot_start(&error))?, node.membership.member().holds_data);
-    let rivals = if environment.is_real_host { super::threads::rivals_for_cores(config, node.me()) } else { [].into() };
+    let rivals =
+        if environment.is_real_host { super::runtime::threads::rivals_for_cores(config, node.me()) } else { [].into() };
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !rivals.is_empty());
     let work_clock = Arc::clone(&relay.work_clock);
     let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, rivals, work_clock));
@@ -501,7 +503,7 @@ fn keep_links(
         Ok(())
     });
     let (membership, clock) = (Arc::clone(&node.membership), Arc::clone(&node.clock));
-    let adopting = adopted::keep_adopting(Arc::downgrade(adopted), membership, clock);
+    let adopting = adopted_links::keep_adopting(Arc::downgrade(adopted), membership, clock);
     tasks.spawn(async move {
         adopting.await;
         Ok(())

@@ -24,13 +24,13 @@ macro_rules! println {
 
 mod engine;
 mod fairness;
-mod folder;
 mod nodes;
+mod run_directory;
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use overlay::node::os;
+use overlay::node::runtime::os;
 
 /// The allocator of `overlay`, so that in-process workloads allocate as that program does.
 #[global_allocator]

@@ -8,14 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use overlay::cli::support;
-use overlay::cli::support::machine;
-use overlay::cli::support::wait_until_ready;
-use overlay::cli::support::{Lifetime, tie};
+use overlay::cli::support::{self, Lifetime, machine, tie, wait_until_ready};
 use overlay::cli::{CliError, Exit};
-use overlay::client::Client;
 use overlay::config::Config;
-use overlay::node::{THREADS_VARIABLE, dial_address, os};
+use overlay::node::runtime::os;
+use overlay::node::{THREADS_VARIABLE, dial_address};
+use overlay_client::Client;
 use serde_json::{Value, json};
 
 /// How long the nodes may take until every partition is held.

@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
 use arrow::datatypes::{DataType, TimeUnit};
+use overlay_core::DateRange;
 use overlay_ingest::manifest::PartitionEntry;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, DateRange, Error, LAYOUT_VERSION, Layout, identify_date, parse_date};
+use overlay_ingest::{Cache, Error, LAYOUT_VERSION, Layout, identify_date, parse_date};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::properties::WriterProperties;

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use overlay_core::PartitionId;
 use overlay_ingest::disk::FileChange;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::run_on;
-use overlay_ingest::{Cache, Copies, Disk, Error, Manifest, PartitionCopy, PartitionId};
+use overlay_ingest::{Cache, Copies, Disk, Error, Manifest, PartitionCopy};
 
 use crate::tree::{Tree, row};
 

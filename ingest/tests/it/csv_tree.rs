@@ -1,6 +1,7 @@
 //! What is written as CSV is read as the same rows.
 
-use overlay_ingest::{CsvTree, Dataset, Date, DateRange, Error, Layout, PartitionCopy, parse_date};
+use overlay_core::{Date, DateRange};
+use overlay_ingest::{CsvTree, Dataset, Error, Layout, PartitionCopy, parse_date};
 
 use crate::tree::Tree;
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use overlay_ingest::Error;
-use overlay_ingest::generate::{GenerateOptions, Generated, generate};
+use overlay_ingest::airnow::generate::{GenerateOptions, Generated, generate};
 
 const OPTIONS: fn(u32, u32, u64) -> GenerateOptions =
     |days, sites, seed| GenerateOptions { days, sites, seed, ..GenerateOptions::default() };

@@ -5,8 +5,9 @@ use std::fs;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
-use overlay_ingest::ColumnStats;
-use overlay_ingest::{Cache, DateRange, observations, parse_date};
+use overlay_core::DateRange;
+use overlay_core::stats::ColumnStats;
+use overlay_ingest::{Cache, observations, parse_date};
 
 use crate::tree::{LAYOUT, Tree, date};
 
@@ -46,7 +47,7 @@ fn rows_of_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
     };
     let utc = |row: usize| {
         let seconds = batch.column(2).as_primitive::<TimestampSecondType>().value(row);
-        let (year, month, day) = overlay_ingest::Date::of_unix_seconds(seconds).unwrap().ymd();
+        let (year, month, day) = overlay_core::Date::of_unix_seconds(seconds).unwrap().ymd();
         let of_day = seconds.rem_euclid(86_400);
         format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}", of_day / 3600, of_day / 60 % 60)
     };
@@ -125,6 +126,6 @@ fn the_generator_is_deterministic_and_covers_what_it_promises() {
     for piece in ["\"-999.0\"", "\"-999\"", "\"N/A\"", " \",\"", ", ", "\"OZONE\"", "\"CO\"", "T23:00", "\"-0."] {
         assert!(texts[0].contains(piece), "{piece}");
     }
-    assert!(overlay_ingest::generate::generate(&trees[0].root(), &Default::default()).is_err());
+    assert!(overlay_ingest::airnow::generate::generate(&trees[0].root(), &Default::default()).is_err());
     assert_eq!(trees[0].dataset().dates(DateRange::ALL).collect::<Vec<_>>(), [date("20200810")]);
 }

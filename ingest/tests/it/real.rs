@@ -4,9 +4,10 @@ use std::path::Path;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int32Type};
+use overlay_core::DateRange;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Dataset, DateRange, Layout, PartitionEntry};
+use overlay_ingest::{Cache, Dataset, Layout, PartitionEntry};
 
 use crate::tree::range;
 

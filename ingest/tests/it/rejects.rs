@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_core::DateRange;
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::rejects::RAW_BYTES_MAX;
-use overlay_ingest::{Cache, DateRange, Refusal, parse_date};
+use overlay_ingest::{Cache, Refusal, parse_date};
 
 use crate::tree::{LAYOUT, Tree, date, row};
 

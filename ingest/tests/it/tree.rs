@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_core::{Date, DateRange};
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{Outcome, RunOptions, run};
-use overlay_ingest::{Cache, Dataset, Date, DateRange, Error, Layout};
+use overlay_ingest::{Cache, Dataset, Error, Layout};
 use tempfile::TempDir;
 
 /// Small zones, so that a small day has several.

@@ -1,6 +1,6 @@
 //! The flags of commands, and what several of them share.
 
-mod answers;
+mod query;
 mod sql_help;
 mod strategies;
 
@@ -11,11 +11,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use overlay_ingest::config_file::SHIPPED;
 
-use super::own_folder;
+use super::local_state;
 use crate::config::join_host_port;
-use crate::node::log::LINES_MAX;
+use crate::node::runtime::log::LINES_MAX;
 
-pub use answers::{AnswerArgs, GetArgs, RangeArgs, RowFormat, SqlArgs, encoding, encoding_help, seconds};
+pub use query::{AnswerArgs, GetArgs, RangeArgs, RowFormat, SqlArgs, encoding, encoding_help, seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, fairness_help};
 
@@ -42,7 +42,7 @@ impl Common {
 
     /// Returns the configuration file in use, which is the generated one for a node that was started without any.
     pub fn file(&self) -> PathBuf {
-        let generated = own_folder::founded();
+        let generated = local_state::founded();
         if !self.names_configuration() && generated.exists() { generated } else { self.config.clone() }
     }
 }

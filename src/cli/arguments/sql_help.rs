@@ -2,7 +2,7 @@
 
 use overlay_ingest::schema::{meaning, observations};
 
-use crate::cli::table::{TextTable, wrap};
+use crate::cli::output::table::{TextTable, wrap};
 
 /// Beside those of SQL.
 const FUNCTIONS: [(&str, &str); 8] = [

@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::delivery::chunking;
-use crate::routing::forwarding;
-use crate::scheduling::fairness;
+use overlay_cluster::routing::forwarding;
+use overlay_scheduler::{chunking, fairness};
 
 /// Settings of the configuration file that a flag can replace. Strategies count on the Leader.
 #[derive(Debug, Args, Clone, Default)]

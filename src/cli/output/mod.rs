@@ -15,21 +15,28 @@ use arrow::json::writer::LineDelimited;
 use console::Term;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use overlay_ingest::plural::plural;
+use overlay_columnar::growing_dictionaries::GrowingDictionaries;
+use overlay_columnar::parquet_writer::ParquetRows;
+use overlay_columnar::plain_strings::{in_schema, with_plain_texts};
+use overlay_columnar::text::csv::CsvRows;
+use overlay_columnar::text::json::JsonRows;
+use overlay_columnar::text::values;
+use overlay_core::plural::plural;
 use parquet::errors::ParquetError;
 
-use super::place::{self, PartFile};
-use super::table::{TextTable, grouped, terminal_width};
-use crate::columnar::growing_dictionaries::GrowingDictionaries;
-use crate::columnar::parquet_rows::ParquetRows;
-use crate::columnar::plain_texts::{in_schema, with_plain_texts};
-use crate::columnar::text::csv::CsvRows;
-use crate::columnar::text::json::JsonRows;
-use crate::columnar::text::values;
+use super::output::destination::{self, PartFile};
+use super::output::table::{TextTable, grouped, terminal_width};
 
-mod form;
+pub(crate) mod destination;
+pub(crate) mod empty_result;
+pub(crate) mod footer;
+mod format;
+pub(crate) mod unassigned_days;
+#[macro_use]
+pub(crate) mod stdout;
+pub(crate) mod table;
 
-pub use form::{FileForm, RowForm};
+pub use format::{FileForm, RowForm};
 
 /// Rows shown of a table at a terminal that nobody asked for by name.
 const TERMINAL_ROWS_MAX: usize = 40;
@@ -146,7 +153,7 @@ impl RowWriter {
             let why = format!("CSV has no form for column {:?}, a {}; take json", field.name(), field.data_type());
             return Err(WriteError::Failed(why));
         }
-        let (out, part) = place::open(output).map_err(|error| {
+        let (out, part) = destination::open(output).map_err(|error| {
             let name = output.map_or("stdout".to_owned(), |path| path.display().to_string());
             WriteError::Failed(format!("{name} cannot be written: {error}"))
         })?;

@@ -1,8 +1,8 @@
 //! One query's rows, cut into numbered chunks while they are still coming.
 //!
 //! Decides where each chunk ends and what to say to somebody who asks for one. Leaves the number of rows to
-//! [`super::chunking`], what these take in a message to [`crate::columnar::encoding::size`], memory limits and lifetimes to
-//! [`super::store`], bytes to [`crate::columnar::encoding`].
+//! [`overlay_scheduler::chunking`], what these take in a message to [`overlay_columnar::encoding::size`], memory limits and lifetimes to
+//! [`super::store`], bytes to [`overlay_columnar::encoding`].
 //!
 //! A boundary is fixed when its chunk, or a later one, is first asked for and is there, and never moves. A chunk is
 //! there once all its rows are and it is known whether it is the last: while the query runs that takes one row more
@@ -16,19 +16,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use overlay_columnar::RowSlice;
+use overlay_columnar::encoding::Encoding;
+use overlay_columnar::encoding::size::{CHUNK_BYTES_MAX, Portion, Size};
+use overlay_columnar::schema_check::{self, OtherColumns};
+use overlay_core::moment::Moment;
+use overlay_scheduler::chunking::{Chunking, ChunkingInput};
 
 use super::GoneReason;
 use super::chunk::{ChunkPlan, ChunkState};
-use super::chunking::{Chunking, ChunkingInput};
 use super::reading_speed::ReadingSpeed;
 use super::rows::RowBuffer;
-use super::spool::SpilledBatch;
-use crate::columnar::RowSlice;
-use crate::columnar::columns;
-use crate::columnar::columns::OtherColumns;
-use crate::columnar::encoding::Encoding;
-use crate::columnar::encoding::size::{CHUNK_BYTES_MAX, Portion, Size};
-use crate::moment::Moment;
+use super::spill::SpilledBatch;
 
 /// How many times the rows that the strategy says a chunk may have that ends with a block: a block that goes on whole
 /// is not read on its way, which saves more than the rows beyond cost their reader.
@@ -127,7 +126,7 @@ impl ResultBuffer {
         if self.phase != Phase::Running {
             return Err(BatchError::Ended);
         }
-        Ok(columns::check(&self.schema, &arrived.schema())?)
+        Ok(schema_check::check(&self.schema, &arrived.schema())?)
     }
 
     /// Puts accepted rows at the end. Hand over compact batches: a slice keeps its whole parent in memory, while only
@@ -376,5 +375,7 @@ impl ResultBuffer {
     }
 }
 
+#[cfg(test)]
+mod size_tests;
 #[cfg(test)]
 mod tests;

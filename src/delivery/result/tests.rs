@@ -2,11 +2,12 @@ use std::time::Duration;
 
 use arrow::array::{AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+use overlay_columnar::encoding;
+use overlay_columnar::encoding::row_block::RowBlock;
+use overlay_scheduler::chunking;
 
 use super::*;
-use crate::columnar::encoding;
-use crate::columnar::encoding::row_block::RowBlock;
-use crate::delivery::{SpillReadCache, chunking};
+use crate::delivery::SpillReadCache;
 
 const T0: Moment = Moment::START;
 

@@ -11,11 +11,12 @@
 
 use std::collections::BTreeMap;
 
-use super::held::Worth;
-use crate::api::query_id::QueryId;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::moment::Moment;
+use overlay_scheduler::share::Flow;
+
+use super::entry::Worth;
 use crate::delivery::rows::SPOOLED_BYTES;
-use crate::moment::Moment;
-use crate::scheduling::share::Flow;
 
 /// A result frees at least this part of what is wanted, or stays: so at most so many go for one.
 const PART_OF_WANTED: u64 = 16;

@@ -24,23 +24,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
+use overlay_columnar::RowSlice;
+use overlay_columnar::encoding::size::Portion;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::moment::Moment;
+use overlay_scheduler::share::Flow;
 
 use super::result::{BatchError, ChunkingParams, ResultBuffer};
 use super::rows::{RowBuffer, SPOOLED_BYTES};
-use super::spool::{SpilledBatch, SpoolSpace};
+use super::spill::{SpilledBatch, SpoolSpace};
 use super::{ChunkState, GoneReason};
-use crate::api::query_id::QueryId;
-use crate::columnar::RowSlice;
-use crate::columnar::encoding::size::Portion;
-use crate::moment::Moment;
-use crate::scheduling::share::Flow;
 
+mod entry;
 mod eviction;
-mod held;
 mod tombstones;
 
+use entry::{RESULT_BYTES, ResultEntry};
 use eviction::{EvictionCandidate, FreeSpace, SpaceRequest, TeamUsage};
-use held::{RESULT_BYTES, ResultEntry};
 use tombstones::Tombstones;
 
 /// How many gone results are remembered with the reason: a few minutes of a busy Leader, in 32 KiB.

@@ -3,11 +3,11 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
+use overlay_columnar::encoding;
+use overlay_scheduler::chunking;
 
 use super::*;
-use crate::columnar::encoding;
-use crate::delivery::chunking;
-use crate::delivery::spool::{SpillRows, SpoolFile};
+use crate::delivery::spill::{SpillRows, SpoolFile};
 
 const ROOMY: StoreLimits =
     StoreLimits { bytes_max: 1 << 30, ttl: Duration::from_secs(300), idle: Duration::from_secs(30) };

@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::api::query_id::QueryId;
+use overlay_core::api::query_id::QueryId;
+
 use crate::delivery::GoneReason;
 
 /// A bounded memory: at the limit the oldest is forgotten, and is `unknown` from then on.

@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::response::QueryState;
+use overlay_core::moment::Moment;
+use overlay_scheduler::fairness::{Cost, Fairness, Share, TurnOrder};
+use overlay_scheduler::meter::Meter;
+use overlay_scheduler::share::Flow;
+
 use super::QueryRegistry;
-use crate::api::answer::QueryState;
-use crate::api::query_id::QueryId;
-use crate::moment::Moment;
-use crate::scheduling::fairness::{Cost, Fairness, Share, TurnOrder};
-use crate::scheduling::meter::Meter;
-use crate::scheduling::share::Flow;
 
 impl QueryRegistry {
     /// Another fairness strategy decides from now on; every query keeps its place or permit.
@@ -60,7 +61,7 @@ impl QueryRegistry {
         self.admission.charge_beside(share, cost);
     }
 
-    /// See [`Admission::work_waits`](crate::scheduling::admission::Admission::work_waits).
+    /// See [`Admission::work_waits`](overlay_scheduler::admission::Admission::work_waits).
     pub fn work_waits(&mut self, share: &Share) {
         self.admission.work_waits(share);
     }

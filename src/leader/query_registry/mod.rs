@@ -9,26 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
+use overlay_columnar::encoding::Encoding;
+use overlay_columnar::encoding::packing::{MESSAGE_BYTES, Packing};
+use overlay_columnar::encoding::size::{CHUNK_BYTES_MAX, Portion};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::request::QuerySpec;
+use overlay_core::api::response::{Footer, QueryState, QueryStatus};
+use overlay_core::moment::Moment;
+use overlay_scheduler::admission::{Admission, AdmissionCounters, ExpiredQuery, Refusal};
+use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::fairness::{Cost, Share};
+use overlay_scheduler::meter::Meter;
+use overlay_scheduler::share::Flow;
 use tokio::sync::watch;
 
-use crate::api::answer::{Footer, QueryState, QueryStatus};
-use crate::api::failure::Failure;
-use crate::api::query_id::QueryId;
-use crate::api::reason::{FailureKind, Reason};
-use crate::api::request::QuerySpec;
-use crate::columnar::encoding::Encoding;
-use crate::columnar::encoding::packing::{MESSAGE_BYTES, Packing};
-use crate::columnar::encoding::size::{CHUNK_BYTES_MAX, Portion};
 use crate::delivery::result::ChunkingParams;
-use crate::delivery::spool::SpilledBatch;
+use crate::delivery::spill::SpilledBatch;
 use crate::delivery::store::{ResultStore, RowPlacement, StoreCounters, StoreError, ToMove, Why};
 use crate::delivery::{ChunkPlan, ChunkState, GoneReason};
-use crate::moment::Moment;
-use crate::scheduling::admission::{Admission, AdmissionCounters, ExpiredQuery, Refusal};
-use crate::scheduling::fairness::{Cost, Share};
-use crate::scheduling::meter::Meter;
-use crate::scheduling::share::Flow;
-use crate::scheduling::stop::{Stop, StopReason};
 
 mod billing;
 

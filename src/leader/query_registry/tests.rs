@@ -1,12 +1,12 @@
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::request::Ask;
+use overlay_core::api::response::CoverageSummary;
+use overlay_scheduler::admission::AdmissionLimits;
+use overlay_scheduler::fairness::{self, Flow};
+use overlay_scheduler::meter::Usage;
+
 use super::*;
-use crate::api::answer::CoverageSummary;
-use crate::api::reason::{FailureKind, Reason};
-use crate::api::request::Ask;
 use crate::delivery::store::StoreLimits;
-use crate::scheduling::admission::AdmissionLimits;
-use crate::scheduling::fairness;
-use crate::scheduling::fairness::Flow;
-use crate::scheduling::meter::Usage;
 
 fn registry() -> QueryRegistry {
     let limits = AdmissionLimits { queue_capacity: 2, concurrent_max: 1, team_concurrent_max: 1, cores: 1 };
@@ -20,8 +20,8 @@ fn spec() -> QuerySpec {
 }
 
 fn params() -> ChunkingParams {
-    let strategy = crate::delivery::chunking::by_name("fixed").expect("it is in the table").into();
-    let encoding = crate::columnar::encoding::by_name("json").expect("it is in the table").into();
+    let strategy = overlay_scheduler::chunking::by_name("fixed").expect("it is in the table").into();
+    let encoding = overlay_columnar::encoding::by_name("json").expect("it is in the table").into();
     ChunkingParams { strategy, estimate: 0, limit: None, base: 10, chunk_rows_max: 10, encoding }
 }
 

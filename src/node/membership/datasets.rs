@@ -1,15 +1,16 @@
 //! This node's replica of the dataset catalog: its journal, the Leader's proposals, and the exchange with neighbours.
-//! The rules for merging are in [`crate::datasets`]; [`super::synchronization`] decides when a proposal is committed.
+//! The rules for merging are in [`overlay_cluster::datasets`]; [`super::synchronization`] decides when a proposal is committed.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
+use overlay_core::NodeId;
+use overlay_transport::services::SharedNews;
+
 use super::Membership;
-use crate::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
-use crate::node::journal::Journal;
-use crate::node::state_dir::{StateDir, StateError};
-use crate::ids::NodeId;
-use crate::transport::services::SharedNews;
+use crate::node::runtime::journal::Journal;
+use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const DATASETS_FILE: &str = "datasets.json";
 

@@ -1,17 +1,17 @@
 //! What is told to each neighbour, and which links are live: hello, news out, and what follows when an exchange
-//! succeeds or fails. When to speak is the tasks' in [`crate::node::links`] to decide.
+//! succeeds or fails. When to speak is the tasks' in [`crate::node::membership::link_tasks`] to decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_cluster::routing::{Announcement, Announcements};
+use overlay_core::NodeId;
+use overlay_core::moment::Moment;
+use overlay_transport::services::{HelloAnswer, News, NewsAnswer};
 use tokio::sync::Notify;
 
 use super::Membership;
-use crate::moment::Moment;
-use crate::routing::{Announcement, Announcements};
-use crate::ids::NodeId;
-use crate::transport::services::{HelloAnswer, News, NewsAnswer};
 
 /// A link counts as live this long after its last good exchange.
 const LINK_LIVE: Duration = Duration::from_secs(4);

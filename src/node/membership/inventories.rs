@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED};
+use overlay_cluster::routing::{Announcement, Announcements};
+use overlay_core::NodeId;
+
 use super::Membership;
 use crate::leader::manifest::{StoredChange, StoredManifest};
-use crate::node::journal::Journal;
-use crate::node::state_dir::{StateDir, StateError};
-use crate::routing::known::{Inventory, ListVersion, UNLISTED};
-use crate::routing::{Announcement, Announcements};
-use crate::ids::NodeId;
+use crate::node::runtime::journal::Journal;
+use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const MANIFEST_FILE: &str = "manifest.json";
 /// A message takes no further inventory once it has this many partitions, which is about 5 MB.

@@ -1,15 +1,16 @@
-//! Who is alive, as [`crate::cluster`] judges it, and so whose announcements count.
+//! Who is alive, as [`overlay_cluster::liveness`] judges it, and so whose announcements count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use overlay_cluster::liveness::member_state::Evidence;
+use overlay_cluster::liveness::{Liveness, MemberState, ProbeVerdict};
+use overlay_cluster::routing::succession::UnlinkedNodes;
+use overlay_cluster::routing::{Announcements, NodeState, Topology};
+use overlay_core::NodeId;
+use overlay_core::moment::Moment;
+
 use super::{Membership, MembershipState, STARTUP_GRACE};
-use crate::cluster::member_state::Evidence;
-use crate::cluster::{Liveness, MemberState, ProbeVerdict};
-use crate::moment::Moment;
-use crate::routing::succession::UnlinkedNodes;
-use crate::routing::{Announcements, NodeState, Topology};
-use crate::ids::NodeId;
 
 /// What the failure detector needs to know of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]

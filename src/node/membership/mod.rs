@@ -1,51 +1,62 @@
 //! What this node knows of the overlay and says of itself: announcements in and out, live links, placement.
 //!
-//! The state is synchronous and behind one lock; the tasks in [`super::links`] and [`super::loading`] act on it. It
+//! The state is synchronous and behind one lock; the tasks in [`super::membership::link_tasks`] and [`super::data::placement_follower`] act on it. It
 //! consists of the components listed in `MembershipState`. Each has its own module, which also holds the methods of
-//! [`Membership`] that take the lock, combine that component with others, and announce the result. [`heard`] and
+//! [`Membership`] that take the lock, combine that component with others, and announce the result. [`peer_state`] and
 //! [`overview`] provide views for other tasks and for queries. Scans are assigned by `routing`.
 
+pub(crate) mod adopted_links;
 pub mod datasets;
 mod exchange;
-mod heard;
+pub(crate) mod identity;
 mod inventories;
-pub mod joined;
+pub(crate) mod join;
+pub(crate) mod join_tokens;
+pub mod key_file;
+pub(crate) mod key_rotation;
+pub(crate) mod known_hosts;
+pub(crate) mod leave;
+pub(crate) mod link_tasks;
 mod liveness;
+mod local_state;
+pub mod member_table;
 mod overview;
-mod own;
-mod placing;
+mod peer_state;
+mod placement;
+pub(crate) mod probing;
+pub mod retirement;
 mod synchronization;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
+use overlay_cluster::routing::inventory::KnownPartition;
+use overlay_cluster::routing::placement::Placement;
+use overlay_cluster::routing::{LiveLoads, MemberRole, Topology, succession};
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
+use overlay_engine::message::NodeInstance;
+use overlay_scheduler::executor::Clock;
+use overlay_scheduler::guarded_state::GuardedState;
+use overlay_transport::services::{News, NewsAnswer};
 use tokio::sync::{Notify, watch};
 
-use super::state_dir::StateDir;
-use crate::api::failure::Failure;
-use crate::api::reason::Reason;
+use super::runtime::state_dir::StateDir;
 use crate::config::Config;
-use crate::engine::message::NodeInstance;
-use crate::moment::Moment;
-use crate::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
-use crate::routing::known::KnownPartition;
-use crate::routing::placement::Placement;
-use crate::routing::{LiveLoads, MemberRole, Topology, succession};
-use crate::ids::NodeId;
-use crate::scheduling::executor::Clock;
-use crate::scheduling::guarded_state::GuardedState;
-use crate::transport::services::{News, NewsAnswer};
 use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;
 pub use inventories::had_data;
-use joined::MemberTable;
 use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
+use local_state::LocalState;
+use member_table::MemberTable;
 pub use overview::NodeOverview;
-use own::LocalState;
-use placing::Placer;
+use placement::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
@@ -121,13 +132,13 @@ impl Membership {
         state_dir: StateDir,
         list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
         process: ProcessFacts,
-    ) -> Result<Membership, super::state_dir::StateError> {
+    ) -> Result<Membership, super::runtime::state_dir::StateError> {
         let (incarnation, nonce) = (state_dir.next_incarnation()?, process.nonce);
         let inventories = InventoryStore::open(&state_dir)?;
         let placer = Placer::open(&state_dir)?;
         let datasets = CatalogReplica::open(&state_dir, nonce)?;
         let members = MemberTable::open(&state_dir, &config)?;
-        let topology = joined::topology_of(&config, members.nodes(), &me, 0);
+        let topology = member_table::topology_of(&config, members.nodes(), &me, 0);
         let known = list(inventories.manifest().known_by(&me));
         let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
         let now = clock();
@@ -237,7 +248,7 @@ impl Membership {
         // At a start links come up one by one.
         let mut gone = if is_young { BTreeSet::new() } else { state.liveness.unlinked(now) };
         // A leaving node accepts no more writes, and another node completes its removal.
-        gone.extend(joined::leaving(state.members.nodes()).cloned());
+        gone.extend(member_table::leaving(state.members.nodes()).cloned());
         let is_eligible = state.own.node_state() != NodeState::Draining && !gone.contains(&self.me);
         let own = is_eligible.then_some(state.own.incarnation());
         let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_young);

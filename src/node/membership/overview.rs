@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_ingest::PartitionId;
-use overlay_ingest::lengths::in_32_bits;
+use overlay_cluster::routing::assignment::{Order, Snapshot};
+use overlay_cluster::routing::path::shortest;
+use overlay_cluster::routing::{Cores, Load};
+use overlay_core::lengths::in_32_bits;
+use overlay_core::{NodeId, PartitionId};
+use overlay_engine::exchange::leaf_reader::Overview;
+use overlay_engine::exchange::scan_relay::ScanRelay;
 
 use super::Membership;
-use crate::engine::exchange::leaf_reader::Overview;
-use crate::engine::exchange::scan_relay::ScanRelay;
-use crate::routing::assignment::{Order, Snapshot};
-use crate::routing::path::shortest;
-use crate::routing::{Cores, Load};
-use crate::ids::NodeId;
 
 /// For how long a node's word tells what its cores have to do. Busy nodes reply many times a second. One that has said
 /// nothing for so long may stand still, and what it was ordered must not keep the others from work; or it is at long

@@ -10,16 +10,16 @@
 
 use std::time::Duration;
 
+use overlay_cluster::routing::announcements::SyncReport;
+use overlay_cluster::routing::{self, Announcement, NodeState};
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
 use tokio::time::Instant;
 
 use super::datasets::unix_ms;
 use super::{Membership, MembershipState, STARTUP_GRACE};
-use crate::api::failure::Failure;
-use crate::api::reason::Reason;
-use crate::moment::Moment;
-use crate::routing::announcements::SyncReport;
-use crate::routing::{self, Announcement, NodeState};
-use crate::ids::NodeId;
 
 /// A gap between two ticks, normally 1 s, that counts as a pause. It must be less than the time after which the others
 /// replace a silent Leader: 3 s for an exchange to time out and 1 s without links.
@@ -112,7 +112,7 @@ impl Membership {
         let (mut changes, deadline) = (self.changes(), Instant::now() + timeout);
         while !is_met(&self.lock(), (self.clock)()) {
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
-                let members = crate::ids::names(&self.dissenters(&self.lock(), (self.clock)()), ", ");
+                let members = overlay_core::ids::names(&self.dissenters(&self.lock(), (self.clock)()), ", ");
                 let (me, seconds) = (&self.me, timeout.as_secs_f64());
                 let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
                 return Err(Failure::new(Reason::NotSynchronized, message).at(me));

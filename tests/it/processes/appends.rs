@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
 use futures::TryStreamExt;
-use overlay::node::state_dir::local_address;
+use overlay::node::runtime::state_dir::local_address;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Endpoint;
 
 use super::versions::write_hour;
-use crate::flight_sql::Driver;
-use crate::http::{Reply, get, try_ask, with_headers};
-use crate::program::{Place, eventually};
-use crate::rows::texts;
+use crate::frontend::flight_sql::Driver;
+use crate::frontend::http::{Reply, get, try_ask, with_headers};
+use crate::support::program::{Place, eventually};
+use crate::support::rows::texts;
 
 const NODES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 const SITES: usize = 10;

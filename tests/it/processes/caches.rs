@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use overlay_core::DateRange;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Dataset, DateRange, LAYOUT_VERSION, Layout};
+use overlay_ingest::{Cache, Dataset, LAYOUT_VERSION, Layout};
 use serde_json::{Value, json};
 
-use crate::csv_text;
-use crate::program::{NAME, Place, eventually};
+use crate::support::csv_text;
+use crate::support::program::{NAME, Place, eventually};
 
 /// A generated data set with a cache in zones of the usual size: those that a node parses itself.
 fn place() -> Place {

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use overlay::config::Config;
-use overlay::node::state_dir::is_locked;
+use overlay::node::runtime::state_dir::is_locked;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
-use crate::csv_text::{self, PARAMETER, UTC, concentration};
-use crate::program::{Process, eventually};
+use crate::support::csv_text::{self, PARAMETER, UTC, concentration};
+use crate::support::program::{Process, eventually};
 
 /// A current folder and a folder for temporary ones, both empty.
 struct Scene {

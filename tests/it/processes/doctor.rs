@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use crate::program::{Place, eventually, free_port};
+use crate::support::program::{Place, eventually, free_port};
 
 /// Runs the doctor and checks its exit code, and that some lines of its report begin with a level and say a word.
 #[track_caller]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::csv_text::{self, UTC, assert_same};
-use crate::program::{Place, eventually};
+use crate::support::csv_text::{self, UTC, assert_same};
+use crate::support::program::{Place, eventually};
 
 /// The dates that a node holds, as `overlay partitions` lists them.
 fn dates_held(place: &Place, id: &str) -> Vec<String> {
@@ -44,8 +44,8 @@ fn a_killed_node_is_named_with_its_route_and_dates_and_comes_back() {
     });
     place.check(&["query", "--format", "table"], 1, &words);
     let status = place.check(&["status"], 1, &[]);
-    let ranges = overlay_ingest::days::ranges(dates.iter().map(|date| date.parse().unwrap()));
-    let (ranges, count) = (overlay_ingest::days::named(&ranges), dates.len());
+    let ranges = overlay_core::date_summary::ranges(dates.iter().map(|date| date.parse().unwrap()));
+    let (ranges, count) = (overlay_core::date_summary::named(&ranges), dates.len());
     let holes: Vec<&str> = status.lines().filter(|line| line.starts_with("hole: ")).collect();
     assert_eq!(holes, [format!("hole: {ranges} ({count} partitions of observations, last held by F)")]);
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::program::{Place, Process, project};
+use crate::support::program::{Place, Process, project};
 
 /// Runs a command in a subdirectory of the place, without `OVERLAY_CONFIG`, and returns its standard output.
 #[track_caller]

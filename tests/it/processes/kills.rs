@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::csv_text::{self, PARAMETER, concentration};
-use crate::program::{Place, Process, eventually};
+use crate::support::csv_text::{self, PARAMETER, concentration};
+use crate::support::program::{Place, Process, eventually};
 
 /// How long a node may take to end that was asked to.
 const END_MAX: Duration = Duration::from_secs(25);

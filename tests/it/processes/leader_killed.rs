@@ -4,8 +4,8 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::csv_text::{self, assert_same};
-use crate::program::{Ended, Place, eventually};
+use crate::support::csv_text::{self, assert_same};
+use crate::support::program::{Ended, Place, eventually};
 
 const WORKERS: [&str; 5] = ["B", "C", "D", "E", "F"];
 

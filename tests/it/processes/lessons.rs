@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::csv_text::{self, assert_same};
-use crate::program::{Place, eventually};
+use crate::support::csv_text::{self, assert_same};
+use crate::support::program::{Place, eventually};
 
 /// The state of a node as the Leader tells it.
 fn state(place: &Place, id: &str) -> String {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::csv_text;
-use crate::program::{Place, Process, eventually};
+use crate::support::csv_text;
+use crate::support::program::{Place, Process, eventually};
 
 const SIX: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::program::{Place, Process, eventually};
+use crate::support::program::{Place, Process, eventually};
 
 /// One process that holds everything.
 fn embedded() -> Place {

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::program::{Place, eventually};
+use crate::support::program::{Place, eventually};
 
 #[test]
 fn the_end_of_a_log_is_shown_and_followed() {

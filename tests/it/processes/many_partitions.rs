@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use overlay_ingest::Date;
+use overlay_core::Date;
 use serde_json::{Value, json};
 
-use crate::program::{Place, eventually};
+use crate::support::program::{Place, eventually};
 
 /// The documented limit; see docs/bounds.md.
 const PARTITIONS_MAX: usize = 10_000;

@@ -3,8 +3,8 @@
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::csv_text::{self, UTC};
-use crate::program::{Place, eventually};
+use crate::support::csv_text::{self, UTC};
+use crate::support::program::{Place, eventually};
 
 #[test]
 fn a_repeated_query_is_answered_from_shared_memory_even_while_the_leader_stands_still() {

@@ -3,12 +3,12 @@
 
 use std::process::{Command, Stdio};
 
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::program::{Ended, Process, eventually, free_port};
+use crate::support::program::{Ended, Process, eventually, free_port};
 
 /// A machine with nothing but the program.
 struct Host(TempDir);

@@ -4,17 +4,17 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::Arc;
 
-use overlay::api::reason::Reason;
-use overlay::api::request::QuerySpec;
-use overlay::client::Client;
-use overlay::transport::connector::Tcp;
-use overlay_ingest::Date;
+use overlay_client::Client;
+use overlay_core::Date;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::QuerySpec;
+use overlay_transport::connector::Tcp;
 use parquet::file::metadata::ParquetMetaDataReader;
 use serde_json::json;
 
-use crate::asking::sql;
-use crate::http::{Reply, ask, get, with_headers};
-use crate::program::Place;
+use crate::frontend::http::{Reply, ask, get, with_headers};
+use crate::support::client::sql;
+use crate::support::program::Place;
 
 /// Writes a directory with one hourly file and returns its name. Hours count from 2020-08-18, and each row has its
 /// hour as the concentration.

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::program::{Place, eventually};
+use crate::support::program::{Place, eventually};
 
 fn place(shipped: &str) -> Place {
     Place::with_data_and(shipped, |config| config["replicas"] = json!(2))

@@ -1,7 +1,7 @@
 //! The classic query under the strategies, every two of them together, and all encodings: always the same rows.
 
 use super::{CLASSIC, classic, real};
-use crate::csv_text::{answer, assert_same};
+use crate::support::csv_text::{answer, assert_same};
 
 #[test]
 #[ignore = "needs the real data set in datasets/2020-fire"]

@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{CLASSIC, classic, real};
-use crate::csv_text::{UTC, answer, assert_same, cells};
-use crate::program::{Ended, Place, eventually};
+use crate::support::csv_text::{UTC, answer, assert_same, cells};
+use crate::support::program::{Ended, Place, eventually};
 
 /// The dates that F holds, as `overlay partitions` lists them.
 fn dates_of_f(place: &Place) -> Vec<String> {

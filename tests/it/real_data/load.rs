@@ -4,16 +4,14 @@
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use overlay::api::request::Ask;
-use overlay::api::request::QuerySpec;
-use overlay::api::request::RangeFilter;
-use overlay::client::Client;
+use overlay_client::Client;
+use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
 use serde_json::Value;
 
 use super::{CLASSIC, classic, data_set, real};
-use crate::asking::spec;
-use crate::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, answer, assert_same, joined};
-use crate::program::{Ended, eventually, memory};
+use crate::support::client::spec;
+use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, answer, assert_same, joined};
+use crate::support::program::{Ended, eventually, memory};
 
 const CLASSIC_COUNT: usize = 10;
 const POINT_COUNT: usize = 90;

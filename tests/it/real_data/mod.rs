@@ -3,22 +3,23 @@
 //! Every test here is ignored by default and fails, rather than skips, where the data set or the oracle is missing. One
 //! test at a time has the machine: six processes that hold a million rows are enough for it.
 
-mod answers;
 mod combinations;
 mod faults;
 mod load;
+mod results;
 mod traffic;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use overlay_core::DateRange;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, DateRange, Layout, Manifest};
+use overlay_ingest::{Dataset, Layout, Manifest};
 use serde_json::{Value, json};
 
-use crate::csv_text::{self, CONCENTRATION, PARAMETER, concentration};
-use crate::program::{Place, project};
+use crate::support::csv_text::{self, CONCENTRATION, PARAMETER, concentration};
+use crate::support::program::{Place, project};
 
 /// What every test asks: the classic query, and how many rows it has.
 pub const CLASSIC: [&str; 4] = ["query", "PM2.5", "5", "35"];

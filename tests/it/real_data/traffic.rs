@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
-use overlay::client::Client;
 use overlay::node::Node;
-use overlay::node::environment::Environment;
-use overlay::transport::connector::{Connection, Connector};
+use overlay::node::runtime::environment::Environment;
+use overlay_client::Client;
+use overlay_transport::connector::{Connection, Connector};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 
 use super::real;
-use crate::asking::{read, sql};
+use crate::support::client::{read, sql};
 
 const LINKS: usize = 2;
 const PARTITIONS: usize = 43;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use overlay::api::request::RangeFilter;
+use overlay_core::api::request::RangeFilter;
 
 #[derive(Debug, Args)]
 pub struct BenchEngineArgs {

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::ingest::millis;
 use super::report::WorkloadFigures;
-use crate::folder::Folder;
 use crate::nodes::overlay_program;
+use crate::run_directory::Folder;
 
 /// Runs `sql`, which must return a single count, in a new process.
 pub fn count(configuration: &Value, folder: &Folder, sql: &str) -> Result<WorkloadFigures, CliError> {

@@ -1,11 +1,11 @@
 //! The nodes of the workloads: the shipped configurations over the days of the data set that is measured.
 
-use overlay_ingest::Date;
+use overlay_core::Date;
 use serde_json::{Value, json};
 
 use super::ingest::Days;
-use crate::folder::Folder;
 use crate::nodes;
+use crate::run_directory::Folder;
 
 /// Which nodes there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

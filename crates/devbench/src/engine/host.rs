@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use clap::Args;
 use futures::future::try_join_all;
-use overlay::api::request::{Ask, QuerySpec};
-use overlay::cli::support;
-use overlay::cli::support::{TextTable, bytes, grouped};
+use overlay::cli::support::{self, TextTable, bytes, grouped};
 use overlay::cli::{CliError, Exit};
-use overlay::client::Client;
-use overlay::node::host_cache;
+use overlay::node::runtime::host_cache;
+use overlay_client::Client;
+use overlay_core::api::request::{Ask, QuerySpec};
 use overlay_host::CacheReader;
 use serde_json::{Value, json};
 
@@ -22,8 +21,8 @@ use super::arguments::BenchRange;
 use super::configuration::{EngineNodes, configuration};
 use super::ingest::{self, Days, millis, tenths};
 use super::remote::fetch;
-use crate::folder::Folder;
 use crate::nodes::Nodes;
+use crate::run_directory::Folder;
 
 /// Small enough for the load to evict all the time.
 const CACHE_BYTES: u64 = 64 << 20;

@@ -6,9 +6,10 @@ use std::time::Instant;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Float64Type;
 use overlay::cli::{CliError, Exit};
+use overlay_core::{Date, DateRange};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Dataset, Date, DateRange, progress};
+use overlay_ingest::{Dataset, progress};
 
 use super::report::WorkloadFigures;
 

@@ -3,16 +3,15 @@
 
 use std::time::Duration;
 
-use overlay::api::status::NodeStatus;
-use overlay::cli::CliError;
-use overlay::cli::support;
-use overlay::client::Client;
-use overlay::node::os;
+use overlay::cli::{CliError, support};
+use overlay::node::runtime::os;
+use overlay_client::Client;
+use overlay_core::api::status::NodeStatus;
 
 use super::configuration::{EngineNodes, configuration};
 use super::ingest::Days;
-use crate::folder::Folder;
 use crate::nodes::Nodes;
+use crate::run_directory::Folder;
 
 /// Starts both nodes, one after the other, and compares.
 pub fn bytes_per_row(days: &Days, folder: &Folder) -> Result<Option<f64>, CliError> {

@@ -21,7 +21,7 @@ mod warm;
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
 
-use super::folder::Folder;
+use crate::run_directory::Folder;
 use configuration::{EngineNodes, configuration};
 use ingest::Days;
 use report::EngineReport;

@@ -8,15 +8,12 @@
 use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
-use overlay::api::request::Ask;
-use overlay::api::request::QuerySpec;
-use overlay::api::request::RangeFilter;
-use overlay::cli::support;
-use overlay::cli::support::cells;
+use overlay::cli::support::{self, cells};
 use overlay::cli::{CliError, Exit};
-use overlay::client::Client;
 use overlay::config::Config;
-use overlay::node::local::LocalOverlay;
+use overlay::node::query::local::LocalOverlay;
+use overlay_client::Client;
+use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
 use tokio::runtime::Runtime;
 
 use super::arguments::BenchPoint;
@@ -24,8 +21,8 @@ use super::configuration::{EngineNodes, configuration};
 use super::ingest::{Days, millis, tenths};
 use super::report::WorkloadFigures;
 use super::warm::{others, statements};
-use crate::folder::Folder;
 use crate::nodes::{Nodes, threads_cpu_time};
+use crate::run_directory::Folder;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -10,13 +10,11 @@ use std::time::{Duration, Instant};
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
-use overlay::api::failure::Failure;
-use overlay::api::request::Ask;
-use overlay::api::request::RangeFilter;
-use overlay::cli::support;
-use overlay::cli::{CliError, Exit};
+use overlay::cli::{CliError, Exit, support};
 use overlay::config::Config;
-use overlay::node::local::LocalOverlay;
+use overlay::node::query::local::LocalOverlay;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::request::{Ask, RangeFilter};
 use tokio::runtime::Runtime;
 
 use super::ingest::{millis, tenths};

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures::future::join_all;
-use overlay::api::metrics::Metrics;
-use overlay::api::query_id::QueryId;
 use overlay::cli::support::request::Manner;
-use overlay::client::Client;
-use overlay::columnar::encoding;
-use overlay::ids::Team;
 use overlay_bench::record::{Record, Status};
-use overlay_ingest::lengths::in_32_bits;
+use overlay_client::Client;
+use overlay_columnar::encoding;
+use overlay_core::Team;
+use overlay_core::api::metrics::Metrics;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::lengths::in_32_bits;
 
 use super::measures::MODEST;
 use super::scenarios::Scenarios;
@@ -37,7 +37,11 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Dur
     let name: Arc<str> = format!("{}/cancel", scenarios.label).into();
     let begun = Instant::now();
     let at = |time: Instant| time.duration_since(begun).as_micros() as i64;
-    let manner = Manner { deadline: Duration::from_secs(5), retry: false, encoding: overlay::api::request::DEFAULT_ENCODING };
+    let manner = Manner {
+        deadline: Duration::from_secs(5),
+        retry: false,
+        encoding: overlay_core::api::request::DEFAULT_ENCODING,
+    };
     let mut records = Vec::new();
     // What ran before has to be gone first.
     until_free(nodes).await;
@@ -77,7 +81,7 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Dur
 }
 
 /// Reads the answers, as their clients would, until the moment comes.
-async fn read_for(answers: &mut [overlay::client::Answer], moment: Duration) {
+async fn read_for(answers: &mut [overlay_client::Answer], moment: Duration) {
     let reading = join_all(answers.iter_mut().map(async |answer| while let Some(Ok(_)) = answer.count_next().await {}));
     // Those that ended before are part of it: their results are freed as well.
     let _ = tokio::time::timeout(moment, reading).await;

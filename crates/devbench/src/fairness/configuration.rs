@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use overlay::cli::{CliError, Exit};
-use overlay::scheduling::fairness;
+use overlay_scheduler::fairness;
 use serde_json::{Value, json};
 
 use super::data::GeneratedData;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use overlay::cli::support::request::{Manner, send};
-use overlay::client::Client;
-use overlay::columnar::encoding;
-use overlay::ids::Team;
 use overlay_bench::record::Status;
+use overlay_client::Client;
+use overlay_columnar::encoding;
+use overlay_core::Team;
 
 use super::data::costly;
 use super::measures::GREEDY;
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Nothing was measured, because a statement ended otherwise than by its time or a refusal.
 pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Result<T, String> {
     let client = Client::new(&nodes.leader);
-    let manner = Manner { deadline: TIME, retry: false, encoding: overlay::api::request::DEFAULT_ENCODING };
+    let manner = Manner { deadline: TIME, retry: false, encoding: overlay_core::api::request::DEFAULT_ENCODING };
     let sending = async |first: usize| -> Result<Infallible, String> {
         for question in costly().iter().cycle().skip(first) {
             let sent = send(&client, question, Some(Team::from(GREEDY)), manner).await;

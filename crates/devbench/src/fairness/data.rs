@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use overlay::api::request::Ask;
-use overlay::api::request::RangeFilter;
 use overlay::cli::support::request::MixQuery;
 use overlay::cli::{CliError, Exit};
-use overlay::time_zone::TimeZone;
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_core::DateRange;
+use overlay_core::api::request::{Ask, RangeFilter};
+use overlay_core::time_zone::TimeZone;
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, DateRange, Layout};
+use overlay_ingest::{Dataset, Layout};
 
 use super::measures::{GROUPING, SCAN, SMALL};
-use crate::folder::Folder;
+use crate::run_directory::Folder;
 
 /// The first day and the number of days: those of the shipped configurations.
 const FIRST_DAY: &str = "20200810";

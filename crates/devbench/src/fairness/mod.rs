@@ -16,6 +16,7 @@ mod data;
 mod foreign_calls;
 mod goal_table;
 mod goals;
+mod hostile_clients;
 mod measures;
 mod protocols;
 mod scenarios;
@@ -23,7 +24,6 @@ mod shares;
 #[cfg(test)]
 mod simulated;
 mod slow_reader;
-mod strangers;
 #[cfg(test)]
 mod test_records;
 
@@ -33,24 +33,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use overlay::api::request::Ask;
 use overlay::cli::support::generator::{self, LoadRun};
-use overlay::cli::support::{key_in, about, rows_as_text};
 use overlay::cli::support::machine::{self, CpuMeter};
 use overlay::cli::support::request::{Manner, MixQuery, send};
+use overlay::cli::support::{about, key_in, rows_as_text};
 use overlay::cli::{CliError, Exit};
-use overlay::client::Client;
-use overlay::columnar::encoding;
-use overlay::node::os;
+use overlay::node::runtime::os;
 use overlay_bench::board::Board;
 use overlay_bench::record::{self, Record};
+use overlay_client::Client;
+use overlay_columnar::encoding;
+use overlay_core::api::request::Ask;
 use serde_json::{Map, Value, json};
 
 use super::nodes::Nodes;
 use configuration::{FairnessNodes, configuration, strategy};
 use data::GeneratedData;
 use goals::{Memory, StrategyFigures};
-use measures::{CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS, Runs};
+use measures::{
+    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
+    Runs,
+};
 use scenarios::{PhaseTimes, Scenarios};
 
 /// How the run with six processes is told from that with one.
@@ -310,7 +313,7 @@ async fn one(
         }
     }
     if is_wanted("strangers") {
-        records.extend(strangers::run(&nodes, &scenarios, costs).await);
+        records.extend(hostile_clients::run(&nodes, &scenarios, costs).await);
     }
     if is_wanted("costly_sql") {
         records.extend(play(&nodes, scenarios.others("costly_sql_without", costs)).await);
@@ -420,7 +423,11 @@ async fn questions(leader: &str, parameter: &str) -> Result<(Arc<MixQuery>, Vec<
     });
     let mut counted = Vec::new();
     for mut question in std::iter::once(data::scan(parameter)).chain(smalls) {
-        let manner = Manner { deadline: Duration::from_secs(60), retry: true, encoding: overlay::api::request::DEFAULT_ENCODING };
+        let manner = Manner {
+            deadline: Duration::from_secs(60),
+            retry: true,
+            encoding: overlay_core::api::request::DEFAULT_ENCODING,
+        };
         let sent = send(&client, &question, None, manner).await;
         if sent.status != record::Status::Ok || sent.rows == 0 {
             let why = sent.why.unwrap_or_else(|| "it has no rows".to_owned());

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use overlay::api::query_id::QueryId;
-use overlay::client::Client;
 use overlay_bench::record::{Record, Status};
+use overlay_client::Client;
+use overlay_core::api::query_id::QueryId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use overlay::cli::support::generator::{LoadRun, RequestSource};
 use overlay::cli::support::request::{Manner, MixQuery};
-use overlay::columnar::encoding;
-use overlay::ids::Team;
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
+use overlay_columnar::encoding;
+use overlay_core::Team;
 
 use super::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};
 
@@ -220,7 +220,7 @@ impl Scenarios {
             timing: Timing { pace, from: Duration::ZERO, until },
             teams: WeightedChoice::one(Some(Team::from(team))),
             questions,
-            manner: Manner { deadline: DEADLINE, retry: false, encoding: overlay::api::request::DEFAULT_ENCODING },
+            manner: Manner { deadline: DEADLINE, retry: false, encoding: overlay_core::api::request::DEFAULT_ENCODING },
             outstanding_max: OUTSTANDING_MAX,
         }
     }

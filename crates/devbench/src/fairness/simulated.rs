@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use overlay::cli::support::generator::LoadRun;
 use overlay::cli::support::request::MixQuery;
-use overlay::ids::Team;
 use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing};
+use overlay_core::Team;
 
 use super::goals::Goal;
 use super::measures::{CONSERVATION, Conserving, Costs, PEAK_SCAN, SMALL, WEIGHTED};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use overlay::cli::support::request::Manner;
-use overlay::client::Client;
-use overlay::columnar::encoding;
-use overlay::ids::Team;
+use overlay_client::Client;
+use overlay_columnar::encoding;
+use overlay_core::Team;
 
 use super::data::giant;
 use super::goals::Memory;
@@ -25,7 +25,11 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Result<(T, Option<Memory>), String> {
     let before = nodes.resident_bytes();
     let mut most = before;
-    let manner = Manner { deadline: Duration::from_secs(60), retry: false, encoding: overlay::api::request::DEFAULT_ENCODING };
+    let manner = Manner {
+        deadline: Duration::from_secs(60),
+        retry: false,
+        encoding: overlay_core::api::request::DEFAULT_ENCODING,
+    };
     let reading = async {
         let client = Client::new(&nodes.leader);
         // Who has read everything asks for it again.

@@ -3,7 +3,7 @@
 //! They need the `overlay` program in the same target directory; `cargo test --workspace` builds it.
 
 #[allow(dead_code)]
-#[path = "../../../../tests/it/csv_text.rs"]
+#[path = "../../../../tests/it/support/csv_text.rs"]
 mod csv_text;
 mod engine;
 mod fairness;
@@ -12,7 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use overlay_ingest::generate::{GenerateOptions, generate};
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_overlay-devbench");

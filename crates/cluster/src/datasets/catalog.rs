@@ -1,0 +1,332 @@
+//! One node's replica of the catalog, and how two replicas converge.
+//!
+//! Invariants:
+//! - No entry of a dataset includes another. Several entries are the results of concurrent changes.
+//! - The proposal, if there is one, includes every committed entry of the datasets that it changes. Otherwise it is
+//!   discarded, so a change that was never committed cannot cause a conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use overlay_core::{NodeId, PartitionId};
+use serde::Deserialize;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
+use super::patch::EntryPatch;
+use super::version_vector::{Stamp, VersionVector, WriterId};
+
+/// Tombstones retained; beyond this the oldest is dropped. A node that was offline since then would restore its dataset.
+pub(super) const TOMBSTONES_MAX: usize = 10_000;
+/// Patches in one message to a neighbour, in bytes. The rest follow in the next message.
+const EXCHANGED_BYTES_MAX: usize = 8 << 20;
+
+/// All datasets that were added, by name. Clones share their entries.
+#[derive(Debug, Clone, Default)]
+pub struct DatasetCatalog {
+    /// Committed entries, sorted by node and stamp.
+    entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
+    /// The entry that each dataset's last change replaced: the base of the patch for a node that is one change behind.
+    replaced: BTreeMap<String, Arc<DatasetEntry>>,
+    /// Held in memory only, and invisible to queries.
+    proposal: Option<Proposal>,
+}
+
+/// A change that is not committed yet: the new entry of each dataset that it affects. Never empty.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Proposal(pub(super) Vec<(String, Arc<DatasetEntry>)>);
+
+/// Orders proposals. Of two, a node retains the later one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProposalId {
+    /// Milliseconds of Unix time.
+    pub changed_at: u64,
+    pub stamp: Stamp,
+}
+
+/// Describes a replica, so that a neighbour can work out what it lacks.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CatalogSummary {
+    /// The stamps of each dataset's entries.
+    pub stamps: BTreeMap<String, Vec<Stamp>>,
+    pub proposal: Option<ProposalId>,
+}
+
+impl Proposal {
+    fn id(&self) -> ProposalId {
+        let (_, entry) = &self.0[0];
+        ProposalId { changed_at: entry.changed_at, stamp: entry.stamp.clone() }
+    }
+}
+
+impl DatasetCatalog {
+    /// Returns each dataset with its committed entries, including tombstones.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &[Arc<DatasetEntry>])> {
+        self.entries.iter().map(|(name, entries)| (name.as_str(), entries.as_slice()))
+    }
+
+    pub(super) fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
+        self.entries.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the datasets that exist. A dataset in conflict appears once for each side.
+    pub fn present(&self) -> Vec<(&str, &DatasetEntry)> {
+        let mut present = Vec::new();
+        for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
+            match settled(entries) {
+                Some(entry) => present.push((name, entry)),
+                None => present.extend(entries.iter().map(|entry| (name, &**entry))),
+            }
+        }
+        present
+    }
+
+    /// Returns the tables that can be queried: `name` for a current version, `name@2` for an older one, and
+    /// `name@SIDE` for each side of a conflict (see [`side_names`]).
+    pub fn tables(&self) -> Vec<(String, &DatasetVersion)> {
+        let mut tables = Vec::new();
+        for (name, entries) in self.iter() {
+            if let Some(entry) = settled(entries) {
+                tables.extend(entry.versions.iter().rev().enumerate().map(|(age, version)| match age {
+                    0 => (name.to_owned(), version),
+                    _ => (format!("{name}@{}", version.number), version),
+                }));
+            } else {
+                let sides = side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries);
+                tables.extend(sides.filter_map(|(side, entry)| Some((format!("{name}@{side}"), entry.current()?))));
+            }
+        }
+        tables
+    }
+
+    /// Returns every partition that a committed entry or the proposal refers to.
+    pub fn referenced_partitions(&self) -> BTreeSet<PartitionId> {
+        let proposed = self.proposal.iter().flat_map(|proposal| &proposal.0).map(|(_, entry)| entry);
+        let entries = self.entries.values().flatten().chain(proposed);
+        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.known.id).collect()
+    }
+
+    /// Returns the receipt of a committed change.
+    pub fn receipt(&self, change: ChangeId) -> Option<&Receipt> {
+        self.entries.values().flatten().flat_map(|entry| &entry.receipts).find(|receipt| receipt.change == change)
+    }
+
+    /// Returns a digest of the entries and the proposal. A stamp identifies its entry, so only stamps are hashed.
+    pub fn digest(&self) -> u64 {
+        let mut hash = Xxh3::new();
+        let proposed = self.proposal.iter().map(|proposal| ("", &proposal.0[0].1));
+        let committed = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        for (name, entry) in committed.chain(proposed) {
+            for text in [name, entry.stamp.writer.as_str()] {
+                hash.update(text.as_bytes());
+                hash.update(&[0]);
+            }
+            hash.update(&entry.stamp.counter.to_le_bytes());
+        }
+        hash.digest()
+    }
+
+    /// Returns the change that awaits its commit.
+    pub fn proposal(&self) -> Option<&Proposal> {
+        self.proposal.as_ref()
+    }
+
+    /// Retains `proposal` unless it is outdated or a later one is retained. Returns whether it did.
+    pub fn propose(&mut self, proposal: Proposal) -> bool {
+        let is_accepted = self.is_open(&proposal) && self.proposal.as_ref().is_none_or(|own| own.id() < proposal.id());
+        if is_accepted {
+            self.proposal = Some(proposal);
+        }
+        is_accepted
+    }
+
+    /// Returns the catalog with `proposal` committed.
+    pub fn with_committed(&self, proposal: &Proposal) -> DatasetCatalog {
+        let mut next = self.clone();
+        for (name, entry) in &proposal.0 {
+            next.merge(name, Arc::clone(entry));
+        }
+        next
+    }
+
+    /// Returns whether `proposal` was committed.
+    pub fn has_committed(&self, proposal: &Proposal) -> bool {
+        proposal.0.iter().all(|(name, entry)| self.includes(name, &entry.stamp))
+    }
+
+    /// Returns whether `proposal` can still be committed without a conflict.
+    fn is_open(&self, proposal: &Proposal) -> bool {
+        let fits = |(name, entry): &(String, Arc<DatasetEntry>)| {
+            self.includes(name, &entry.stamp) || self.entries(name).iter().all(|own| entry.clock.includes(&own.stamp))
+        };
+        !self.has_committed(proposal) && proposal.0.iter().all(fits)
+    }
+
+    fn includes(&self, name: &str, stamp: &Stamp) -> bool {
+        self.entries(name).iter().any(|entry| entry.clock.includes(stamp))
+    }
+
+    /// Adds a committed entry, which replaces the entries that it includes. Returns whether it was new.
+    pub(super) fn merge(&mut self, name: &str, entry: Arc<DatasetEntry>) -> bool {
+        if self.includes(name, &entry.stamp) {
+            return false;
+        }
+        let is_tombstone = entry.versions.is_empty();
+        let entries = self.entries.entry(name.to_owned()).or_default();
+        if let Some(replaced) = entries.extract_if(.., |own| entry.clock.includes(&own.stamp)).last() {
+            self.replaced.insert(name.to_owned(), replaced);
+        }
+        entries.push(entry);
+        entries.sort_by(|a, b| (&a.changed_by, &a.stamp).cmp(&(&b.changed_by, &b.stamp)));
+        if is_tombstone {
+            self.replaced.remove(name);
+            self.drop_old_tombstones();
+        }
+        self.proposal = self.proposal.take().filter(|proposal| self.is_open(proposal));
+        true
+    }
+
+    fn drop_old_tombstones(&mut self) {
+        if self.entries.len() <= TOMBSTONES_MAX {
+            return;
+        }
+        let removed = self.iter().filter(|(_, entries)| is_removed(entries));
+        let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
+        removed.sort_unstable();
+        let oldest: Vec<String> = removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
+        for name in oldest {
+            self.entries.remove(&name);
+        }
+    }
+
+    // --- replication ---
+
+    /// Returns the summary of this replica.
+    pub fn summary(&self) -> CatalogSummary {
+        let stamps = |entries: &[Arc<DatasetEntry>]| entries.iter().map(|entry| entry.stamp.clone()).collect();
+        CatalogSummary {
+            stamps: self.iter().map(|(name, entries)| (name.to_owned(), stamps(entries))).collect(),
+            proposal: self.proposal.as_ref().map(Proposal::id),
+        }
+    }
+
+    /// Returns patches for committed entries that a neighbour lacks, up to the size of one message.
+    pub fn patches_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
+        let mut bytes = 0;
+        let fits = |patch: &EntryPatch| {
+            let is_first = bytes == 0;
+            bytes += patch.encoded_bytes();
+            is_first || bytes <= EXCHANGED_BYTES_MAX
+        };
+        // A later entry that is unknown here may include this one. The neighbour sends its entry first.
+        let is_lacked = |name: &str, entry: &DatasetEntry| {
+            let may_include = |stamp: &Stamp| {
+                *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
+            };
+            !theirs.stamps.get(name).is_some_and(|stamps| stamps.iter().any(may_include))
+        };
+        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let lacked = all.filter(|(name, entry)| is_lacked(name, entry));
+        lacked.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
+    }
+
+    /// Returns the patches of the proposal, unless the neighbour has it or a later one, or has committed changes to its
+    /// datasets that are unknown here. Such a change is usually the proposal itself.
+    pub fn proposal_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
+        let is_known = |(name, _): &(String, Arc<DatasetEntry>)| {
+            theirs.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
+        };
+        let is_lacked = |proposal: &&Proposal| Some(proposal.id()) > theirs.proposal && proposal.0.iter().all(is_known);
+        let entries = self.proposal.iter().filter(is_lacked).flat_map(|proposal| &proposal.0);
+        entries.map(|(name, entry)| self.patch(name, entry, theirs)).collect()
+    }
+
+    /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.
+    pub fn patches_since(&self, earlier: &DatasetCatalog) -> Vec<EntryPatch> {
+        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let patch = |(name, entry): (&str, &Arc<DatasetEntry>)| {
+            // Another patch in the list may replace any of several entries, so only a sole successor has a base.
+            let base = earlier.entries(name).iter().find(|base| entry.clock.includes(&base.stamp));
+            EntryPatch::new(name, entry, base.filter(|_| self.entries(name).len() == 1).map(Arc::as_ref))
+        };
+        all.filter(|(name, entry)| !earlier.includes(name, &entry.stamp)).map(patch).collect()
+    }
+
+    fn patch(&self, name: &str, entry: &DatasetEntry, theirs: &CatalogSummary) -> EntryPatch {
+        let stamps = theirs.stamps.get(name).into_iter().flatten();
+        let base = stamps.filter(|stamp| entry.clock.includes(stamp)).find_map(|stamp| self.find(name, stamp));
+        EntryPatch::new(name, entry, base)
+    }
+
+    fn find(&self, name: &str, stamp: &Stamp) -> Option<&DatasetEntry> {
+        self.entries(name).iter().chain(self.replaced.get(name)).map(Arc::as_ref).find(|entry| entry.stamp == *stamp)
+    }
+
+    fn decode(&self, patch: &EntryPatch) -> Option<Arc<DatasetEntry>> {
+        patch.apply(patch.base.as_ref().and_then(|base| self.find(&patch.name, base))).map(Arc::new)
+    }
+
+    /// Merges a committed entry. Returns false if it is known, malformed, or based on an entry that is not here.
+    pub fn merge_patch(&mut self, patch: &EntryPatch) -> bool {
+        !self.includes(&patch.name, &patch.stamp)
+            && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
+    }
+
+    /// Decodes a neighbour's proposal and offers it to [`DatasetCatalog::propose`].
+    pub fn merge_proposal(&mut self, patches: &[EntryPatch]) -> bool {
+        let entries: Option<Vec<_>> =
+            patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
+        entries.is_some_and(|entries| !entries.is_empty() && self.propose(Proposal(entries)))
+    }
+
+    /// Reads the catalog format of release 0.1.0, in which each node was one writer.
+    pub fn from_legacy(json: serde_json::Value) -> Result<DatasetCatalog, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct LegacyEntry {
+            clock: VersionVector,
+            changed_by: NodeId,
+            changed_at: u64,
+            tags: BTreeSet<String>,
+            versions: Vec<DatasetVersion>,
+        }
+        let mut catalog = DatasetCatalog::default();
+        for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
+            let clocks: Vec<VersionVector> = entries.iter().map(|entry| entry.clock.clone()).collect();
+            for LegacyEntry { mut clock, changed_by, changed_at, tags, versions } in entries {
+                let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
+                let mut stamp =
+                    stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
+                // Counters were wall-clock times, so a sibling by the same node can falsely include this entry.
+                if clocks.iter().filter(|clock| clock.includes(&stamp)).count() > 1 {
+                    stamp.writer = WriterId::new(&changed_by, changed_at);
+                    clock.extend([stamp.clone()]);
+                }
+                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, versions, receipts: Vec::new() };
+                catalog.merge(&name, Arc::new(entry));
+            }
+        }
+        Ok(catalog)
+    }
+}
+
+/// Names the sides of a conflict after the nodes that wrote them. A node that was restored from a backup can have
+/// written several; they are named `A`, `A.2` and so on.
+pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Vec<String> {
+    let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
+    let name = |entry: &'a DatasetEntry| match *counts.entry(&entry.changed_by).and_modify(|n| *n += 1).or_insert(1) {
+        1 => entry.changed_by.to_string(),
+        count => format!("{}.{count}", entry.changed_by),
+    };
+    entries.into_iter().map(name).collect()
+}
+
+/// Returns the entry that represents a dataset, or `None` if it is unknown or in conflict. Concurrent changes with the
+/// same result are not a conflict.
+pub(super) fn settled(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
+    let latest = entries.iter().max_by_key(|entry| &entry.stamp)?;
+    entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.is_same(latest)).then_some(latest)
+}
+
+pub(super) fn is_removed(entries: &[Arc<DatasetEntry>]) -> bool {
+    entries.iter().all(|entry| entry.versions.is_empty())
+}

@@ -1,0 +1,173 @@
+//! The state of one dataset after a change: its versions, its tags, and the receipts of recent changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_core::row_counts::RowCounts;
+use overlay_core::{Date, NodeId, Team};
+use serde::{Deserialize, Serialize};
+
+use super::version_vector::{Stamp, VersionVector};
+use crate::routing::KnownPartition;
+
+/// Receipts retained per dataset. A retry is recognised unless this many later changes to the dataset precede it.
+pub(super) const RECEIPTS_MAX: usize = 256;
+
+/// A dataset as one change left it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DatasetEntry {
+    /// The change that produced this entry.
+    pub stamp: Stamp,
+    /// All changes that this entry includes, `stamp` among them.
+    pub clock: VersionVector,
+    pub changed_by: NodeId,
+    /// Milliseconds of Unix time on `changed_by`. Never decides whether a committed change is retained.
+    pub changed_at: u64,
+    pub tags: BTreeSet<String>,
+    /// Ascending; the last is current. Empty in a tombstone, which keeps older entries from restoring a removed dataset.
+    pub versions: Vec<DatasetVersion>,
+    /// Oldest first.
+    pub receipts: Vec<Receipt>,
+}
+
+/// The rows of a dataset between two writes.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct DatasetVersion {
+    /// Counted from 1.
+    pub number: u32,
+    /// Milliseconds of Unix time.
+    pub made_at: u64,
+    /// One per day, sorted by date.
+    pub partitions: Vec<DatasetPartition>,
+}
+
+/// One day of a dataset.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DatasetPartition {
+    pub known: KnownPartition,
+    /// The team that stores it, if one was specified; otherwise the date decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Team>,
+    /// The change that wrote it. `None` before it is written, and in catalogs of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<Stamp>,
+}
+
+/// Identifies a write across retries. The client draws it at random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ChangeId(pub u64);
+
+/// Records that a write was applied, so that a retry returns the same outcome instead of applying it again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    pub change: ChangeId,
+    /// All zero unless the write was an addition.
+    pub summary: ChangeSummary,
+}
+
+/// The effect of an addition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSummary {
+    /// The current version after the addition.
+    pub version: u32,
+    pub days_added: u64,
+    /// Days whose rows or team changed.
+    pub days_replaced: u64,
+    pub days_removed: u64,
+    pub days: u64,
+    pub rows_before: u64,
+    pub rows: u64,
+    pub written: RowCounts,
+}
+
+impl ChangeSummary {
+    /// Returns whether the addition left every partition as it was.
+    pub fn is_unchanged(&self) -> bool {
+        self.days_added + self.days_replaced + self.days_removed == 0
+    }
+
+    /// Returns the number of rows that were removed; nonzero only with `--replace`.
+    pub fn rows_removed(&self) -> u64 {
+        self.rows_before.saturating_add(self.written.inserted).saturating_sub(self.rows)
+    }
+}
+
+impl DatasetPartition {
+    /// Returns its number of rows.
+    pub fn rows(&self) -> u64 {
+        self.known.stats.as_ref().map_or(0, |stats| stats.rows)
+    }
+
+    /// Returns whether both have the same rows and team, whichever change wrote them.
+    pub(super) fn is_same(&self, other: &DatasetPartition) -> bool {
+        self.known.id == other.known.id && self.team == other.team
+    }
+
+    /// Returns an upper bound on its size in a message, in bytes.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        // Id, team, stamp and the bounds of seven columns.
+        const FIXED_BYTES: usize = 320;
+        let parameters = self.known.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
+        FIXED_BYTES + parameters.map(|name| name.len() + 4).sum::<usize>()
+    }
+}
+
+impl DatasetVersion {
+    /// Returns the number of rows in all partitions.
+    pub fn rows(&self) -> u64 {
+        self.partitions.iter().map(DatasetPartition::rows).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the size of the rows as CSV, in bytes; estimated for merged partitions.
+    pub fn csv_bytes(&self) -> u64 {
+        self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.known.csv_bytes))
+    }
+
+    /// Returns the first and the last day, or `None` without partitions.
+    pub fn dates(&self) -> Option<(Date, Date)> {
+        let date = |partition: &DatasetPartition| partition.known.id.date;
+        Some((self.partitions.first().map(date)?, self.partitions.last().map(date)?))
+    }
+
+    /// Returns the partition of a day.
+    pub fn partition(&self, date: Date) -> Option<&DatasetPartition> {
+        let index = self.partitions.binary_search_by_key(&date, |partition| partition.known.id.date).ok()?;
+        self.partitions.get(index)
+    }
+
+    pub(super) fn by_date(&self) -> BTreeMap<Date, DatasetPartition> {
+        self.partitions.iter().map(|partition| (partition.known.id.date, partition.clone())).collect()
+    }
+}
+
+impl DatasetEntry {
+    /// Returns the current version, or `None` for a tombstone.
+    pub fn current(&self) -> Option<&DatasetVersion> {
+        self.versions.last()
+    }
+
+    /// Returns the partitions of all retained versions. A partition appears once for each version that has it.
+    pub fn partitions(&self) -> impl Iterator<Item = &DatasetPartition> {
+        self.versions.iter().flat_map(|version| &version.partitions)
+    }
+
+    pub(super) fn current_partitions(&self) -> &[DatasetPartition] {
+        self.current().map_or(&[], |version| &version.partitions)
+    }
+
+    /// Returns whether both have the same tags and current partitions, whatever their histories.
+    pub(super) fn is_same(&self, other: &DatasetEntry) -> bool {
+        let (ours, theirs) = (self.current_partitions(), other.current_partitions());
+        self.tags == other.tags && ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(a, b)| a.is_same(b))
+    }
+
+    /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].
+    pub(super) fn add_receipts(&mut self, receipts: impl IntoIterator<Item = Receipt>) {
+        for receipt in receipts {
+            if !self.receipts.iter().any(|known| known.change == receipt.change) {
+                self.receipts.push(receipt);
+                self.receipts.drain(..self.receipts.len().saturating_sub(RECEIPTS_MAX));
+            }
+        }
+    }
+}

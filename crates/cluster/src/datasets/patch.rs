@@ -1,0 +1,135 @@
+//! Encodes a [`DatasetEntry`] as its difference from an earlier entry, so that storing or sending a change costs space
+//! in proportion to the change and not to the dataset. A patch without a base encodes the whole entry.
+
+use std::collections::BTreeSet;
+
+use overlay_core::{NodeId, PartitionId};
+use serde::{Deserialize, Serialize};
+
+use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
+use super::version_vector::Stamp;
+
+/// Partitions in all retained versions of all datasets, counted once per version: two versions of the largest catalog.
+pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
+
+/// An entry, relative to the entry `base` of the same dataset.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct EntryPatch {
+    pub name: String,
+    pub base: Option<Stamp>,
+    pub stamp: Stamp,
+    /// The changes in the entry's clock that the base does not include.
+    pub clock: Vec<Stamp>,
+    pub changed_by: NodeId,
+    pub changed_at: u64,
+    pub tags: BTreeSet<String>,
+    /// One for each retained version.
+    pub versions: Vec<VersionPatch>,
+    /// The receipts that the base does not have.
+    pub receipts: Vec<Receipt>,
+}
+
+/// A version, relative to another version.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct VersionPatch {
+    pub number: u32,
+    pub made_at: u64,
+    /// The number of the preceding version in this patch, or else of a version of the base. `None` starts empty.
+    pub from: Option<u32>,
+    /// Each replaces the partition of its date.
+    pub written: Vec<DatasetPartition>,
+    pub removed: Vec<PartitionId>,
+}
+
+impl EntryPatch {
+    /// Encodes `entry` relative to `base`, which must precede it.
+    pub fn new(name: &str, entry: &DatasetEntry, base: Option<&DatasetEntry>) -> EntryPatch {
+        let base_versions = base.map_or(&[][..], |base| &base.versions);
+        let version = |(index, version): (usize, &DatasetVersion)| {
+            let same_number = base_versions.iter().find(|other| other.number == version.number);
+            VersionPatch::new(version, same_number.or(entry.versions[..index].last()).or(base_versions.last()))
+        };
+        let is_new = |receipt: &&Receipt| base.is_none_or(|base| !base.receipts.contains(receipt));
+        EntryPatch {
+            name: name.to_owned(),
+            base: base.map(|base| base.stamp.clone()),
+            stamp: entry.stamp.clone(),
+            clock: entry.clock.stamps().filter(|stamp| base.is_none_or(|base| !base.clock.includes(stamp))).collect(),
+            changed_by: entry.changed_by.clone(),
+            changed_at: entry.changed_at,
+            tags: entry.tags.clone(),
+            versions: entry.versions.iter().enumerate().map(version).collect(),
+            receipts: entry.receipts.iter().filter(is_new).cloned().collect(),
+        }
+    }
+
+    /// Decodes the entry. Returns `None` if `base` is not the patch's base, or if the patch is malformed.
+    pub fn apply(&self, base: Option<&DatasetEntry>) -> Option<DatasetEntry> {
+        if self.base.as_ref() != base.map(|base| &base.stamp) {
+            return None;
+        }
+        let mut entry = DatasetEntry {
+            stamp: self.stamp.clone(),
+            clock: base.map(|base| base.clock.clone()).unwrap_or_default(),
+            changed_by: self.changed_by.clone(),
+            changed_at: self.changed_at,
+            tags: self.tags.clone(),
+            versions: Vec::new(),
+            receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),
+        };
+        entry.clock.extend(self.clock.iter().chain([&self.stamp]).cloned());
+        entry.add_receipts(self.receipts.iter().cloned());
+        let mut partitions = 0;
+        for patch in &self.versions {
+            let mut sources = entry.current().into_iter().chain(base.into_iter().flat_map(|base| &base.versions));
+            let from = match patch.from {
+                Some(number) => Some(sources.find(|version| version.number == number)?),
+                None => None,
+            };
+            let version = patch.apply(from);
+            // A short patch can repeat a large version many times. Resolving a conflict can exceed the write limit.
+            partitions += version.partitions.len();
+            if partitions > 4 * RETAINED_PARTITIONS_MAX {
+                return None;
+            }
+            entry.versions.push(version);
+        }
+        entry.versions.is_sorted_by(|a, b| a.number < b.number).then_some(entry)
+    }
+
+    /// Returns an upper bound on its size in a message, in bytes.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        // A stamp, a receipt, a tag or a partition id.
+        const ITEM_BYTES: usize = 128;
+        let removed: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
+        let written = self.versions.iter().flat_map(|version| &version.written);
+        ITEM_BYTES * (3 + self.clock.len() + self.receipts.len() + self.tags.len() + removed)
+            + written.map(DatasetPartition::encoded_bytes).sum::<usize>()
+    }
+}
+
+impl VersionPatch {
+    fn new(version: &DatasetVersion, from: Option<&DatasetVersion>) -> VersionPatch {
+        let is_written = |partition: &&DatasetPartition| {
+            let before = from.and_then(|from| from.partition(partition.known.id.date));
+            before.is_none_or(|before| !before.is_same(partition) || before.stamp != partition.stamp)
+        };
+        let before = from.into_iter().flat_map(|from| &from.partitions).map(|partition| partition.known.id);
+        VersionPatch {
+            number: version.number,
+            made_at: version.made_at,
+            from: from.map(|from| from.number),
+            written: version.partitions.iter().filter(is_written).cloned().collect(),
+            removed: before.filter(|id| version.partition(id.date).is_none()).collect(),
+        }
+    }
+
+    fn apply(&self, from: Option<&DatasetVersion>) -> DatasetVersion {
+        let mut partitions = from.map(DatasetVersion::by_date).unwrap_or_default();
+        for id in &self.removed {
+            partitions.remove(&id.date);
+        }
+        partitions.extend(self.written.iter().map(|partition| (partition.known.id.date, partition.clone())));
+        DatasetVersion { number: self.number, made_at: self.made_at, partitions: partitions.into_values().collect() }
+    }
+}

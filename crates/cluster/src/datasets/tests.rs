@@ -1,0 +1,339 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+use overlay_core::stats::PartitionStats;
+use overlay_core::{Date, PartitionId};
+
+use super::catalog::TOMBSTONES_MAX;
+use super::entry::RECEIPTS_MAX;
+use super::writes::{DATASETS_MAX, PARTITIONS_MAX, partitions_to_merge};
+use super::*;
+use crate::routing::KnownPartition;
+
+/// Returns the partition of the `day`th day after 31 July 2020.
+fn day(day: i64, digest: u128) -> DatasetPartition {
+    let id = PartitionId { date: Date::of_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
+    let known =
+        KnownPartition { id, dataset: Default::default(), csv_bytes: 99, stats: Some(PartitionStats::of_rows(10)) };
+    DatasetPartition { known, team: None, stamp: None }
+}
+
+fn tags(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+fn show<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> String {
+    let shown = partitions.into_iter().map(|day| format!("{}:{}", day.known.id.date.ymd().2, day.known.id.digest));
+    shown.collect::<Vec<_>>().join(" ")
+}
+
+/// A process with its replica of the catalog and its journal.
+#[derive(Clone)]
+struct Replica {
+    catalog: DatasetCatalog,
+    journal: Vec<EntryPatch>,
+    by: Author,
+}
+
+impl Replica {
+    fn new(node: &str) -> Replica {
+        let change = ChangeId(u64::from(node.as_bytes()[0] - b'A') << 16);
+        let by = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
+        Replica { catalog: DatasetCatalog::default(), journal: Vec::new(), by }
+    }
+
+    /// Starts a process on `node` from a copy of this one's disk.
+    fn restarted(&self, node: &str, process: u64) -> Replica {
+        let journal: Vec<EntryPatch> = serde_json::from_str(&serde_json::to_string(&self.journal).unwrap()).unwrap();
+        let mut catalog = DatasetCatalog::default();
+        assert!(journal.iter().all(|patch| catalog.merge_patch(patch)));
+        assert!(catalog.iter().map(stamps).eq(self.catalog.iter().map(stamps)));
+        let (node, change) = (node.into(), ChangeId(process << 32));
+        Replica { catalog, journal, by: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
+    }
+
+    fn set(&mut self, next: DatasetCatalog) {
+        self.journal.extend(next.patches_since(&self.catalog));
+        self.catalog = next;
+    }
+
+    fn commit(
+        &mut self,
+        write: impl FnOnce(&DatasetCatalog, &Author) -> Result<Proposal, DatasetFault>,
+    ) -> Result<ChangeSummary, DatasetFault> {
+        self.by.change.0 += 1;
+        self.set(self.catalog.with_committed(&write(&self.catalog, &self.by)?));
+        Ok(self.catalog.receipt(self.by.change).unwrap().summary.clone())
+    }
+
+    fn add(&mut self, name: &str, partitions: Vec<DatasetPartition>) -> Result<ChangeSummary, DatasetFault> {
+        self.commit(|catalog, by| catalog.add(name, addition(partitions), by))
+    }
+
+    /// Receives one message from `other`.
+    fn pull(&mut self, other: &Replica) {
+        let (summary, mut next) = (self.catalog.summary(), self.catalog.clone());
+        for patch in other.catalog.patches_for(&summary) {
+            next.merge_patch(&patch);
+        }
+        next.merge_proposal(&other.catalog.proposal_for(&summary));
+        self.set(next);
+    }
+
+    fn sync(&mut self, other: &mut Replica) {
+        for _ in 0..2 {
+            self.pull(other);
+            other.pull(self);
+        }
+    }
+
+    /// Returns all entries. After a resolution, the order of the receipts depends on the base of the patch.
+    fn entries(&self) -> Vec<DatasetEntry> {
+        let mut entries: Vec<_> = self.catalog.iter().flat_map(|(_, all)| all).map(|entry| (**entry).clone()).collect();
+        entries.iter_mut().for_each(|entry| entry.receipts.sort_by_key(|receipt| receipt.change.0));
+        entries
+    }
+
+    /// Lists each table as `name [day:digest ...]`.
+    fn tables(&self) -> String {
+        let tables = self.catalog.tables().into_iter();
+        tables.map(|(name, version)| format!("{name} [{}]", show(&version.partitions))).collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<DatasetEntry>])) -> (&'a str, Vec<Stamp>) {
+    (name, entries.iter().map(|entry| entry.stamp.clone()).collect())
+}
+
+fn addition(partitions: Vec<DatasetPartition>) -> Addition {
+    Addition { partitions, versions_kept: 2, ..Addition::default() }
+}
+
+/// Returns two replicas that share the dataset `fire` with two days.
+fn pair() -> (Replica, Replica) {
+    let mut a = Replica::new("A");
+    a.add("fire", vec![day(1, 1), day(2, 1)]).unwrap();
+    let d = a.restarted("D", 1);
+    (a, d)
+}
+
+#[test]
+fn writes_create_versions_and_retain_the_previous_one() {
+    let (mut a, _) = pair();
+    assert!(a.add("fire", vec![day(2, 1)]).unwrap().is_unchanged());
+    assert_eq!(a.tables(), "fire [1:1 2:1]");
+    let second = a.add("fire", vec![day(2, 2), day(3, 1)]).unwrap();
+    assert_eq!((second.version, second.days_added, second.days_replaced, second.days), (2, 1, 1, 3));
+    assert_eq!(a.tables(), "fire [1:1 2:2 3:1] fire@1 [1:1 2:1]");
+    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![day(3, 1)]) };
+    let third = a.commit(|catalog, by| catalog.add("fire", replacing, by)).unwrap();
+    assert_eq!((third.version, third.days_added, third.days_removed, third.rows_removed()), (3, 0, 2, 20));
+
+    a.commit(|catalog, by| catalog.tag("fire", &tags("west 2020"), &tags("smoke"), by)).unwrap();
+    a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
+    assert_eq!(a.tables(), "smoke [3:1] smoke@2 [1:1 2:2 3:1]");
+    assert_eq!(a.catalog.get("smoke").unwrap().unwrap().tags, tags("west 2020"));
+    assert_eq!(a.catalog.rename("fire", "x", &a.by), Err(DatasetFault::Unknown("fire".into())));
+    assert_eq!(a.catalog.conflict("smoke", None), Err(DatasetFault::Settled("smoke".into())));
+    a.commit(|catalog, by| catalog.remove("smoke", by)).unwrap();
+    assert_eq!((a.tables(), a.catalog.iter().count()), (String::new(), 2), "both names have a tombstone");
+}
+
+#[test]
+fn write_after_a_restore_conflicts_with_the_lost_history() {
+    let (mut a, mut d) = pair();
+    let mut restored = a.restarted("A", 2);
+    a.add("fire", vec![day(3, 1)]).unwrap();
+    d.pull(&a);
+    restored.add("fire", vec![day(4, 1)]).unwrap();
+    restored.add("fire", vec![day(5, 1)]).unwrap();
+    d.sync(&mut restored);
+    assert_eq!(d.tables(), "fire@A [1:1 2:1 3:1] fire@A.2 [1:1 2:1 4:1 5:1]");
+    assert_eq!(d.add("fire", vec![]), Err(DatasetFault::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
+    assert!(matches!(d.catalog.conflict("fire", Some("C")), Err(DatasetFault::UnknownSide { .. })));
+}
+
+#[test]
+fn resolving_merges_only_days_that_both_sides_rewrote() {
+    let (mut a, mut d) = pair();
+    a.add("fire", vec![day(1, 2), day(3, 2)]).unwrap();
+    d.add("fire", vec![day(3, 3), day(4, 3)]).unwrap();
+    a.sync(&mut d);
+    let plan = |keep| {
+        let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap());
+        by_date.into_values().map(show).collect::<Vec<_>>()
+    };
+    assert_eq!(plan(Some("D")), ["1:2", "2:1", "3:2 3:3", "4:3"]);
+    assert_eq!(plan(Some("A")), ["1:2", "2:1", "3:3 3:2", "4:3"]);
+}
+
+#[test]
+fn concurrent_changes_with_the_same_result_are_no_conflict() {
+    let (mut a, mut d) = pair();
+    for replica in [&mut a, &mut d] {
+        replica.add("fire", vec![day(3, 1)]).unwrap();
+    }
+    a.sync(&mut d);
+    a.add("fire", vec![day(4, 1)]).unwrap();
+    assert_eq!(
+        (a.tables().as_str(), a.catalog.entries("fire").len()),
+        ("fire [1:1 2:1 3:1 4:1] fire@2 [1:1 2:1 3:1]", 1)
+    );
+}
+
+#[test]
+fn proposal_is_invisible_and_yields_to_a_committed_change() {
+    let (mut a, mut d) = pair();
+    let mut successor = d.restarted("B", 2);
+    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.by).unwrap();
+    assert!(a.catalog.propose(proposal.clone()));
+    successor.pull(&a);
+    assert_eq!((successor.catalog.proposal(), successor.tables().as_str()), (Some(&proposal), "fire [1:1 2:1]"));
+    d.add("fire", vec![day(4, 1)]).unwrap();
+    a.sync(&mut d);
+    assert_eq!((a.catalog.proposal(), a.tables().as_str()), (None, "fire [1:1 2:1 4:1] fire@1 [1:1 2:1]"));
+    assert_eq!(a.catalog.digest(), d.catalog.digest());
+}
+
+#[test]
+fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
+    for versions_kept in [1, 2, 5] {
+        let mut a = Replica::new("A");
+        a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
+        for hour in 2..300 {
+            let before = a.catalog.summary();
+            let write = Addition { versions_kept, ..addition(vec![day(1099, hour)]) };
+            a.commit(|catalog, by| catalog.add("fire", write, by)).unwrap();
+            for patch in [a.journal.last().unwrap(), &a.catalog.patches_for(&before)[0]] {
+                assert!(serde_json::to_vec(patch).unwrap().len() < 1500, "{patch:?}");
+            }
+        }
+    }
+}
+
+/// Plays writes on all sides of splits, lost and late messages, and restores from old backups. The model tracks each
+/// change's complete history.
+#[test]
+fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
+    const NODES: [&str; 4] = ["A", "B", "C", "D"];
+    let mut conflicts = 0;
+    for seed in 0..300 {
+        let mut random = Rng::with_seed(seed);
+        let mut replicas = NODES.map(Replica::new).to_vec();
+        let mut snapshots = replicas.clone();
+        let mut histories: BTreeMap<(&str, Stamp), BTreeSet<Stamp>> = BTreeMap::new();
+        let mut sides = [0; 4];
+        for step in 1..120 {
+            let (one, other) = (random.usize(..4), random.usize(..4));
+            match random.u8(..10) {
+                0 => sides = [0; 4].map(|_| random.usize(..2)),
+                1..=3 => {
+                    let (name, replica) = (["fire", "smoke"][random.usize(..2)], &mut replicas[one]);
+                    let parents = replica.catalog.entries(name).iter().map(|entry| entry.stamp.clone());
+                    let history =
+                        parents.flat_map(|stamp| histories[&(name, stamp.clone())].iter().cloned().chain([stamp]));
+                    let history: BTreeSet<Stamp> = history.collect();
+                    let written = vec![day(random.i64(0..9), step.into())];
+                    let changed = replica.commit(|catalog, by| match random.u8(..5) {
+                        0 => catalog.remove(name, by),
+                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, written, tags(""), by)),
+                        _ => catalog.add(name, Addition { replace: random.bool(), ..addition(written) }, by),
+                    });
+                    if changed.is_ok() {
+                        let stamp = replica.catalog.entries(name)[0].stamp.clone();
+                        assert!(histories.insert((name, stamp), history).is_none(), "seed {seed}: a stamp is reused");
+                    }
+                }
+                4 => snapshots.push(replicas[one].clone()),
+                5 => replicas[one].pull(random.choice(&snapshots).unwrap()),
+                6 => {
+                    // Its current state survives elsewhere, as an acknowledged change would.
+                    let restored = random.choice(&snapshots).unwrap().restarted(NODES[one], step);
+                    let survivor = std::mem::replace(&mut replicas[one], restored);
+                    replicas.push(survivor);
+                }
+                _ if sides[one] == sides[other] => {
+                    let sender = replicas[other].clone();
+                    replicas[one].pull(&sender);
+                }
+                _ => {}
+            }
+        }
+        let (hub, others) = replicas.split_first_mut().unwrap();
+        // Concurrent entries are sent latest first, so a node with many needs several rounds.
+        for _ in 0..5 {
+            others.iter_mut().for_each(|other| hub.sync(other));
+        }
+        for other in others {
+            assert_eq!(other.entries(), hub.entries(), "seed {seed}");
+            assert_eq!(other.catalog.digest(), hub.catalog.digest(), "seed {seed}");
+        }
+        for name in ["fire", "smoke"] {
+            let changes = || histories.iter().filter(|((of, _), _)| *of == name);
+            let latest =
+                changes().map(|((_, stamp), _)| stamp).filter(|stamp| !changes().any(|(_, past)| past.contains(stamp)));
+            let found: BTreeSet<&Stamp> = hub.catalog.entries(name).iter().map(|entry| &entry.stamp).collect();
+            assert_eq!(found, latest.collect(), "seed {seed}, {name}");
+            conflicts += usize::from(found.len() > 1);
+        }
+    }
+    assert!(conflicts > 100, "{conflicts}");
+}
+
+#[test]
+fn remembers_receipts_up_to_the_limit() {
+    let (mut a, _) = pair();
+    for _ in 1..RECEIPTS_MAX {
+        a.add("fire", vec![day(1, 1)]).unwrap();
+    }
+    assert_eq!(a.catalog.receipt(ChangeId(1)).map(|receipt| receipt.summary.days_added), Some(2));
+    a.add("fire", vec![day(1, 1)]).unwrap();
+    assert_eq!(a.catalog.receipt(ChangeId(1)), None);
+}
+
+#[test]
+fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
+    let (mut a, last) = (Replica::new("A"), PARTITIONS_MAX as i64 - 1);
+    a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
+    a.add("fire", vec![day(last, 2)]).unwrap();
+    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetFault::Full(_))));
+    let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
+    assert!(matches!(a.catalog.add("fire", third_version, &a.by), Err(DatasetFault::Full(_))));
+    a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
+    assert_eq!(a.restarted("A", 1).tables(), a.tables());
+}
+
+/// Builds a catalog in the format of release 0.1.0 with `count` entries that have these versions.
+fn legacy(count: usize, versions: serde_json::Value) -> Replica {
+    let entry = |n: usize| {
+        let entry = serde_json::json!([{ "clock": { "A": 1_700_000_000_000 + n, "B": 1_800_000_000_000_u64 },
+            "changed_by": "A", "changed_at": 7, "tags": [], "versions": versions }]);
+        (format!("d{n}"), entry)
+    };
+    let catalog = DatasetCatalog::from_legacy(serde_json::Value::Object((0..count).map(entry).collect())).unwrap();
+    Replica { catalog, ..Replica::new("C") }
+}
+
+#[test]
+fn limits_datasets_and_drops_the_oldest_tombstone() {
+    let mut full = legacy(DATASETS_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
+    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetFault::Full(_))));
+    assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
+
+    let mut removed = legacy(TOMBSTONES_MAX, serde_json::json!([]));
+    removed.add("fire", vec![day(1, 1)]).unwrap();
+    removed.commit(|catalog, by| catalog.remove("fire", by)).unwrap();
+    assert_eq!(["d0", "d1", "fire"].map(|name| removed.catalog.entries(name).len()), [0, 1, 1]);
+}
+
+#[test]
+fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
+    let entry = |clock, digest| {
+        serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
+            "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
+    };
+    let (before_wipe, after_wipe) = (serde_json::json!({ "A": 100, "B": 50 }), serde_json::json!({ "A": 300 }));
+    let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });
+    let upgraded = Replica { catalog: DatasetCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
+    assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");
+}

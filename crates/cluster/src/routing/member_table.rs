@@ -1,0 +1,239 @@
+//! The member table: the nodes that joined a running cluster, their addresses, and whether they are leaving.
+//!
+//! Every node keeps the whole table and merges its neighbours' tables into it. Of two entries for one id the greater one
+//! wins, in the order of [`JoinedNode`]. Invariants:
+//!
+//! - A later admission under an id replaces the earlier one, so an id names one node after a split has healed.
+//! - A removal is final for its admission: no concurrent change of the entry brings the node back.
+//! - Links and succession are functions of the table, so nodes with equal tables agree on both.
+
+use std::collections::BTreeMap;
+
+use overlay_core::{Link, NodeId, Role, Team};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{MemberRole, Topology};
+
+/// Entries that are kept; beyond this the oldest removal is forgotten.
+const JOINED_MAX: usize = 1000;
+/// Every joined node has a link to this many nodes at the head of the succession, so the next Leader is already
+/// connected when two of them die. After that, links are adopted. Each one more costs a link per joined node.
+const HUBS: usize = 3;
+/// Set in the number of a removal, which makes it greater than any number taken from a clock.
+const FINAL: u64 = 1 << 62;
+
+/// The state of an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JoinState {
+    /// It is given partitions.
+    Member,
+    /// Others take over what it holds.
+    Leaving,
+    /// It is no member any more, and does not come back.
+    Left,
+    /// The configuration decides whether it is a member. The entry only publishes its address to joined nodes.
+    Configured,
+}
+
+/// One entry. The order of the fields is the order in which entries are compared.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct JoinedNode {
+    /// When the node was admitted, in Unix milliseconds. Distinguishes nodes that were given the same id. 0 for
+    /// configured nodes and for nodes admitted by version 0.1.0.
+    #[serde(default)]
+    pub admitted_ms: u64,
+    /// The version of the entry: Unix milliseconds, or one more than the previous version.
+    pub number: u64,
+    pub state: JoinState,
+    pub team: Team,
+    pub host: String,
+    pub port: u16,
+    /// Its links in addition to those to the head of the succession.
+    pub neighbors: Vec<NodeId>,
+}
+
+impl JoinedNode {
+    fn is_member(&self) -> bool {
+        matches!(self.state, JoinState::Member | JoinState::Leaving)
+    }
+}
+
+/// The table, by id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct JoinedNodes(BTreeMap<NodeId, JoinedNode>);
+
+impl JoinedNodes {
+    /// Iterates over the members, including those that are leaving.
+    pub fn members(&self) -> impl Iterator<Item = (&NodeId, &JoinedNode)> {
+        self.0.iter().filter(|(_, node)| node.is_member())
+    }
+
+    /// Iterates over all entries.
+    pub fn iter(&self) -> impl Iterator<Item = (&NodeId, &JoinedNode)> {
+        self.0.iter()
+    }
+
+    /// Returns the entry of a member.
+    pub fn member(&self, id: &NodeId) -> Option<&JoinedNode> {
+        self.0.get(id).filter(|node| node.is_member())
+    }
+
+    /// Returns an entry in any state.
+    pub fn get(&self, id: &NodeId) -> Option<&JoinedNode> {
+        self.0.get(id)
+    }
+
+    /// Returns whether the node has an entry in this state.
+    pub fn is(&self, id: &NodeId, state: JoinState) -> bool {
+        self.0.get(id).is_some_and(|node| node.state == state)
+    }
+
+    /// Returns whether no node has ever joined.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Equal digests are equal lists.
+    pub fn digest(&self) -> u64 {
+        if self.0.is_empty() {
+            return 0;
+        }
+        // A map with other keys than text could not be written, and there is none.
+        serde_json::to_vec(self).map_or(0, |text| xxh3_64(&text))
+    }
+
+    /// Merges one entry; returns whether the table changed.
+    pub fn merge(&mut self, id: NodeId, said: JoinedNode) -> bool {
+        match self.0.get(&id) {
+            Some(known) if *known >= said => return false,
+            _ => drop(self.0.insert(id, said)),
+        }
+        if self.0.len() > JOINED_MAX {
+            let left = self.0.iter().filter(|(_, node)| node.state == JoinState::Left);
+            let first = left.min_by_key(|(_, node)| node.number).map(|(id, _)| id.clone());
+            first.and_then(|id| self.0.remove(&id));
+        }
+        true
+    }
+
+    /// Merges another table; returns whether this one changed.
+    pub fn merge_all(&mut self, other: &JoinedNodes) -> bool {
+        let mut is_changed = false;
+        for (id, node) in other.iter() {
+            is_changed |= self.merge(id.clone(), node.clone());
+        }
+        is_changed
+    }
+
+    /// Writes the next version of an entry. Has no effect if that admission was removed or replaced.
+    pub fn change(&mut self, id: NodeId, unix_ms: u64, node: JoinedNode) {
+        let before = self.0.get(&id).filter(|known| known.admitted_ms == node.admitted_ms);
+        if before.is_some_and(|known| known.state == JoinState::Left) {
+            return;
+        }
+        let number = unix_ms.max(before.map_or(0, |known| known.number.saturating_add(1)));
+        let number = if node.state == JoinState::Left { number | FINAL } else { number };
+        self.merge(id, JoinedNode { number, ..node });
+    }
+
+    /// Builds the topology of the configuration and this table.
+    ///
+    /// Joined nodes follow the configured ones in the succession, the oldest first, so that a join never changes the
+    /// Leader.
+    pub fn within(&self, configured: &Topology, version: u64) -> Topology {
+        let mut topology = Topology { version, ..configured.clone() };
+        if self.is_empty() {
+            return topology;
+        }
+        // The first node of a cluster is the only configured one that can be removed.
+        topology.members.retain(|id, member| member.role != Role::Leader || !self.is(id, JoinState::Left));
+        let mut succession: Vec<NodeId> =
+            topology.succession().into_iter().filter(|id| self.member(id).is_none()).cloned().collect();
+        let mut joined: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
+        joined.sort_by_key(|(id, node)| (node.admitted_ms, *id));
+        for (id, node) in &joined {
+            let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
+            topology.members.entry((*id).clone()).or_insert(member);
+            succession.push((*id).clone());
+        }
+        topology.succession = succession;
+        let hubs: Vec<NodeId> = topology.succession().into_iter().take(HUBS).cloned().collect();
+        for (id, node) in joined {
+            for other in hubs.iter().chain(&node.neighbors) {
+                if other != id && topology.members.contains_key(other) {
+                    topology.links.insert(Link::between(id, other));
+                }
+            }
+        }
+        topology
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::ids::names;
+
+    use super::*;
+    use crate::routing::Graph;
+
+    fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
+        let (team, host) = ("green".into(), "10.0.0.7".into());
+        JoinedNode { admitted_ms, number: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
+    }
+
+    fn founded_by(id: &str) -> Topology {
+        let member = MemberRole { team: "green".into(), role: Role::Leader, holds_data: true };
+        Topology { version: 0, members: [(id.into(), member)].into(), links: Graph::default(), succession: Vec::new() }
+    }
+
+    #[test]
+    fn removal_beats_later_changes_but_not_a_new_admission() {
+        let id = NodeId::from("N2");
+        let table = |unix_ms, entry| {
+            let mut table = JoinedNodes::default();
+            table.change(id.clone(), unix_ms, entry);
+            table
+        };
+        let (removed, moved) = (table(10, node(5, JoinState::Left)), table(99, node(5, JoinState::Member)));
+        for (mut merged, other) in [(removed.clone(), &moved), (moved.clone(), &removed)] {
+            merged.merge_all(other);
+            merged.change(id.clone(), 100, node(5, JoinState::Member));
+            assert_eq!(merged, removed);
+            assert!(merged.merge_all(&table(20, node(20, JoinState::Member))));
+            assert!(!merged.merge_all(&removed) && merged.member(&id).is_some());
+        }
+    }
+
+    #[test]
+    fn any_two_nodes_can_die_without_disconnecting_the_rest() {
+        let (configured, mut joined) = (founded_by("first"), JoinedNodes::default());
+        assert_eq!((joined.within(&configured, 0), joined.digest()), (configured.clone(), 0));
+        for (admitted_ms, id) in (1..).zip(["e", "d", "c", "b", "a"]) {
+            joined.change(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));
+        }
+        let topology = joined.within(&configured, 3);
+        assert_eq!(names(topology.succession(), " "), "first e d c b a");
+        let ids: Vec<&NodeId> = topology.members.keys().collect();
+        for dead in ids.iter().flat_map(|one| ids.iter().map(move |other| [*one, *other])) {
+            let alive: Vec<&NodeId> = ids.iter().copied().filter(|id| !dead.contains(id)).collect();
+            let reachable = topology.links.among(&|id| !dead.contains(&id)).reachable(alive[0]);
+            assert_eq!(reachable.len(), alive.len(), "without {dead:?}");
+        }
+        for (id, admitted_ms) in [("first", 0), ("d", 2)] {
+            joined.change(id.into(), 9, node(admitted_ms, JoinState::Left));
+        }
+        let topology = joined.within(&configured, 4);
+        assert_eq!(names(topology.succession(), " "), "e c b a");
+        assert_eq!(topology.links.links().count(), 6);
+    }
+
+    #[test]
+    fn reads_the_table_of_version_0_1_0() {
+        let text = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
+        let joined: JoinedNodes = serde_json::from_str(text).unwrap();
+        assert_eq!(names(joined.within(&founded_by("N1"), 0).succession(), " "), "N1 N2");
+    }
+}

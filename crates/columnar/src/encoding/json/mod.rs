@@ -1,0 +1,151 @@
+//! `json`: a chunk is an array of objects, a message the arrays of its chunks one after another.
+//!
+//! Every column is present in every object, missing values as `null`; times are RFC 3339 (`2020-08-18T09:00:00Z`),
+//! dates `2020-08-18`; a float has as many digits as it takes to get the same float back. JSON has no infinities and no
+//! NaN: they become `null`. Intervals are strings such as `3 days 02:00:00` ([`times`]).
+
+mod times;
+mod write;
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::json::reader::ReaderBuilder;
+
+use super::row_block::RowBlock;
+use super::size::{self, CHUNK_BYTES_MAX, Measure, Size};
+use super::{ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, check_counts, packing, without_panic};
+use crate::row_slice::BlockReader;
+use crate::{Chunk, RowSlice};
+
+const NAME: &str = "json";
+
+pub(super) struct JsonEncoding;
+
+impl Encoding for JsonEncoding {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn message(&self, chunks: &[Chunk], _schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
+        assert!(!chunks.is_empty(), "a message without a chunk");
+        let estimate: u64 = chunks.iter().map(|chunk| self.estimate(&chunk.pieces)).sum();
+        let mut bytes = Vec::with_capacity(estimate.min(CHUNK_BYTES_MAX) as usize);
+        let mut metas = Vec::with_capacity(chunks.len());
+        let mut unpacked = BlockReader::of(chunks.iter().flat_map(|chunk| &chunk.pieces));
+        for chunk in chunks {
+            let start = bytes.len();
+            write_array(&chunk.pieces, &mut unpacked, &mut bytes)
+                .map_err(|source| EncodeError { encoding: NAME, source })?;
+            metas.push(ChunkMeta {
+                index: chunk.index,
+                rows: chunk.rows() as u64,
+                is_last: chunk.is_last,
+                bytes: (bytes.len() - start) as u64,
+            });
+        }
+        Ok((bytes.into(), metas))
+    }
+
+    fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
+        let (mut batches, mut rest) = (Vec::with_capacity(metas.len()), bytes);
+        for meta in metas {
+            let length = usize::try_from(meta.bytes).unwrap_or(usize::MAX);
+            let Some((array, after)) = rest.split_at_checked(length) else { break };
+            batches.push(without_panic(NAME, array, || read_array(array, schema))?);
+            rest = after;
+        }
+        check_counts(bytes, &batches, metas)?;
+        Ok(batches)
+    }
+
+    fn estimate(&self, rows: &[RowSlice]) -> u64 {
+        packing::json_bytes(rows)
+    }
+}
+
+impl Measure for JsonEncoding {
+    /// The brackets.
+    fn frame_bytes(&self, _: &SchemaRef) -> u64 {
+        2
+    }
+
+    /// Braces, and the name of each column.
+    fn row_bytes(&self, schema: &SchemaRef) -> u64 {
+        3 + schema.fields().iter().map(|field| write::name_bytes(field.name())).sum::<u64>()
+    }
+
+    fn fixed_bytes(&self, data_type: &DataType) -> Option<u64> {
+        Some(match data_type {
+            DataType::Int8 | DataType::UInt8 => 4,
+            DataType::Int16 | DataType::UInt16 => 6,
+            DataType::Int32 | DataType::UInt32 => 11,
+            DataType::Int64 | DataType::UInt64 => 20,
+            // 17 digits with sign, point and exponent; a time of a year beyond 9999 with its zone and quotes.
+            DataType::Float32 | DataType::Float64 | DataType::Date32 => 25,
+            DataType::Timestamp(..) => 42,
+            _ => return None,
+        })
+    }
+
+    fn value_bytes(&self, field: &FieldRef, values: &ArrayRef) -> Result<Vec<u64>, ArrowError> {
+        write::value_bytes(field, values)
+    }
+
+    fn repeats_texts(&self) -> bool {
+        true
+    }
+
+    fn size_of_block(&self, block: &RowBlock, _: usize) -> Option<Size> {
+        size::of_ordinary_block(block, self)
+    }
+}
+
+fn write_array(pieces: &[RowSlice], unpacked: &mut BlockReader, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
+    bytes.push(b'[');
+    let mut is_first = true;
+    for piece in pieces {
+        write::rows(&unpacked.batch(piece)?, &mut is_first, bytes)?;
+    }
+    bytes.push(b']');
+    Ok(())
+}
+
+/// Arrow's reader wants objects without brackets around them. Told that each value of its input is one list of objects,
+/// it reads the whole array as a single value, whose items are the rows.
+fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
+    let plain: Vec<Field> = schema.fields().iter().map(|field| without_dictionary(field)).collect();
+    let row = Field::new("row", DataType::Struct(plain.into()), false);
+    let mut decoder = ReaderBuilder::new_with_field(Field::new_list("rows", row, false)).build_decoder()?;
+    let read = decoder.decode(array)?;
+    if read != array.len() || decoder.len() != 1 {
+        return Err(ArrowError::JsonError(format!("{} bytes after the array", array.len() - read)));
+    }
+    let lists = decoder.flush()?.ok_or_else(|| ArrowError::JsonError("there is no array".to_owned()))?;
+    let rows = lists.column(0).as_list::<i32>().value(0);
+    let columns = rows
+        .as_struct()
+        .columns()
+        .iter()
+        .zip(schema.fields())
+        .map(|(column, field)| match field.data_type() {
+            interval if times::is_interval(interval) => times::parse_intervals(column, interval),
+            other => cast(column, other),
+        })
+        .collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+    RecordBatch::try_new_with_options(Arc::clone(schema) as Arc<Schema>, columns, &options)
+}
+
+/// Nullable whatever the schema says: a value that is missing against it is found when the batch is put together.
+fn without_dictionary(field: &Field) -> Field {
+    let data_type = match field.data_type() {
+        DataType::Dictionary(_, values) => values.as_ref(),
+        interval if times::is_interval(interval) => &DataType::Utf8,
+        other => other,
+    };
+    Field::new(field.name(), data_type.clone(), true)
+}

@@ -1,0 +1,181 @@
+//! Equal values in one form.
+//!
+//! DataFusion sorts and hashes some values by their parts, so that two that are equal differ: the two zeros of a float,
+//! and intervals such as a day and 24 hours. These functions give each value the one form that all its equals have. In
+//! the names of columns only their argument is seen.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Scalar, StringArray};
+use arrow::compute::cast;
+use arrow::compute::kernels::numeric::add;
+use arrow::datatypes::{
+    DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+};
+use arrow::error::ArrowError;
+use datafusion::common::Result;
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, ScalarUDF};
+use overlay_columnar::text::values::as_intervals;
+
+use super::strict::{self, Notation};
+
+const DAY_NANOS: i128 = 86_400_000_000_000;
+/// As PostgreSQL and DuckDB compare a month with days.
+const MONTH_DAYS: i128 = 30;
+
+/// For which values the form is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Canonical {
+    /// Floats: -0.0 becomes 0.0.
+    Zero,
+    /// Intervals and differences of times: whole days, and time for what is left.
+    Days,
+    /// Either of them: its length as a number of nanoseconds.
+    Nanos,
+    /// Floats: the nearest whole number, of two that are equally near the even one.
+    Whole,
+    /// Floats: a string with the first 15 significant digits, from which PostgreSQL makes a decimal.
+    Digits,
+}
+
+const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos, Canonical::Whole, Canonical::Digits];
+
+static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
+    ALL.map(|form| {
+        let return_type = move |[argument]: [&DataType; 1]| form.return_type(argument);
+        strict::function(form.name(), Notation::Hidden, None, return_type, move |[values]| form.apply(values))
+    })
+});
+
+/// All of them, for the registry of a session.
+pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
+    FUNCTIONS.iter().cloned()
+}
+
+impl Canonical {
+    /// The expression, its values in this form.
+    pub fn of(self, expr: Expr) -> Expr {
+        Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&FUNCTIONS[self as usize]), vec![expr]))
+    }
+
+    /// What is inside, if the expression is of this form; else itself.
+    pub fn strip(self, expr: Expr) -> Expr {
+        match expr {
+            Expr::ScalarFunction(mut call) if call.func == FUNCTIONS[self as usize] && call.args.len() == 1 => {
+                call.args.swap_remove(0)
+            }
+            other => other,
+        }
+    }
+
+    /// Whether the expression is in this form by such a function.
+    pub fn is_form_of(self, expr: &Expr) -> bool {
+        matches!(expr, Expr::ScalarFunction(call) if call.func == FUNCTIONS[self as usize])
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Canonical::Zero => "positive_zero",
+            Canonical::Days => "interval_days",
+            Canonical::Nanos => "interval_nanos",
+            Canonical::Whole => "nearest_whole",
+            Canonical::Digits => "significant_digits",
+        }
+    }
+
+    fn return_type(self, argument: &DataType) -> DataType {
+        match self {
+            Canonical::Zero => argument.clone(),
+            Canonical::Days => DataType::Interval(IntervalUnit::MonthDayNano),
+            Canonical::Nanos => DataType::Int64,
+            Canonical::Whole => DataType::Float64,
+            Canonical::Digits => DataType::Utf8,
+        }
+    }
+
+    fn apply(self, values: &dyn Array) -> Result<ArrayRef> {
+        Ok(match self {
+            Canonical::Zero => {
+                // Adding 0.0 changes nothing but -0.0.
+                let zero = cast(&Float64Array::from(vec![0.0]), values.data_type())?;
+                add(&values, &Scalar::new(zero))?
+            }
+            Canonical::Days => Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_days)?),
+            Canonical::Nanos => Arc::new(as_intervals(values)?.try_unary::<_, Int64Type, _>(nanos_of)?),
+            Canonical::Whole => {
+                let floats = cast(values, &DataType::Float64)?;
+                let floats = floats.as_primitive::<Float64Type>();
+                Arc::new(floats.unary::<_, Float64Type>(f64::round_ties_even))
+            }
+            Canonical::Digits => {
+                let digits = if values.data_type() == &DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
+                let floats = cast(values, &DataType::Float64)?;
+                let floats = floats.as_primitive::<Float64Type>().iter();
+                Arc::new(floats.map(|value| value.map(|value| significant(value, digits))).collect::<StringArray>())
+            }
+        })
+    }
+}
+
+/// Formats the first `digits` significant digits without an exponent, which Arrow's cast to a decimal requires.
+fn significant(value: f64, digits: u32) -> String {
+    // That cast also fails on more than 76 fractional digits.
+    if value.abs() < 1e-60 {
+        return "0".to_owned();
+    }
+    format!("{value:.*e}", digits as usize - 1).parse().unwrap_or(value).to_string()
+}
+
+fn length(interval: IntervalMonthDayNano) -> i128 {
+    let days = i128::from(interval.months) * MONTH_DAYS + i128::from(interval.days);
+    days * DAY_NANOS + i128::from(interval.nanoseconds)
+}
+
+/// Returns the length of an interval in nanoseconds. Fails beyond 292 years.
+pub fn nanos_of(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
+    i64::try_from(length(interval))
+        .map_err(|_| ArrowError::ComputeError("a window cannot use an interval of more than 292 years".to_owned()))
+}
+
+/// Returns the same length in days and time, both with its sign. Such intervals sort by their length.
+fn as_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
+    let days = i32::try_from(length(interval) / DAY_NANOS);
+    let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
+    Ok(IntervalMonthDayNano::new(0, days, (length(interval) % DAY_NANOS) as i64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_is_24_hours_and_a_month_30_days() {
+        let check = |months, days, nanos, expected: Option<i64>| {
+            let length = nanos_of(IntervalMonthDayNano::new(months, days, nanos)).ok();
+            assert_eq!(length, expected, "{months} {days} {nanos}");
+        };
+        let hour = 3_600_000_000_000;
+        check(0, 1, 0, Some(24 * hour));
+        check(1, -30, 5, Some(5));
+        check(0, -1, 25 * hour, Some(hour));
+        check(12 * 300, 0, 0, None);
+    }
+
+    #[test]
+    fn a_difference_of_times_has_whole_days() {
+        let days = |nanos| as_days(IntervalMonthDayNano::new(0, 0, nanos)).unwrap();
+        let hour = 3_600_000_000_000;
+        assert_eq!(days(95 * hour), IntervalMonthDayNano::new(0, 3, 23 * hour));
+        assert_eq!(days(-25 * hour), IntervalMonthDayNano::new(0, -1, -hour));
+    }
+
+    #[test]
+    fn only_the_sign_of_zero_changes() {
+        let values = Float64Array::from(vec![Some(-0.0), Some(0.0), None, Some(-1.5), Some(f64::NEG_INFINITY)]);
+        let changed = Canonical::Zero.apply(&values).unwrap();
+        let bits = |values: &Float64Array| values.iter().map(|value| value.map(f64::to_bits)).collect::<Vec<_>>();
+        let expected = Float64Array::from(vec![Some(0.0), Some(0.0), None, Some(-1.5), Some(f64::NEG_INFINITY)]);
+        assert_eq!(bits(changed.as_primitive()), bits(&expected));
+    }
+}

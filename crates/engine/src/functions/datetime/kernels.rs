@@ -1,0 +1,290 @@
+//! Applies the calendar to Arrow arrays. The arguments have one length and the types that [`super::signatures`] gives.
+
+use std::collections::HashMap;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, Float64Array, Int64Array, IntervalMonthDayNanoArray, ListArray, StringArray,
+};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
+use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_datafusion_err};
+use overlay_columnar::interval_text::interval_text;
+
+use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, in_range};
+use super::signatures::{INTERVAL, in_micros, is_instant};
+use super::text::{float_text, parse_interval, parse_timestamp, time_text, timestamp_text};
+use super::zone_rules::ZoneRules;
+
+/// Values in one series: the hours of more than eleven years.
+const SERIES_ROWS_MAX: usize = 100_000;
+/// Values in all series of one batch of rows: 8 MB.
+const SERIES_BATCH_MAX: usize = 1_000_000;
+/// DuckDB's default origin of `time_bucket`: Monday, 2000-01-03.
+const BUCKET_ORIGIN: i64 = 10_959 * DAY;
+
+/// The values of one argument.
+type ArgumentValues<T> = Vec<Option<T>>;
+
+/// `timezone(zone, time)`.
+pub fn timezone(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let convert = if is_instant(result) { ZoneRules::to_instant } else { ZoneRules::to_local };
+    to_array(zip(zones(args, 0)?, micros(&args[1])?, |zone, time| Ok(convert(zone, time)))?, result)
+}
+
+/// `date_part(field, value [, zone])`.
+pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let (fields, data_type) = (parsed::<TimeField>(&args[0], |error| error)?, args[1].data_type());
+    let parts = match data_type {
+        DataType::Timestamp(..) => zip(fields, pairs(micros(&args[1])?, zones(args, 2)?), |field, (time, zone)| {
+            if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
+                return exec_err!("a timestamp without time zone has no offset; extract it from the instant");
+            }
+            field.of_time(time, zone)
+        })?,
+        _ => zip(fields, intervals(&args[1])?, TimeField::of_interval)?,
+    };
+    Ok(Arc::new(Float64Array::from(parts)))
+}
+
+/// `date_trunc(unit, time [, zone])`.
+pub fn date_trunc(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let (units, times) = (parsed::<TimeField>(&args[0], |error| error)?, pairs(micros(&args[1])?, zones(args, 2)?));
+    to_array(zip(units, times, |unit, (time, zone)| unit.truncate(time, zone))?, result)
+}
+
+/// `date_bin(width, time [, origin])`.
+pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let origins = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), micros)?;
+    let bins = zip(intervals(&args[0])?, pairs(micros(&args[1])?, origins), |width, (time, origin)| {
+        if width.months != 0 {
+            return exec_err!("date_bin does not take months or years; use date_trunc or time_bucket");
+        }
+        width.bucket(time, origin)
+    })?;
+    to_array(bins, result)
+}
+
+/// `time_bucket(width, time [, origin | offset | zone])`.
+pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let rows = pairs(intervals(&args[0])?, micros(&args[1])?);
+    let buckets = match args.get(2).map(Array::data_type) {
+        None | Some(DataType::Utf8) => zip(rows, zones(args, 2)?, |(width, time), zone| match width.micros {
+            0 => Ok(zone.to_first_instant(width.bucket(zone.to_local(time), BUCKET_ORIGIN)?)),
+            _ => width.bucket(time, zone.to_instant(BUCKET_ORIGIN)),
+        }),
+        Some(DataType::Interval(_)) => zip(rows, intervals(&args[2])?, |(width, time), offset| {
+            let shifted = negated(offset).add_to(time, ZoneRules::UTC)?;
+            offset.add_to(width.bucket(shifted, BUCKET_ORIGIN)?, ZoneRules::UTC)
+        }),
+        Some(_) => zip(rows, micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
+    };
+    to_array(buckets?, result)
+}
+
+/// `add_interval(instant, interval, is_subtracted, zone)`.
+pub fn add_interval(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let signed = pairs(intervals(&args[1])?, args[2].as_boolean().iter().collect());
+    let sums = zip(pairs(micros(&args[0])?, zones(args, 3)?), signed, |(time, zone), (interval, is_subtracted)| {
+        if is_subtracted { negated(interval) } else { interval }.add_to(time, zone)
+    })?;
+    to_array(sums, result)
+}
+
+fn negated(CalendarInterval { months, days, micros }: CalendarInterval) -> CalendarInterval {
+    CalendarInterval { months: months.saturating_neg(), days: days.saturating_neg(), micros: -micros }
+}
+
+/// `to_timestamp(seconds)`.
+pub fn to_timestamp(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let Some(seconds) = args[0].as_primitive_opt::<Float64Type>() else { return internal_err!("expected seconds") };
+    let micros = |seconds: f64| {
+        let fraction = (seconds.fract() * SECOND as f64).round_ties_even() as i64;
+        let whole = (seconds as i64).checked_mul(SECOND).filter(|_| seconds.is_finite());
+        in_range(whole.map(|whole| whole.saturating_add(fraction)))
+    };
+    to_array(seconds.iter().map(|seconds| seconds.map(micros).transpose()).collect::<Result<_>>()?, result)
+}
+
+/// `in_microseconds(time)`.
+pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    checked_cast(&args[0], result)
+}
+
+/// `parse_timestamp(string, is_strict [, zone])`. Unless it is strict, an invalid string gives NULL.
+pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let texts = pairs(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let times = zip(texts, zones(args, 2)?, |(text, is_strict), zone| {
+        or_null(parse_timestamp(text, is_instant(result).then_some(zone)), is_strict)
+    })?;
+    to_array(times.into_iter().map(Option::flatten).collect(), result)
+}
+
+/// `parse_interval(string, is_strict)`.
+pub fn interval_from_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let (texts, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let intervals = zip(texts, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
+    Ok(Arc::new(intervals.into_iter().map(Option::flatten).collect::<IntervalMonthDayNanoArray>()))
+}
+
+fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
+    if is_strict { parsed.map(Some) } else { Ok(parsed.ok()) }
+}
+
+/// `to_text(value [, zone])`.
+pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let (values, data_type) = (&args[0], args[0].data_type());
+    let texts: ArgumentValues<String> = match data_type {
+        DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(float_text)).collect(),
+        DataType::Timestamp(..) => zip(micros(values)?, zones(args, 1)?, |time, zone| {
+            timestamp_text(time, is_instant(data_type).then_some(zone))
+        })?,
+        DataType::Time32(_) | DataType::Time64(_) => micros(values)?.iter().map(|time| time.map(time_text)).collect(),
+        _ => {
+            let text =
+                |interval: CalendarInterval| interval_text(interval.months, interval.days, interval.micros * 1000);
+            intervals(values)?.iter().map(|interval| interval.map(text)).collect()
+        }
+    };
+    Ok(Arc::new(StringArray::from(texts)))
+}
+
+/// `generate_series(first, last [, step [, zone]])` as one list per row.
+pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let ends = pairs(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
+    if args[0].data_type().is_integer() {
+        let steps = args.get(2).map_or_else(|| Ok(vec![Some(1); args[0].len()]), micros_or_integers)?;
+        return lists(pairs(ends, steps), result, |((first, last), step)| {
+            series(first, last, step.signum(), |value| Ok(value.checked_add(step)))
+        });
+    }
+    lists(pairs(ends, pairs(intervals(&args[2])?, zones(args, 3)?)), result, |((first, last), (step, zone))| {
+        // PostgreSQL takes the direction from the length with 30-day months.
+        let length = (i128::from(step.months) * 30 + i128::from(step.days)) * i128::from(DAY) + i128::from(step.micros);
+        series(first, last, length.signum() as i64, |time| step.add_to(time, zone).map(Some))
+    })
+}
+
+/// `hours(from, to)` as one list per row: the full hours of UTC between two instants.
+pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    lists(pairs(micros(&args[0])?, micros(&args[1])?), result, |(from, to)| {
+        if from > to {
+            return exec_err!("hours(from, to): the first time is after the second");
+        }
+        series(from + (-from).rem_euclid(HOUR), to, 1, |time| Ok(Some(time + HOUR)))
+    })
+}
+
+fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Option<i64>>) -> Result<Vec<i64>> {
+    if direction == 0 {
+        return exec_err!("the step of generate_series must not be zero");
+    }
+    let (mut values, mut value) = (Vec::new(), Some(first));
+    while let Some(current) = value.filter(|value| if direction > 0 { *value <= last } else { *value >= last }) {
+        if values.len() == SERIES_ROWS_MAX {
+            return exec_err!("a series has at most {SERIES_ROWS_MAX} rows; use a longer step or a shorter range");
+        }
+        values.push(current);
+        value = next(current)?;
+    }
+    Ok(values)
+}
+
+fn lists<T: Copy>(
+    rows: ArgumentValues<T>,
+    result: &DataType,
+    list: impl Fn(T) -> Result<Vec<i64>>,
+) -> Result<ArrayRef> {
+    let DataType::List(field) = result else { return internal_err!("a series is a list, not {result}") };
+    let (mut values, mut lengths) = (Vec::new(), Vec::new());
+    for row in &rows {
+        let list = row.map(&list).transpose()?.unwrap_or_default();
+        lengths.push(list.len());
+        values.extend(list.into_iter().map(Some));
+        if values.len() > SERIES_BATCH_MAX {
+            return exec_err!(
+                "the series of {} rows exceed {SERIES_BATCH_MAX} values; join with one series",
+                rows.len()
+            );
+        }
+    }
+    let nulls: NullBuffer = rows.iter().map(Option::is_some).collect();
+    let (offsets, values) = (OffsetBuffer::from_lengths(lengths), to_array(values, field.data_type())?);
+    Ok(Arc::new(ListArray::try_new(Arc::clone(field), offsets, values, Some(nulls))?))
+}
+
+/// Applies a function to the rows in which neither value is NULL.
+fn zip<A, B, R>(
+    left: ArgumentValues<A>,
+    right: ArgumentValues<B>,
+    function: impl Fn(A, B) -> Result<R>,
+) -> Result<ArgumentValues<R>> {
+    left.into_iter().zip(right).map(|(a, b)| a.zip(b).map(|(a, b)| function(a, b)).transpose()).collect()
+}
+
+fn pairs<A, B>(left: ArgumentValues<A>, right: ArgumentValues<B>) -> ArgumentValues<(A, B)> {
+    left.into_iter().zip(right).map(|(a, b)| a.zip(b)).collect()
+}
+
+fn checked_cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
+    Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?)
+}
+
+fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
+    match values.as_primitive_opt::<Int64Type>() {
+        Some(integers) => Ok(integers.iter().collect()),
+        None => micros(values),
+    }
+}
+
+fn micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
+    let micros = checked_cast(&checked_cast(times, &in_micros(times.data_type()))?, &DataType::Int64)?;
+    micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| in_range(Some(time))).transpose()).collect()
+}
+
+fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRef> {
+    checked_cast(&checked_cast(&Int64Array::from(micros), &in_micros(data_type))?, data_type)
+}
+
+/// Reads intervals, differences of times, or times of day.
+fn intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
+    if !matches!(values.data_type(), DataType::Interval(_)) {
+        return Ok(micros(values)?.iter().map(|micros| micros.map(CalendarInterval::of_difference)).collect());
+    }
+    let values = checked_cast(values, &INTERVAL)?;
+    let values = values.as_primitive::<IntervalMonthDayNanoType>().iter();
+    Ok(values
+        .map(|v| v.map(|v| CalendarInterval { months: v.months, days: v.days, micros: v.nanoseconds / 1000 }))
+        .collect())
+}
+
+/// Reads an optional argument of zone names or offsets; UTC if it is absent.
+fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
+    let fixed = |offset: CalendarInterval| match offset {
+        CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
+            Ok(ZoneRules::Fixed(micros / SECOND * SECOND))
+        }
+        _ => exec_err!("an interval as a time zone must be shorter than a day"),
+    };
+    match args.get(index) {
+        None => Ok(vec![Some(ZoneRules::UTC); args[0].len()]),
+        Some(names) if names.data_type() == &DataType::Utf8 => parsed(names, |error| plan_datafusion_err!("{error}")),
+        Some(offsets) => intervals(offsets)?.iter().map(|offset| offset.map(fixed).transpose()).collect(),
+    }
+}
+
+/// Parses each distinct string once.
+fn parsed<T: FromStr + Copy>(names: &ArrayRef, to_error: fn(T::Err) -> DataFusionError) -> Result<ArgumentValues<T>> {
+    let (mut known, mut last) = (HashMap::new(), None);
+    let mut parse = |name| {
+        let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *known.get(name)?))) {
+            Some((_, value)) => value,
+            None => *known.entry(name).or_insert(T::from_str(name).map_err(to_error)?),
+        };
+        last = Some((name, value));
+        Ok(value)
+    };
+    names.as_string::<i32>().iter().map(|name| name.map(&mut parse).transpose()).collect()
+}

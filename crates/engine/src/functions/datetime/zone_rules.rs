@@ -1,0 +1,138 @@
+//! Conversion between instants and wall-clock times, as in PostgreSQL's `AT TIME ZONE`.
+//!
+//! All times are microseconds since 1970-01-01 00:00.
+
+use std::str::FromStr;
+
+use chrono::{DateTime, Offset, TimeZone as _};
+use chrono_tz::Tz;
+use overlay_core::time_zone::{TimeZone, UnknownTimeZone};
+
+use super::calendar::{DAY, HOUR, MINUTE, SECOND};
+
+/// Abbreviations and their hours ahead of UTC. As in PostgreSQL, they are fixed offsets, also where the IANA database
+/// has a zone of the same name with daylight saving time.
+const ABBREVIATIONS: &str = "UTC 0 GMT 0 Z 0 WET 0 BST 1 CET 1 MET 1 CEST 2 EET 2 EEST 3 JST 9 KST 9 AEST 10 AEDT 11 \
+    NZST 12 NZDT 13 ADT -3 AST -4 EDT -4 EST -5 CDT -5 CST -6 MDT -6 MST -7 PDT -7 PST -8 AKDT -8 AKST -9 HST -10";
+
+/// A time zone in a SQL expression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ZoneRules {
+    Named(Tz),
+    /// Microseconds ahead of UTC; less than a day.
+    Fixed(i64),
+}
+
+impl ZoneRules {
+    pub const UTC: ZoneRules = ZoneRules::Fixed(0);
+
+    /// Returns by how much local time is ahead of UTC at an instant.
+    pub fn offset_at(self, instant: i64) -> i64 {
+        match self {
+            ZoneRules::Fixed(offset) => offset,
+            ZoneRules::Named(zone) => {
+                let utc = DateTime::from_timestamp_micros(instant).unwrap_or_default().naive_utc();
+                i64::from(zone.offset_from_utc_datetime(&utc).fix().local_minus_utc()) * SECOND
+            }
+        }
+    }
+
+    /// Returns the wall-clock time at an instant.
+    pub fn to_local(self, instant: i64) -> i64 {
+        instant + self.offset_at(instant)
+    }
+
+    /// Returns the instant of a wall-clock time. A repeated time is its second occurrence, and a skipped time has the
+    /// offset from before the transition (PostgreSQL manual, B.2).
+    pub fn to_instant(self, local: i64) -> i64 {
+        let (before, after) = self.candidates(local);
+        if self.to_local(after) == local { after } else { before }
+    }
+
+    /// Returns the first occurrence of a wall-clock time; otherwise like [`ZoneRules::to_instant`].
+    pub fn to_first_instant(self, local: i64) -> i64 {
+        let (before, _) = self.candidates(local);
+        if self.to_local(before) == local { before } else { self.to_instant(local) }
+    }
+
+    /// Returns the instant from which on the wall clock shows `local` or later, and before which it never does. There is
+    /// none within a repeated hour, and none is computed within a skipped one.
+    pub fn threshold(self, local: i64) -> Option<i64> {
+        let (first, last) = (self.to_first_instant(local), self.to_instant(local));
+        let is_set_back_to_it = self.to_local(last - 1) >= local;
+        (self.to_local(first - 1) < local && (first == last || is_set_back_to_it)).then_some(first)
+    }
+
+    /// Interprets a wall-clock time with the offsets of the previous and of the next day. No zone has two transitions
+    /// within two days.
+    fn candidates(self, local: i64) -> (i64, i64) {
+        (local - self.offset_at(local - DAY), local - self.offset_at(local + DAY))
+    }
+}
+
+impl From<TimeZone> for ZoneRules {
+    fn from(zone: TimeZone) -> ZoneRules {
+        if zone == TimeZone::UTC { ZoneRules::UTC } else { ZoneRules::Named(zone.rules()) }
+    }
+}
+
+impl FromStr for ZoneRules {
+    type Err = UnknownTimeZone;
+
+    /// Parses an abbreviation, an IANA name, or a POSIX offset such as `UTC+8` or `+08:00`, both 8 hours *behind* UTC.
+    fn from_str(name: &str) -> Result<ZoneRules, UnknownTimeZone> {
+        let mut words = ABBREVIATIONS.split_whitespace().skip_while(|word| !word.eq_ignore_ascii_case(name));
+        let abbreviated = words.nth(1).and_then(|hours| hours.parse::<i64>().ok()).map(|hours| hours * HOUR);
+        let posix = name.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+        match abbreviated.or_else(|| parse_offset(posix).map(|behind| -behind)) {
+            Some(offset) => Ok(ZoneRules::Fixed(offset)),
+            None => name.parse::<TimeZone>().map(ZoneRules::from),
+        }
+    }
+}
+
+/// Parses `[+|-]H[H][:MM[:SS]]` into microseconds, less than a day.
+pub fn parse_offset(text: &str) -> Option<i64> {
+    let (sign, digits) = match text.strip_prefix('-') {
+        Some(digits) => (-1, digits),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let mut units = [(HOUR, 24), (MINUTE, 60), (SECOND, 60)].into_iter();
+    let parts = digits.split(':').map(|part| {
+        let ((unit, limit), is_digits) =
+            (units.next()?, part.len() <= 2 && part.bytes().all(|byte| byte.is_ascii_digit()));
+        part.parse::<i64>().ok().filter(|count| is_digits && *count < limit).map(|count| count * unit)
+    });
+    parts.sum::<Option<i64>>().map(|offset| sign * offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Scans the quarter hours around transitions at 02:00, at midnight, across midnight, and of half an hour.
+    #[test]
+    fn threshold_separates_earlier_from_later_wall_clock_times() {
+        let transitions = [
+            ("America/Los_Angeles", 1_583_661_600),
+            ("America/Los_Angeles", 1_604_221_200),
+            ("America/Havana", 1_583_643_600),
+            ("America/Havana", 1_604_206_800),
+            ("America/St_Johns", 1_289_097_060),
+            ("Australia/Lord_Howe", 1_586_012_400),
+        ];
+        for (name, transition) in transitions {
+            let (zone, transition): (ZoneRules, i64) = (name.parse().unwrap(), transition * SECOND);
+            assert_ne!(zone.offset_at(transition - 1), zone.offset_at(transition), "{name}");
+            let around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
+            let found = around(zone.to_local(transition)).filter_map(|local| Some((local, zone.threshold(local)?)));
+            let found: Vec<(i64, i64)> = found.collect();
+            assert!(found.len() >= 29, "{name}: {}", found.len());
+            for (local, threshold) in found {
+                for instant in around(transition).flat_map(|instant| [instant - 1, instant]) {
+                    assert_eq!(zone.to_local(instant) >= local, instant >= threshold, "{name} {local} {instant}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Variance, covariance, correlation and linear regression from central moments.
+//!
+//! Moments are combined pairwise (Chan, Golub and LeVeque, "Algorithms for computing the sample variance", 1983), and
+//! means are relative to the first value. So large offsets such as epoch seconds cost no digits, and the variance of
+//! equal values is exactly 0, which decides whether a correlation or slope is NULL.
+//!
+//! DataFusion 55 computes grouped `corr` from raw sums of squares. Its other accumulators round the mean when they
+//! merge partitions or when a row leaves a window, after which a constant input has a slope.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::format_state_name;
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
+
+use super::delegate;
+use super::sliding_window::{MovingValues, WindowSummary};
+
+const COUNT: &str = "regr_count";
+
+/// Returns the replacement for one of these functions, and any other function unchanged.
+pub fn stable(function: AggregateUDF) -> AggregateUDF {
+    match formula(function.name()) {
+        Some(_) => AggregateUDF::from(MomentsFunction(function)),
+        None => function,
+    }
+}
+
+/// Returns the definition of a function, with PostgreSQL's NULLs. It is applied to at least one row.
+fn formula(name: &str) -> Option<fn(Moments) -> Option<f64>> {
+    Some(match name {
+        "var" | "covar_samp" => |m| (m.count > 1.0).then(|| m.products / (m.count - 1.0)),
+        "var_pop" | "covar_pop" => |m| Some(m.products / m.count),
+        "stddev" => |m| (m.count > 1.0).then(|| (m.x.squares / (m.count - 1.0)).sqrt()),
+        "stddev_pop" => |m| Some((m.x.squares / m.count).sqrt()),
+        "corr" => |m| (m.x.squares != 0.0 && m.y.squares != 0.0).then(|| m.correlation()),
+        "regr_r2" => |m| (m.x.squares != 0.0).then(|| if m.y.squares == 0.0 { 1.0 } else { m.correlation().powi(2) }),
+        "regr_slope" => Moments::slope,
+        "regr_intercept" => |m| m.slope().map(|slope| m.y.mean() - slope * m.x.mean()),
+        "regr_avgx" => |m| Some(m.x.mean()),
+        "regr_avgy" => |m| Some(m.y.mean()),
+        "regr_sxx" => |m| Some(m.x.squares),
+        "regr_syy" => |m| Some(m.y.squares),
+        "regr_sxy" => |m| Some(m.products),
+        COUNT => |m| Some(m.count),
+        _ => return None,
+    })
+}
+
+/// The moments of one variable.
+#[derive(Debug, Clone, Copy, Default)]
+struct Variable {
+    /// The first value.
+    origin: f64,
+    /// The mean minus the origin.
+    offset: f64,
+    /// The sum of squared differences from the mean.
+    squares: f64,
+}
+
+impl Variable {
+    fn of(value: f64) -> Variable {
+        Variable { origin: value, offset: 0.0, squares: if value.is_finite() { 0.0 } else { f64::NAN } }
+    }
+
+    fn mean(self) -> f64 {
+        self.origin + self.offset
+    }
+
+    /// Returns how much greater the mean of `other` is.
+    fn distance(self, other: Variable) -> f64 {
+        (other.origin - self.origin) + (other.offset - self.offset)
+    }
+}
+
+/// The moments of pairs `(y, x)`. A function of one argument uses it as both.
+#[derive(Debug, Clone, Copy, Default)]
+struct Moments {
+    /// Exact up to 2^53 rows.
+    count: f64,
+    y: Variable,
+    x: Variable,
+    /// The sum of products of the differences from the means.
+    products: f64,
+}
+
+/// The number of columns of a partial state.
+const STATE_COLUMNS: usize = 8;
+
+impl Moments {
+    fn slope(self) -> Option<f64> {
+        (self.x.squares != 0.0).then(|| self.products / self.x.squares)
+    }
+
+    fn correlation(self) -> f64 {
+        let (x, y) = (self.x.squares, self.y.squares);
+        // One root rounds less, unless the product overflows or underflows.
+        let scale = if (x * y).is_normal() { (x * y).sqrt() } else { x.sqrt() * y.sqrt() };
+        (self.products / scale).clamp(-1.0, 1.0)
+    }
+
+    /// Returns the moments of each row; they are empty if an argument is NULL or the filter excludes the row.
+    fn of_each_row(values: &[ArrayRef], filter: Option<&BooleanArray>) -> impl Iterator<Item = Moments> {
+        let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
+        y.iter().zip(x).enumerate().map(move |(row, pair)| match pair {
+            (Some(y), Some(x)) if filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)) => {
+                let (y, x) = (Variable::of(y), Variable::of(x));
+                Moments { count: 1.0, y, x, products: y.squares + x.squares }
+            }
+            _ => Moments::default(),
+        })
+    }
+
+    fn to_state(self) -> [f64; STATE_COLUMNS] {
+        let Moments { count, y, x, products } = self;
+        [count, y.origin, y.offset, y.squares, x.origin, x.offset, x.squares, products]
+    }
+
+    fn to_states(moments: &[Moments]) -> Vec<ArrayRef> {
+        let column = |index: usize| Float64Array::from_iter_values(moments.iter().map(|row| row.to_state()[index]));
+        (0..STATE_COLUMNS).map(|index| Arc::new(column(index)) as ArrayRef).collect()
+    }
+
+    fn from_states(states: &[ArrayRef]) -> impl Iterator<Item = Moments> {
+        let columns: [_; STATE_COLUMNS] = std::array::from_fn(|index| states[index].as_primitive::<Float64Type>());
+        (0..states[0].len()).map(move |row| {
+            let value = |index: usize| columns[index].value(row);
+            let variable = |at| Variable { origin: value(at), offset: value(at + 1), squares: value(at + 2) };
+            Moments { count: value(0), y: variable(1), x: variable(4), products: value(7) }
+        })
+    }
+}
+
+impl WindowSummary for Moments {
+    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = Moments> {
+        Moments::of_each_row(values, None).filter(|row| row.count > 0.0)
+    }
+
+    fn joined(self, other: Moments) -> Moments {
+        if self.count == 0.0 || other.count == 0.0 {
+            return if self.count == 0.0 { other } else { self };
+        }
+        let count = self.count + other.count;
+        let share = other.count / count;
+        let weight = self.count * share;
+        let join = |own: Variable, other: Variable, distance: f64| Variable {
+            origin: own.origin,
+            offset: own.offset + distance * share,
+            squares: own.squares + other.squares + distance * distance * weight,
+        };
+        let (dy, dx) = (self.y.distance(other.y), self.x.distance(other.x));
+        let products = self.products + other.products + dy * dx * weight;
+        Moments { count, y: join(self.y, other.y, dy), x: join(self.x, other.x, dx), products }
+    }
+}
+
+/// Computes the result of one function.
+#[derive(Debug, Clone, Copy)]
+struct Formula {
+    apply: fn(Moments) -> Option<f64>,
+    is_count: bool,
+}
+
+impl Formula {
+    fn of(function: &MomentsFunction) -> Formula {
+        Formula { apply: formula(function.name()).unwrap_or(|_| None), is_count: function.name() == COUNT }
+    }
+
+    fn float(self, moments: Moments) -> Option<f64> {
+        if moments.count > 0.0 { (self.apply)(moments) } else { None }
+    }
+
+    fn scalar(self, moments: Moments) -> ScalarValue {
+        match self.is_count {
+            true => ScalarValue::Int64(Some(moments.count as i64)),
+            false => ScalarValue::Float64(self.float(moments)),
+        }
+    }
+}
+
+/// Has the name and signature of DataFusion's function, and leaves the variance of `DISTINCT` values to it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct MomentsFunction(AggregateUDF);
+
+impl AggregateUDFImpl for MomentsFunction {
+    delegate! {
+        to self.0;
+        fn name(&self) -> &str;
+        fn aliases(&self) -> &[String];
+        fn signature(&self) -> &Signature;
+        fn is_nullable(&self) -> bool;
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(Formula::of(self).scalar(Moments::default()).data_type())
+    }
+
+    fn default_value(&self, _: &DataType) -> Result<ScalarValue> {
+        Ok(Formula::of(self).scalar(Moments::default()))
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        if args.is_distinct {
+            return self.0.state_fields(args);
+        }
+        let field =
+            |index: usize| Field::new(format_state_name(args.name, &index.to_string()), DataType::Float64, true);
+        Ok((0..STATE_COLUMNS).map(field).map(Arc::new).collect())
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        match (args.is_distinct, args.exprs.len()) {
+            (false, _) => Ok(Box::new(MomentsAccumulator { formula: Formula::of(self), moments: Moments::default() })),
+            (true, 1) => self.0.accumulator(args),
+            // DataFusion would ignore DISTINCT.
+            (true, _) => plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name()),
+        }
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if args.is_distinct {
+            return self.accumulator(args);
+        }
+        let formula = Formula::of(self);
+        Ok(Box::new(MovingValues::new(move |moments| formula.scalar(moments))))
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
+        !args.is_distinct
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(GroupedMoments { formula: Formula::of(self), groups: Vec::new() }))
+    }
+}
+
+#[derive(Debug)]
+struct MomentsAccumulator {
+    formula: Formula,
+    moments: Moments,
+}
+
+impl Accumulator for MomentsAccumulator {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.moments = Moments::of_rows(values).fold(self.moments, Moments::joined);
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.moments = Moments::from_states(states).fold(self.moments, Moments::joined);
+        Ok(())
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(self.moments.to_state().map(ScalarValue::from).to_vec())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(self.formula.scalar(self.moments))
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self)
+    }
+}
+
+struct GroupedMoments {
+    formula: Formula,
+    groups: Vec<Moments>,
+}
+
+impl GroupedMoments {
+    fn add(&mut self, rows: impl Iterator<Item = Moments>, group_indices: &[usize], total_num_groups: usize) {
+        self.groups.resize(total_num_groups, Moments::default());
+        for (row, &group) in rows.zip(group_indices) {
+            self.groups[group] = self.groups[group].joined(row);
+        }
+    }
+}
+
+impl GroupsAccumulator for GroupedMoments {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        group_indices: &[usize],
+        filter: Option<&BooleanArray>,
+        total_num_groups: usize,
+    ) -> Result<()> {
+        self.add(Moments::of_each_row(values, filter), group_indices, total_num_groups);
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
+        self.add(Moments::from_states(states), group_indices, total_num_groups);
+        Ok(())
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        Ok(Moments::to_states(&emit_to.take_needed(&mut self.groups)))
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        Ok(Moments::to_states(&Moments::of_each_row(values, filter).collect::<Vec<_>>()))
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        let groups = emit_to.take_needed(&mut self.groups).into_iter();
+        Ok(match self.formula.is_count {
+            true => Arc::new(Int64Array::from_iter_values(groups.map(|group| group.count as i64))),
+            false => Arc::new(groups.map(|group| self.formula.float(group)).collect::<Float64Array>()),
+        })
+    }
+
+    fn size(&self) -> usize {
+        self.groups.capacity() * size_of::<Moments>()
+    }
+}

@@ -1,0 +1,169 @@
+//! `AggregateMergeExec`: one row a group, out of the partial states that a leaf gives.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::common::Statistics;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::statistics::StatisticsArgs;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, Partitioning, PlanProperties,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::unary_operator::unary_operator;
+use crate::aggregation::merge::{Merge, ResultColumn, Total};
+use crate::scan::zone_groups::ZoneGroups;
+
+/// What the input gives.
+#[derive(Debug, Clone)]
+pub enum MergeInput {
+    States,
+    /// Rows with these columns of the table, whose states are made here as holders would have made them.
+    Rows {
+        groups: Arc<ZoneGroups>,
+        columns: Vec<usize>,
+    },
+}
+
+/// Merges the states of an input of one partition.
+#[derive(Debug)]
+pub struct AggregateMergeExec {
+    input: Arc<dyn ExecutionPlan>,
+    gives: MergeInput,
+    keys: usize,
+    /// By which the input is grouped as well.
+    further_keys: usize,
+    totals: Vec<ResultColumn>,
+    /// Keys, then totals.
+    schema: SchemaRef,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl AggregateMergeExec {
+    /// `input` gives the states of `totals` by so many keys and further ones, `schema` is that of the aggregate.
+    pub fn new(
+        input: Arc<dyn ExecutionPlan>,
+        gives: MergeInput,
+        keys: usize,
+        further_keys: usize,
+        totals: Vec<ResultColumn>,
+        schema: SchemaRef,
+    ) -> AggregateMergeExec {
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(Arc::clone(&schema)),
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Final,
+            Boundedness::Bounded,
+        );
+        let metrics = ExecutionPlanMetricsSet::new();
+        AggregateMergeExec {
+            input,
+            gives,
+            keys,
+            further_keys,
+            totals,
+            schema,
+            properties: Arc::new(properties),
+            metrics,
+        }
+    }
+}
+
+impl DisplayAs for AggregateMergeExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
+        let (keys, totals) = names.split_at(self.keys);
+        write!(f, "AggregateMergeExec: gby=[{}], aggr=[{}]", keys.join(", "), totals.join(", "))
+    }
+}
+
+impl ExecutionPlan for AggregateMergeExec {
+    unary_operator!("AggregateMergeExec", |this, input| {
+        let AggregateMergeExec { gives, keys, further_keys, totals, schema, .. } = this;
+        AggregateMergeExec::new(input, gives.clone(), *keys, *further_keys, totals.clone(), Arc::clone(schema))
+    });
+
+    /// Each partition would be a part of every group.
+    fn required_input_distribution(&self) -> Vec<Distribution> {
+        vec![Distribution::SinglePartition]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let states = self.totals.iter().filter_map(|total| match total {
+            ResultColumn::State(total) => Some(*total),
+            ResultColumn::Values(..) => None,
+        });
+        let (keys, totals) = (self.keys, self.totals.clone());
+        let gives = self.gives.clone();
+        let state_schema = match &gives {
+            MergeInput::States => self.input.schema(),
+            MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
+        };
+        let mut merge = Merge::new(&state_schema, keys + self.further_keys, &states.collect::<Vec<Total>>());
+        let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
+        let mut input = self.input.execute(partition, Arc::clone(&context))?;
+        let schema = Arc::clone(&self.schema);
+        let rows_max = context.session_config().batch_size().max(1);
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
+        let merged = async move {
+            while let Some(batch) = input.try_next().await? {
+                let _until_added = metrics.elapsed_compute().timer();
+                reservation.try_resize(merge.memory_bytes(batch.num_rows()))?;
+                match &gives {
+                    MergeInput::States => merge.add(&batch)?,
+                    MergeInput::Rows { groups, columns } => merge.add(&groups.of_batch(&batch, columns)?)?,
+                }
+            }
+            reservation.try_resize(merge.memory_bytes(0) + merge.bytes_for_fewer_keys(keys, &totals))?;
+            let merge = {
+                let _until_merged = metrics.elapsed_compute().timer();
+                merge.by_fewer_keys(keys, &totals)?
+            };
+            reservation.resize(merge.memory_bytes(0));
+            // One batch after the other, so that the plan can pause between them.
+            let starts = (0..merge.len()).step_by(rows_max);
+            let batches = starts.map(move |start| {
+                let _held_until_the_last_is_gone = &reservation;
+                let _until_made = metrics.elapsed_compute().timer();
+                let groups = start..merge.len().min(start + rows_max);
+                metrics.record_output(groups.len());
+                Ok(merge.rows(groups, &schema)?)
+            });
+            Ok::<_, DataFusionError>(stream::iter(batches))
+        };
+        let batches = stream::once(merged).try_flatten().boxed();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches)))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        let rows = match inputs.first() {
+            _ if self.keys == 0 => Precision::Exact(1),
+            Some(input) => input.num_rows.to_inexact(),
+            None => Precision::Absent,
+        };
+        Ok(Arc::new(Statistics { num_rows: rows, ..Statistics::new_unknown(&self.schema) }))
+    }
+
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+}

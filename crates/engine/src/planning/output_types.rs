@@ -1,0 +1,112 @@
+//! The types in which a result is returned, where they differ from those within a plan.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::Result;
+use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Projection, cast};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
+use overlay_core::time_zone::TimeZone;
+
+use super::sql::session_time::literal_str;
+use crate::functions::datetime::FIELD_FUNCTIONS;
+use crate::functions::datetime::calendar::TimeField;
+
+/// Labels the instants of a result with the session time zone, in which clients then display them.
+pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<dyn ExecutionPlan>> {
+    let (schema, mut is_changed) = (plan.schema(), false);
+    let columns = schema.fields().iter().enumerate().map(|(index, field)| {
+        let mut column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
+        let labelled = with_label(field.data_type(), zone);
+        if labelled != *field.data_type() {
+            column = Arc::new(CastExpr::new(column, labelled, None));
+            is_changed = true;
+        }
+        (column, field.name().clone())
+    });
+    let columns: Vec<_> = columns.collect();
+    Ok(if is_changed { Arc::new(ProjectionExec::try_new(columns, plan)?) } else { plan })
+}
+
+fn with_label(data_type: &DataType, zone: TimeZone) -> DataType {
+    match data_type {
+        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.name().into())),
+        DataType::List(item) => {
+            DataType::List(Arc::new(Field::clone(item).with_data_type(with_label(item.data_type(), zone))))
+        }
+        other => other.clone(),
+    }
+}
+
+/// Returns fields such as the hour or the year as integers. Within the plan they are floats, so that dividing them does
+/// not truncate; PostgreSQL's `numeric` has both properties.
+pub fn with_integer_fields(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let is_narrowed =
+        |index: usize| plan.schema().field(index).data_type().is_floating() && is_whole_column(&plan, index);
+    if !(0..plan.schema().fields().len()).any(is_narrowed) {
+        return Ok(plan);
+    }
+    let columns = plan.schema().columns().into_iter().enumerate().map(|(index, column)| match is_narrowed(index) {
+        true => cast(Expr::Column(column.clone()), DataType::Int64).alias_qualified(column.relation, column.name),
+        false => Expr::Column(column),
+    });
+    let columns = columns.collect();
+    Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+fn is_whole_column(plan: &LogicalPlan, index: usize) -> bool {
+    match plan {
+        LogicalPlan::Projection(projection) => is_whole(&projection.expr[index], &projection.input),
+        LogicalPlan::Distinct(Distinct::On(on)) => is_whole(&on.select_expr[index], &on.input),
+        LogicalPlan::Aggregate(aggregate) => {
+            let name = plan.schema().field(index).name();
+            let keys = aggregate.group_expr.iter().flat_map(|key| match key {
+                Expr::GroupingSet(sets) => sets.distinct_expr(),
+                key => vec![key],
+            });
+            let mut named = keys.chain(&aggregate.aggr_expr).filter(|expr| expr.qualified_name().1 == *name);
+            named.next().is_some_and(|expr| is_whole(expr, &aggregate.input)) && named.next().is_none()
+        }
+        LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => {
+            let column = plan.schema().qualified_field(index).into();
+            let position = |input: &LogicalPlan| input.schema().maybe_index_of_column(&column);
+            plan.inputs().into_iter().any(|input| position(input).is_some_and(|index| is_whole_column(input, index)))
+        }
+        LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Distinct(_)
+        | LogicalPlan::Union(_) => plan.inputs().into_iter().all(|input| is_whole_column(input, index)),
+        _ => false,
+    }
+}
+
+fn is_whole(expr: &Expr, input: &LogicalPlan) -> bool {
+    match expr {
+        _ if expr.get_type(input.schema()).is_ok_and(|data_type| data_type.is_integer()) => true,
+        Expr::Alias(alias) => is_whole(&alias.expr, input),
+        Expr::Column(column) => {
+            input.schema().maybe_index_of_column(column).is_some_and(|index| is_whole_column(input, index))
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+            let keeps_whole = matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Modulo);
+            keeps_whole && is_whole(left, input) && is_whole(right, input)
+        }
+        Expr::AggregateFunction(call) => {
+            matches!(call.func.name(), "min" | "max") && call.params.args.iter().all(|arg| is_whole(arg, input))
+        }
+        Expr::ScalarFunction(call) => {
+            let field = match call.name() {
+                "second" => return true,
+                "extract" | "date_part" => call.args.first().and_then(literal_str),
+                name => FIELD_FUNCTIONS.contains(&name).then_some(name),
+            };
+            field.and_then(|field| field.parse().ok()).is_some_and(TimeField::is_integral)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,76 @@
+//! The filter query of the earlier systems: a parameter, a range, dates, a box, columns.
+
+use datafusion::common::Result;
+use datafusion::functions::string::expr_fn::{btrim, contains, lower};
+use datafusion::logical_expr::{Expr, col, lit};
+use datafusion::scalar::ScalarValue;
+use overlay_core::Date;
+use overlay_core::api::request::RangeFilter;
+use overlay_core::time_zone::TimeZone;
+
+use crate::exchange::leaf_reader::PinnedPartition;
+use crate::functions::datetime::calendar::SECOND;
+use crate::functions::datetime::call;
+use crate::functions::datetime::zone_rules::ZoneRules;
+
+/// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
+pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
+    let mut conditions = Vec::new();
+    if let Some(parameter) = &filter.parameter {
+        conditions.push(same_parameter(parameter, partitions));
+    }
+    if let Some(min) = filter.min {
+        conditions.push(col("concentration").gt_eq(lit(min)));
+    }
+    if let Some(max) = filter.max {
+        conditions.push(col("concentration").lt_eq(lit(max)));
+    }
+    if let Some(dates) = filter.dates {
+        let start_of = |date: Date| {
+            let seconds = ZoneRules::from(zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;
+            lit(ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())))
+        };
+        conditions.push(col("utc").gt_eq(start_of(dates.from)));
+        conditions.push(col("utc").lt(start_of(dates.to.next())));
+    }
+    if let Some(bbox) = filter.bbox {
+        conditions.push(col("latitude").between(lit(bbox.south), lit(bbox.north)));
+        let longitude = |west: f64, east: f64| col("longitude").between(lit(west), lit(east));
+        conditions.push(match bbox.west > bbox.east {
+            false => longitude(bbox.west, bbox.east),
+            true => longitude(bbox.west, 180.0).or(longitude(-180.0, bbox.east)),
+        });
+    }
+    if let Some(agency) = &filter.agency {
+        // Some names of the data set end with a blank.
+        conditions.push(lower(btrim(vec![col("agency")])).eq(lit(agency.trim().to_lowercase())));
+    }
+    if let Some(part) = &filter.site_contains {
+        conditions.push(contains(lower(col("site_name")), lit(part.to_lowercase())));
+    }
+    if let Some(hour) = filter.hour {
+        conditions.push(call("date_part", vec![lit("hour"), col("utc"), lit(zone.name())])?.eq(lit(f64::from(hour))));
+    }
+    if let Some(min) = filter.aqi_min {
+        conditions.push(col("aqi").gt_eq(lit(min)));
+    }
+    Ok(conditions.into_iter().reduce(Expr::and))
+}
+
+/// Where every partition says which parameters it has, the spellings that occur are compared with, which statistics
+/// can decide; else every value is brought to lower case, which they cannot.
+fn same_parameter(parameter: &str, partitions: &[PinnedPartition]) -> Expr {
+    let wanted = parameter.to_lowercase();
+    let mut spellings = Vec::new();
+    for partition in partitions {
+        let Some(names) = partition.stats.as_ref().and_then(|stats| stats.parameters()) else {
+            return lower(col("parameter")).eq(lit(wanted));
+        };
+        spellings.extend(names.iter().filter(|name| name.to_lowercase() == wanted));
+    }
+    spellings.sort_unstable();
+    spellings.dedup();
+    let condition = spellings.iter().map(|name| col("parameter").eq(lit(name.as_str()))).reduce(Expr::or);
+    // No partition has it: a value that occurs nowhere, so that all are pruned and the answer still has coverage.
+    condition.unwrap_or_else(|| col("parameter").eq(lit(parameter)))
+}

@@ -1,0 +1,21 @@
+//! The aggregate functions of a session: DataFusion's, some of them replaced, and those that it lacks.
+
+use std::sync::Arc;
+
+use datafusion::logical_expr::AggregateUDF;
+
+use super::{aggregate_macros, aggregate_order, ordered_sets, percentile};
+use crate::functions::moments;
+
+/// Returns the functions to register, given DataFusion's.
+pub fn functions(upstream: Vec<Arc<AggregateUDF>>) -> Vec<Arc<AggregateUDF>> {
+    let replace = |function: Arc<AggregateUDF>| match function.name() {
+        "percentile_cont" => percentile::exact(function),
+        "bool_and" => Arc::unwrap_or_clone(function).with_aliases(["every"]),
+        "var" => moments::stable(Arc::unwrap_or_clone(function).with_aliases(["variance"])),
+        name if aggregate_order::COLLECTING.contains(&name) => aggregate_order::self_sorting(function),
+        _ => moments::stable(Arc::unwrap_or_clone(function)),
+    };
+    let added = aggregate_macros::functions().into_iter().chain(ordered_sets::functions());
+    upstream.into_iter().map(replace).chain(added).map(Arc::new).collect()
+}

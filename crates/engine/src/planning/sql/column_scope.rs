@@ -1,0 +1,115 @@
+//! Which columns the tables of a SELECT have, as far as the statement itself says.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::Schema;
+use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor};
+use overlay_core::api::request::SCHEMA;
+
+/// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
+/// does not occur in aliases.
+pub const TAG: &str = "\u{2063}#";
+
+/// The alias of the table that marks an ASOF JOIN; see [`super::asof_join`]. It has one row and no columns.
+pub const ASOF_MARKER: &str = "\u{2063}asof";
+
+/// Returns the name without its tag.
+pub fn untagged(name: &str) -> &str {
+    name.split_once(TAG).map_or(name, |(name, _)| name)
+}
+
+/// Returns a name as the planner compares it: in lower case unless it is quoted.
+pub fn normalized(name: &Ident) -> String {
+    match name.quote_style {
+        Some(_) => name.value.clone(),
+        None => name.value.to_ascii_lowercase(),
+    }
+}
+
+/// Returns the name that qualifies the columns of a table, if it has one.
+pub fn table_name(table: &TableFactor) -> Option<Ident> {
+    let (alias, name) = match table {
+        TableFactor::Table { alias, name, .. } => (alias, name.0.last().and_then(|part| part.as_ident())),
+        TableFactor::Derived { alias, .. } => (alias, None),
+        _ => return None,
+    };
+    alias.as_ref().map(|alias| &alias.name).or(name).cloned()
+}
+
+/// The names that WITH gives to queries; every other table is the one that there is.
+pub struct NamedQueries<'a> {
+    names: BTreeSet<String>,
+    table: &'a Schema,
+}
+
+impl<'a> NamedQueries<'a> {
+    /// No names yet; `table` has the columns of the one table.
+    pub fn new(table: &'a Schema) -> NamedQueries<'a> {
+        NamedQueries { names: BTreeSet::new(), table }
+    }
+
+    /// Remembers the names of a query's own WITH; to be called before what is inside of it is looked at.
+    pub fn note(&mut self, query: &Query) {
+        let tables = query.with.iter().flat_map(|with| &with.cte_tables);
+        self.names.extend(tables.map(|table| table.alias.name.value.to_lowercase()));
+    }
+
+    /// The columns of all tables that a SELECT reads; `None` if the statement does not tell.
+    pub fn columns_of_tables(&self, select: &Select) -> Option<Vec<Ident>> {
+        let tables = select
+            .from
+            .iter()
+            .flat_map(|from| std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)));
+        let columns: Option<Vec<_>> = tables.map(|table| self.columns(table)).collect();
+        columns.map(|columns| columns.concat())
+    }
+
+    fn columns(&self, table: &TableFactor) -> Option<Vec<Ident>> {
+        let (alias, columns) = match table {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                let is_description = name.0.iter().rev().nth(1).is_some_and(|schema| schema.to_string() != SCHEMA);
+                let name = name.0.last()?.as_ident()?;
+                if self.names.contains(&name.value.to_lowercase()) || is_description {
+                    return None;
+                }
+                (alias, self.table.fields().iter().map(|field| Ident::new(field.name().as_str())).collect())
+            }
+            TableFactor::Derived { subquery, alias, .. } => (alias, self.outputs(&subquery.body)?),
+            _ => return None,
+        };
+        // Those that have other names now are in here twice: a column too many only leaves a name as it is.
+        let renamed = alias.iter().flat_map(|alias| &alias.columns).map(|column| column.name.clone());
+        Some(columns.into_iter().chain(renamed).collect())
+    }
+
+    /// What the rows of a query have; columns that no name can mean are left out.
+    fn outputs(&self, body: &SetExpr) -> Option<Vec<Ident>> {
+        let select = match body {
+            SetExpr::Select(select) => select,
+            SetExpr::SetOperation { left, .. } => return self.outputs(left),
+            SetExpr::Query(query) => return self.outputs(&query.body),
+            SetExpr::Values(values) => {
+                let width = values.rows.first().map_or(0, |row| row.len());
+                return Some((1..=width).map(|number| Ident::new(format!("column{number}"))).collect());
+            }
+            _ => return None,
+        };
+        let columns: Option<Vec<_>> = select
+            .projection
+            .iter()
+            .map(|item| match item {
+                SelectItem::ExprWithAlias { alias, .. } => {
+                    Some(vec![Ident { value: untagged(&alias.value).to_owned(), ..alias.clone() }])
+                }
+                SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some(vec![name.clone()]),
+                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => {
+                    Some(names.last().cloned().into_iter().collect())
+                }
+                SelectItem::UnnamedExpr(_) => Some(Vec::new()),
+                SelectItem::Wildcard(options) if options.opt_rename.is_none() => self.columns_of_tables(select),
+                _ => None,
+            })
+            .collect();
+        columns.map(|columns| columns.concat())
+    }
+}

@@ -1,0 +1,226 @@
+//! PostgreSQL's common type of values that are compared, or that are alternatives of one result (manual, 10.5).
+//!
+//! DataFusion 55 compares an instant with a date as wall-clock times in UTC, and converts between strings and numbers.
+//! Here a date yields to a timestamp and a timestamp to an instant, and only a string literal becomes another type.
+//! Runs before DataFusion's type coercion; [`super::session_time`] gives the casts their meaning.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
+};
+
+use crate::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
+use crate::functions::wrapped_function::with_prepared_types;
+
+/// Functions whose arguments have one type.
+const UNIFORM: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
+
+/// Returns a `coalesce` that accepts a string beside a time. DataFusion's fails before [`rewrite`] can cast a literal.
+pub fn coalesce() -> Arc<ScalarUDF> {
+    with_prepared_types(datafusion::functions::core::coalesce(), |types| {
+        let time = types.iter().find(|data_type| data_type.is_temporal());
+        types.iter().map(|own| time.filter(|_| own.is_string()).unwrap_or(own).clone()).collect()
+    })
+}
+
+/// Casts the operands of an expression to their common type.
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let type_of = |expr: &Expr| expr.get_type(columns).unwrap_or(DataType::Null);
+    let is_time = |expr: &Expr| common_type([&type_of(expr)]).is_some();
+    let is_changed = match &mut expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right })
+            if is_comparison(*op) || *op == Operator::Minus && is_time(left) && is_time(right) =>
+        {
+            unify([left.as_mut(), right.as_mut()], columns)?
+        }
+        // Each bound is a comparison of its own, with its own common type.
+        Expr::Between(between)
+            if (is_time(&between.low) || is_time(&between.high)) && type_of(&between.low) != type_of(&between.high) =>
+        {
+            let (value, negated) = (between.expr.as_ref().clone(), between.negated);
+            let low = rewrite(value.clone().gt_eq(between.low.as_ref().clone()), columns)?.data;
+            let high = rewrite(value.lt_eq(between.high.as_ref().clone()), columns)?.data;
+            expr = if negated { !low.and(high) } else { low.and(high) };
+            true
+        }
+        Expr::Between(between) => unify([&mut *between.expr, &mut *between.low, &mut *between.high], columns)?,
+        Expr::InList(list) => unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?,
+        Expr::InSubquery(test) => {
+            let listed = test.subquery.subquery.schema().fields().first().map(|field| field.data_type());
+            if let Some(listed) = listed.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
+                check([&type_of(&test.expr), listed])?;
+            }
+            false
+        }
+        Expr::Case(case) => {
+            let is_unwrapped = case.when_then_expr.iter_mut().fold(false, |any, (_, then)| any | unwrap_untyped(then));
+            let (tests, results): (Vec<_>, Vec<_>) =
+                case.when_then_expr.iter_mut().map(|(when, then)| (when.as_mut(), then.as_mut())).unzip();
+            let tested = case.expr.as_deref_mut().map(|value| unify(tests.into_iter().chain([value]), columns));
+            is_unwrapped
+                | tested.transpose()?.unwrap_or(false)
+                | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
+        }
+        // The result has the type of the first argument.
+        Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.first().is_some_and(is_time) => {
+            let [value, other] = call.args.as_slice() else { return Ok(Transformed::no(expr)) };
+            let is_equal = rewrite(value.clone().eq(other.clone()), columns)?;
+            if is_equal.transformed {
+                expr = when(is_equal.data, lit(ScalarValue::Null)).otherwise(value.clone())?;
+            }
+            is_equal.transformed
+        }
+        Expr::ScalarFunction(call) if UNIFORM.contains(&call.name()) => unify(&mut call.args, columns)?,
+        Expr::WindowFunction(call) if matches!(call.fun.name(), "lag" | "lead") => match &mut call.params.args[..] {
+            [value, _, default] => unify_with_default(value, default, columns)?,
+            _ => false,
+        },
+        // A mean of whole seconds has a fraction.
+        Expr::AggregateFunction(call) if call.func.name() == "avg" => match &mut call.params.args[..] {
+            [length] if matches!(type_of(length), DataType::Duration(_)) => {
+                convert(length, in_micros(&type_of(length)))
+            }
+            _ => false,
+        },
+        _ => false,
+    };
+    Ok(Transformed::new_transformed(expr, is_changed))
+}
+
+/// Casts the constants of an `IN` list to their common type with the value. Runs before [`super::in_lists`] splits the
+/// list. PostgreSQL compares the other elements one by one.
+pub fn rewrite_list(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let Expr::InList(list) = &mut expr else { return Ok(Transformed::no(expr)) };
+    let constants: Vec<&mut Expr> = list.list.iter_mut().filter(|element| !element.any_column_refs()).collect();
+    if !constants.iter().any(|constant| constant.get_type(columns).is_ok_and(|data_type| data_type.is_temporal())) {
+        return Ok(Transformed::no(expr));
+    }
+    // The value has not been visited yet, and the type of a `CASE` depends on that.
+    let mut value = list.expr.as_ref().clone().transform_up(|operand| rewrite(operand, columns))?.data;
+    let is_changed = unify(constants.into_iter().chain([&mut value]), columns)?;
+    Ok(Transformed::new_transformed(expr, is_changed))
+}
+
+/// Gives the columns of a set operation their common type, and checks those that a join with `USING` matches.
+pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let is_changed = match &mut plan {
+        LogicalPlan::Union(union) => {
+            let is_cast = unify_columns(union.inputs.iter_mut().collect())?;
+            // DataFusion keeps the schema that a union was planned with, and a union above this one would read it.
+            let first = union.inputs.iter().take(1).flat_map(|input| input.schema().fields().iter());
+            let fields = union.schema.iter().zip(first).map(|((table, field), input)| {
+                let data_type = common_type([input.data_type()]).unwrap_or_else(|| field.data_type().clone());
+                (table.cloned(), Arc::new(Field::clone(field).with_data_type(data_type)))
+            });
+            let schema = DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?;
+            let is_retyped = schema.fields() != union.schema.fields();
+            if is_retyped {
+                union.schema = Arc::new(schema);
+            }
+            is_cast || is_retyped
+        }
+        // `INTERSECT` and `EXCEPT`.
+        LogicalPlan::Join(join)
+            if matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
+                && join.null_equality == NullEquality::NullEqualsNull =>
+        {
+            unify_columns(vec![&mut join.left, &mut join.right])?
+        }
+        LogicalPlan::Join(join) => {
+            for (left, right) in &join.on {
+                check([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])?;
+            }
+            false
+        }
+        _ => false,
+    };
+    Ok(Transformed::new_transformed(plan, is_changed))
+}
+
+/// Restores a literal whose type [`super::time_syntax`] hid, and returns whether there was one.
+fn unwrap_untyped(expr: &mut Expr) -> bool {
+    let Expr::ScalarFunction(call) = expr else { return false };
+    let literal = if call.name() == "untyped" { call.args.pop() } else { None };
+    literal.map(|literal| *expr = literal).is_some()
+}
+
+/// Returns whether a column was cast.
+fn unify_columns(mut inputs: Vec<&mut Arc<LogicalPlan>>) -> Result<bool> {
+    let mut is_changed = false;
+    for column in 0..inputs.iter().map(|input| input.schema().fields().len()).min().unwrap_or(0) {
+        let types: Vec<DataType> =
+            inputs.iter().map(|input| input.schema().field(column).data_type().clone()).collect();
+        // A string beside a time may be a literal.
+        check(types.iter().filter(|data_type| !data_type.is_temporal()))?;
+        let Some(common) = common_type(&types) else { continue };
+        for (input, _) in inputs.iter_mut().zip(&types).filter(|(_, own)| **own != common) {
+            let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let (relation, name) = columns[column].qualified_name();
+            columns[column] = cast(columns[column].clone(), common.clone()).alias_qualified(relation, name);
+            **input = Arc::new(LogicalPlan::Projection(Projection::try_new(columns, Arc::clone(input))?));
+            is_changed = true;
+        }
+    }
+    Ok(is_changed)
+}
+
+fn is_comparison(op: Operator) -> bool {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+/// Returns whether an operand was cast.
+fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchema) -> Result<bool> {
+    let typed = operands.into_iter().map(|operand| (operand.get_type(columns).unwrap_or(DataType::Null), operand));
+    let (literals, others): (Vec<_>, Vec<_>) =
+        typed.partition(|(data_type, operand)| data_type.is_string() && matches!(operand, Expr::Literal(..)));
+    let types = || others.iter().map(|(data_type, _)| data_type);
+    check(types())?;
+    let target = match common_type(types()) {
+        Some(time @ DataType::Timestamp(..)) if !literals.is_empty() => in_micros(&time),
+        Some(time) => time,
+        None if literals.is_empty() => return Ok(false),
+        None if types().any(|data_type| matches!(data_type, DataType::Interval(_) | DataType::Duration(_))) => INTERVAL,
+        None if types().any(|data_type| data_type.is_floating() || data_type.is_decimal()) => DataType::Float64,
+        None if types().any(DataType::is_integer) => DataType::Int64,
+        None if types().any(|data_type| *data_type == DataType::Boolean) => DataType::Boolean,
+        None => return Ok(false),
+    };
+    let times = others.into_iter().filter(|(data_type, _)| *data_type != target && common_type([data_type]).is_some());
+    Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| convert(operand, target.clone())))
+}
+
+/// DataFusion casts the default of `lag` to the type of the value, whatever is lost.
+fn unify_with_default(value: &mut Expr, default: &mut Expr, columns: &DFSchema) -> Result<bool> {
+    Ok(match (value.get_type(columns)?, default.get_type(columns)?) {
+        (integer, float) if integer.is_integer() && float.is_floating() => convert(value, float),
+        (time, number) if time.is_temporal() && number.is_numeric() => convert(default, time),
+        _ => unify([value, default], columns)?,
+    })
+}
+
+/// Casts an operand, and returns true.
+fn convert(operand: &mut Expr, to: DataType) -> bool {
+    *operand = cast(std::mem::take(operand), to);
+    true
+}
+
+/// Rejects a string beside a value of another type.
+fn check<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Result<()> {
+    let (strings, others): (Vec<_>, Vec<_>) = types.into_iter().partition(|data_type| is_string(data_type));
+    let other = others.into_iter().find_map(|data_type| match data_type {
+        DataType::Boolean => Some("a boolean"),
+        other if other.is_temporal() => Some("a date or time"),
+        other => other.is_numeric().then_some("a number"),
+    });
+    match other.filter(|_| !strings.is_empty()) {
+        Some(other) => {
+            plan_err!("a string cannot be compared or combined with {other}; quote the constant, or use CAST")
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,34 @@
+//! `nowcast(x) OVER (PARTITION BY …, parameter ORDER BY utc)`: a window function is given its arguments only, so the
+//! time and the parameter of each row, which the window names, become arguments too.
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, plan_err};
+use datafusion::logical_expr::{Expr, ExprSchemable, WindowFunctionDefinition};
+
+use crate::functions::nowcast::NAME;
+
+/// The column by which it is decided whether there is such a mean.
+const PARAMETER: &str = "parameter";
+
+/// Adds them; refuses a window that does not say them.
+pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let Expr::WindowFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
+    let is_nowcast = matches!(&call.fun, WindowFunctionDefinition::WindowUDF(function) if function.name() == NAME);
+    if !is_nowcast || call.params.args.len() != 1 {
+        return Ok(Transformed::no(Expr::WindowFunction(call)));
+    }
+    let is_parameter = |key: &&Expr| key.column_refs().iter().any(|column| column.name == PARAMETER);
+    let parameter = call.params.partition_by.iter().find(is_parameter).cloned();
+    let time = match call.params.order_by.as_slice() {
+        [key] if key.asc && matches!(key.expr.get_type(columns), Ok(DataType::Timestamp(..))) => Some(key.expr.clone()),
+        _ => None,
+    };
+    let (Some(parameter), Some(time)) = (parameter, time) else {
+        return plan_err!(
+            "{NAME} counts hours of a site: write OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)"
+        );
+    };
+    call.params.args.extend([time, parameter]);
+    Ok(Transformed::yes(Expr::WindowFunction(call)))
+}

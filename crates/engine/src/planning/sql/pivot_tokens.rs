@@ -1,0 +1,105 @@
+//! The forms of DuckDB's PIVOT that sqlparser 0.62 cannot parse, rewritten to one that it can.
+//!
+//! - `PIVOT t ON c IN (...) USING f(x) GROUP BY g` becomes `SELECT * FROM t PIVOT (f(x) FOR c IN (...) GROUP BY g)`.
+//! - `GROUP BY g` in there becomes `DEFAULT ON NULL (GROUP_BY(g))`, the only other clause that the parser allows.
+//!
+//! The user's tokens keep their positions, so errors still point into the original text.
+
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::planning::sql_rejection::SqlRefusal;
+
+/// The function whose arguments are the GROUP BY columns of a PIVOT.
+pub const GROUP_BY: &str = "\u{2063}group_by";
+
+/// Rewrites every PIVOT among the tokens.
+pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRefusal> {
+    if !tokens.iter().any(|token| keyword(token) == Keyword::PIVOT) {
+        return Ok(());
+    }
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let mut at = 0;
+    while at < tokens.len() {
+        if keyword(&tokens[at]) == Keyword::PIVOT && !rewrite_statement(tokens, at)? {
+            rewrite_group_by(tokens, at);
+        }
+        at += 1;
+    }
+    Ok(())
+}
+
+/// Returns whether a PIVOT statement starts at `start`.
+fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bool, SqlRefusal> {
+    use Keyword::{ANALYZE, EXPLAIN, FOR, FROM, GROUP, IN, LIMIT, ON, ORDER, USING};
+    let is_at = |at: usize, wanted| tokens.get(at).is_some_and(|token| keyword(token) == wanted);
+    let may_start = tokens[..start].last().is_none_or(|before| {
+        matches!(before.token, Token::LParen | Token::RParen) || matches!(keyword(before), EXPLAIN | ANALYZE)
+    });
+    let is_clause = is_at(find(tokens, start + 2, &[FOR, FROM]), FOR);
+    let on = find(tokens, start, &[ON, FROM]);
+    if !may_start || is_clause || !is_at(on, ON) {
+        return Ok(false);
+    }
+    let using = find(tokens, on, &[USING, GROUP, ORDER, LIMIT]);
+    let group = find(tokens, using, &[GROUP, ORDER, LIMIT]);
+    let end = find(tokens, group, &[ORDER, LIMIT]);
+    if find(tokens, on, &[IN]) >= using {
+        return Err(SqlRefusal::unsupported("PIVOT without a list of values", "write ON column IN ('a', 'b')"));
+    }
+    let aggregates = if using < group { tokens[using + 1..group].to_vec() } else { generated("count ( * )") };
+    let rewritten = [
+        &generated("SELECT * FROM"),
+        &tokens[start + 1..on],
+        &generated("PIVOT ("),
+        &aggregates,
+        &generated("FOR"),
+        &tokens[on + 1..using],
+        &tokens[group..end],
+        &generated(")"),
+    ]
+    .concat();
+    tokens.splice(start..end, rewritten);
+    Ok(true)
+}
+
+fn rewrite_group_by(tokens: &mut Vec<TokenWithSpan>, pivot: usize) {
+    let group = find(tokens, find(tokens, pivot + 2, &[Keyword::FOR]), &[Keyword::GROUP]);
+    if tokens.get(group + 1).is_some_and(|by| keyword(by) == Keyword::BY) && keyword(&tokens[group]) == Keyword::GROUP {
+        let end = find(tokens, group, &[]);
+        tokens.splice(end..end, generated(") )"));
+        tokens.splice(group..group + 2, generated(&format!("DEFAULT ON NULL ( {GROUP_BY} (")));
+    }
+}
+
+/// Returns the index of the first of these keywords outside parentheses, or else of the end of the enclosing query.
+fn find(tokens: &[TokenWithSpan], from: usize, keywords: &[Keyword]) -> usize {
+    let mut depth = 0usize;
+    for (at, token) in tokens.iter().enumerate().skip(from) {
+        match token.token {
+            Token::RParen | Token::SemiColon if depth == 0 => return at,
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            _ if depth == 0 && keywords.contains(&keyword(token)) => return at,
+            _ => {}
+        }
+    }
+    tokens.len()
+}
+
+fn keyword(token: &TokenWithSpan) -> Keyword {
+    match &token.token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    }
+}
+
+fn generated(words: &str) -> Vec<TokenWithSpan> {
+    let token = |word| match word {
+        "(" => Token::LParen,
+        ")" => Token::RParen,
+        "*" => Token::Mul,
+        word => Token::make_word(word, None),
+    };
+    words.split(' ').map(token).map(TokenWithSpan::wrap).collect()
+}

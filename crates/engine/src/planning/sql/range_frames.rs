@@ -1,0 +1,75 @@
+//! Offsets of `RANGE` frames over dates, times and intervals.
+//!
+//! DataFusion 55 reads a number without a unit as months, computes the ends of a frame in the type of the sort key,
+//! which drops the hours beside a date, and has no ranges over times of day or intervals.
+
+use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
+use arrow::datatypes::TimeUnit;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::logical_expr::expr::WindowFunctionParams;
+use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
+
+use crate::functions::canonical::nanos_of;
+use crate::functions::datetime::call;
+use crate::functions::datetime::signatures::is_instant;
+use crate::functions::datetime::text::parse_interval;
+
+/// Parses the offsets and gives the sort key a type that holds them. Runs before type coercion, and before
+/// [`super::intervals::rewrite_windows`] turns a key that is an interval into nanoseconds.
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let Expr::WindowFunction(window) = &mut expr else { return Ok(Transformed::no(expr)) };
+    let WindowFunctionParams { window_frame: frame, order_by, .. } = &mut window.params;
+    let Some(key) = order_by.first_mut().map(|key| &mut key.expr) else { return Ok(Transformed::no(expr)) };
+    let key_type = key.get_type(columns)?;
+    if frame.units != WindowFrameUnits::Range || !key_type.is_temporal() {
+        return Ok(Transformed::no(expr));
+    }
+    let mut is_too_coarse = false;
+    for bound in [&mut frame.start_bound, &mut frame.end_bound] {
+        let (WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset)) = bound else { continue };
+        let Some(text) = offset.try_as_str().flatten() else { continue };
+        if text.trim().parse::<f64>().is_ok() {
+            return plan_err!("RANGE over dates or times needs a unit; write INTERVAL '{text} hours', or use ROWS");
+        }
+        let interval = parse_interval(text)?;
+        if interval.months < 0 || interval.days < 0 || interval.nanoseconds < 0 {
+            return plan_err!("the offset of a RANGE frame must not be negative; swap PRECEDING and FOLLOWING");
+        }
+        is_too_coarse |= match key_type {
+            Date32 | Date64 => interval.nanoseconds != 0,
+            Timestamp(TimeUnit::Second, _) => interval.nanoseconds % 1_000_000_000 != 0,
+            _ => false,
+        };
+        *offset = match key_type {
+            Time32(_) | Time64(_) | Duration(_) | Interval(_) => ScalarValue::Int64(Some(nanos_of(interval)?)),
+            _ => ScalarValue::IntervalMonthDayNano(Some(interval)),
+        };
+    }
+    if is_too_coarse {
+        *key = call("in_microseconds", vec![std::mem::take(key)])?;
+    } else if matches!(key_type, Time32(_) | Time64(_)) {
+        *key = cast(cast(std::mem::take(key), Time64(TimeUnit::Nanosecond)), DataType::Int64);
+    }
+    Ok(Transformed::yes(expr))
+}
+
+/// Rejects days and months as the distance between instants. DataFusion would count them in UTC, and the session is in
+/// another zone.
+pub fn check_local_days(window: &WindowFunctionParams, columns: &DFSchema) -> Result<()> {
+    let has_days = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) => {
+            matches!(offset, ScalarValue::IntervalMonthDayNano(Some(n)) if n.months != 0 || n.days != 0)
+        }
+        WindowFrameBound::CurrentRow => false,
+    };
+    if let Some(key) = window.order_by.first()
+        && (has_days(&window.window_frame.start_bound) || has_days(&window.window_frame.end_bound))
+        && is_instant(&key.expr.get_type(columns)?)
+    {
+        return plan_err!(
+            "RANGE with days or months over instants is supported only in UTC; write '24 hours', or ORDER BY utc::timestamp"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Casts between numeric types round as in PostgreSQL.
+//!
+//! | From | To | PostgreSQL | DataFusion 55 |
+//! |---|---|---|---|
+//! | float | integer | nearest, ties to even | truncates |
+//! | decimal | integer | nearest, ties away from zero | truncates |
+//! | float | decimal | rounds the first 15 significant digits | multiplies in binary: 1.005 becomes 1.00 |
+//! | decimal | float | nearest | divides in binary, which rounds twice |
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::functions::math::expr_fn::round;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, TryCast, cast};
+
+use crate::functions::canonical::Canonical;
+
+/// Up to this scale, decimals below 9e9 are exact in a float before the division, so it rounds once.
+const DIVIDED_SCALE_MAX: i8 = 6;
+
+/// Rounds the operand of such a cast.
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut expr else {
+        return Ok(Transformed::no(expr));
+    };
+    let to = field.data_type();
+    let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
+        Ok(from) if from.is_floating() && to.is_integer() && !Canonical::Whole.is_form_of(value) => {
+            match is_extracted(value, columns) {
+                // In PostgreSQL `extract` is a `numeric`, whose halves are rounded away from zero.
+                true => |value| Canonical::Whole.of(round(vec![value])),
+                false => |value| Canonical::Whole.of(value),
+            }
+        }
+        Ok(from) if from.is_floating() && to.is_decimal() => |value| Canonical::Digits.of(value),
+        Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) if scale > 0 && to.is_integer() => {
+            |value| round(vec![value])
+        }
+        Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))
+            if scale > DIVIDED_SCALE_MAX && to.is_floating() =>
+        {
+            |value| cast(value, DataType::Utf8)
+        }
+        _ => return Ok(Transformed::no(expr)),
+    };
+    **value = prepare(std::mem::take(value));
+    Ok(Transformed::yes(expr))
+}
+
+/// Returns whether the value is arithmetic on `extract`, integers and literals.
+fn is_extracted(value: &Expr, columns: &DFSchema) -> bool {
+    let is_exact = |operand: &Expr| match operand {
+        Expr::Cast(cast) => cast.expr.get_type(columns).is_ok_and(|data_type| data_type.is_integer()),
+        other => matches!(other, Expr::Literal(..)) || is_extracted(other, columns),
+    };
+    match value {
+        Expr::ScalarFunction(call) => call.name() == "extract",
+        Expr::BinaryExpr(BinaryExpr { left, right, .. }) => match is_extracted(left, columns) {
+            true => is_exact(right),
+            false => {
+                is_extracted(right, columns) && matches!(**left, Expr::Literal(..) | Expr::Cast(_)) && is_exact(left)
+            }
+        },
+        _ => false,
+    }
+}

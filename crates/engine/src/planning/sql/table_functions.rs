@@ -1,0 +1,47 @@
+//! `generate_series` and `hours`, which return rows.
+//!
+//! DataFusion's table functions take constants only and are evaluated before the session time zone is applied. Ours are
+//! scalar functions that return a bounded list, and a call becomes `unnest` of that list.
+
+use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor};
+
+use super::function_call::call;
+use super::subqueries::{derived, select, table_alias};
+use crate::planning::sql_rejection::SqlRefusal;
+
+const SERIES: &str = "generate_series";
+const HOURS: &str = "hours";
+/// The functions that may stand in `FROM`.
+pub const NAMES: [&str; 2] = [SERIES, HOURS];
+
+/// Replaces a call in `FROM` by a subquery. Its arguments must have been rewritten.
+pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRefusal> {
+    let TableFactor::Table { name, alias, args: Some(args), .. } = table else { return Ok(()) };
+    let Some(name) = NAMES.into_iter().find(|known| is_called(name, known)) else { return Ok(()) };
+    let values = args.args.drain(..).map(|arg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
+        _ => Err(SqlRefusal::Syntax(format!("{name} takes no named arguments; pass them by position"))),
+    });
+    let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
+    let alias = alias.take().unwrap_or_else(|| table_alias(name));
+    // As in PostgreSQL, the column of a series has the name of its table.
+    let column = if name == HOURS { Ident::new("utc") } else { alias.name.clone() };
+    *table = derived(select(vec![SelectItem::ExprWithAlias { expr, alias: column }], None), Some(alias));
+    Ok(())
+}
+
+/// Rewrites a call in an expression.
+pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRefusal> {
+    match expr {
+        Expr::Function(function) if is_called(&function.name, SERIES) => *expr = call("unnest", vec![expr.clone()]),
+        Expr::Function(function) if is_called(&function.name, HOURS) => {
+            return Err(SqlRefusal::Syntax(format!("{HOURS} is a table: write FROM {HOURS}(…)")));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn is_called(name: &ObjectName, expected: &str) -> bool {
+    name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value.eq_ignore_ascii_case(expected))
+}

@@ -1,0 +1,68 @@
+//! Date and time expressions in the parsed statement.
+//!
+//! - DataFusion 55 plans `AT TIME ZONE` as a change of label (datafusion#12218). It becomes `timezone(zone, time)`.
+//! - Its interval literals take neither `02:00:00` nor, in a window frame, an unquoted number.
+//! - It applies a minus sign before an interval literal to the first field only.
+//! - It takes the type of a `CASE` from the first branch. A string that may be a time is hidden until
+//!   [`super::common_types`] has seen the other branches.
+//! - DuckDB's `INTERVAL (n) HOUR` is a product.
+//! - `make_date(year(t), month(t), 1)` needs integers, and our fields are floats.
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Interval,
+    Value, ValueWithSpan,
+};
+
+use super::function_call::call;
+use crate::functions::datetime::text::{parse_timestamp, spell_out_interval};
+
+/// Rewrites one expression.
+pub fn rewrite(expr: &mut Expr) {
+    let take = |expr: &mut Expr| std::mem::replace(expr, Expr::value(Value::Null));
+    match expr {
+        Expr::AtTimeZone { timestamp, time_zone } => *expr = call("timezone", vec![take(time_zone), take(timestamp)]),
+        Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) => {
+            let integers = match &*name.to_string().to_lowercase() {
+                "make_date" => 3,
+                "make_time" => 2,
+                _ => 0,
+            };
+            for arg in list.args.iter_mut().take(integers) {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field)) = arg {
+                    let (expr, data_type) = (Box::new(take(field)), DataType::Int(None));
+                    *field = Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
+                }
+            }
+        }
+        Expr::Case { conditions, else_result, .. } => {
+            let is_literal = |expr: &Expr| matches!(expr, Expr::Value(_));
+            if !conditions.iter().map(|branch| &branch.result).chain(else_result.as_deref()).all(is_literal) {
+                for branch in conditions.iter_mut().filter(|branch| is_time_literal(&branch.result)) {
+                    branch.result = call("untyped", vec![take(&mut branch.result)]);
+                }
+            }
+        }
+        Expr::UnaryOp { expr: operand, .. } if matches!(**operand, Expr::Interval(_)) => {
+            **operand = Expr::Nested(Box::new(take(operand)));
+        }
+        Expr::Interval(Interval { value, leading_field, .. }) => match value.as_mut() {
+            Expr::Value(ValueWithSpan { value, .. }) => {
+                if let Value::Number(text, _) | Value::SingleQuotedString(text) = value {
+                    *value = Value::SingleQuotedString(spell_out_interval(text));
+                }
+            }
+            count @ Expr::Nested(_) if leading_field.is_some() => {
+                let left = Box::new(std::mem::replace(count, Expr::value(Value::SingleQuotedString("1".to_owned()))));
+                let product = Expr::BinaryOp { left, op: BinaryOperator::Multiply, right: Box::new(take(expr)) };
+                *expr = Expr::Nested(Box::new(product));
+            }
+            _ => {}
+        },
+        _ => {}
+    }
+}
+
+fn is_time_literal(expr: &Expr) -> bool {
+    matches!(expr, Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. })
+        if parse_timestamp(text, None).is_ok())
+}

@@ -1,0 +1,114 @@
+//! The types of date and time expressions while a statement is planned.
+//!
+//! - `TIMESTAMP` and `TIMESTAMPTZ` have microseconds, as in PostgreSQL. DataFusion's nanoseconds end in 2262.
+//! - A date to which an interval is added becomes a timestamp first. DataFusion 55 keeps the date and drops the hours
+//!   (datafusion#19527). Likewise, a timestamp in seconds becomes finer if the interval may have a fraction of a second.
+//! - The days between two dates are a number, but DataFusion 55 computes its bounds as a duration and then fails to
+//!   compare them. The difference is hidden from the optimizer.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, TypePlanner};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, cast};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, TimezoneInfo};
+
+use super::common_types;
+use super::session_time::literal_str;
+use crate::functions::datetime::call;
+use crate::functions::datetime::signatures::{INTERVAL, in_micros};
+use crate::functions::opaque::opaque;
+
+const SECOND_NANOS: i64 = 1_000_000_000;
+
+/// Plans timestamp types, `EXTRACT`, and sums of times and intervals.
+#[derive(Debug)]
+pub struct TimePlanner;
+
+impl TypePlanner for TimePlanner {
+    fn plan_type_field(&self, sql_type: &ast::DataType) -> Result<Option<FieldRef>> {
+        let (precision, is_instant) = match sql_type {
+            ast::DataType::Timestamp(precision, zone) => {
+                (precision, matches!(zone, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone))
+            }
+            ast::DataType::Datetime(precision) => (precision, false),
+            _ => return Ok(None),
+        };
+        let unit = match precision {
+            Some(0) => TimeUnit::Second,
+            Some(3) => TimeUnit::Millisecond,
+            None | Some(6..) => TimeUnit::Microsecond,
+            Some(_) => return Ok(None),
+        };
+        Ok(Some(Arc::new(Field::new("", DataType::Timestamp(unit, is_instant.then(|| "UTC".into())), true))))
+    }
+}
+
+impl ExprPlanner for TimePlanner {
+    fn plan_extract(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
+        call("extract", args).map(PlannerResult::Planned)
+    }
+
+    fn plan_binary_op(&self, sum: RawBinaryExpr, columns: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        use BinaryOperator::{Eq, Minus, NotEq, Plus, StringConcat};
+        // DataFusion takes the type of a `CASE` from its first branch.
+        let typed = |operand: Expr| match operand {
+            Expr::Case(_) => common_types::rewrite(operand, columns).map(|typed| typed.data),
+            other => Ok(other),
+        };
+        let (op, mut left, mut right) = (sum.op, typed(sum.left)?, typed(sum.right)?);
+        let (Ok(left_type), Ok(right_type)) = (left.get_type(columns), right.get_type(columns)) else {
+            return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
+        };
+        // DataFusion finds no type for a string literal in these places.
+        if literal_str(&right).is_some() {
+            match (&op, &left_type) {
+                (Plus, DataType::Timestamp(..)) | (_, DataType::Interval(_) | DataType::Duration(_))
+                    if op != StringConcat =>
+                {
+                    right = cast(right, INTERVAL);
+                }
+                (Minus, DataType::Timestamp(..)) => right = cast(right, in_micros(&left_type)),
+                // What looks like a date now may become an instant, and the time of day must not be dropped.
+                (Minus, DataType::Date32) if literal_str(&right).is_some_and(|text| text.contains(':')) => {}
+                (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => right = cast(right, left_type),
+                _ => {}
+            }
+        }
+        let is_length = matches!(right_type, DataType::Interval(_) | DataType::Duration(_));
+        if is_length && !matches!(op, Minus | StringConcat) && literal_str(&left).is_some() {
+            left = cast(left, INTERVAL);
+        }
+        if matches!(op, Plus | Minus) {
+            left = fine_enough(left, &right, columns)?;
+            right = fine_enough(right, &left, columns)?;
+        }
+        Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
+    }
+}
+
+/// Converts a date or timestamp to a type that holds what is added to it. It calls a function rather than casting,
+/// because a column that looks like a date now may become an instant by [`common_types`].
+fn fine_enough(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
+    let types = (expr.get_type(columns), added.get_type(columns));
+    let (Ok(own), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return Ok(expr) };
+    let is_whole = matches!(added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
+        if interval.nanoseconds % SECOND_NANOS == 0);
+    match own {
+        DataType::Timestamp(TimeUnit::Second, _) if is_whole => Ok(expr),
+        DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second, _) => {
+            call("in_microseconds", vec![expr])
+        }
+        _ => Ok(expr),
+    }
+}
+
+/// Hides the days between two dates. Runs after type coercion.
+pub fn hide_days(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let is_date = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type == DataType::Date32);
+    let is_days = matches!(&expr, Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right })
+        if is_date(left) && is_date(right));
+    Ok(if is_days { Transformed::yes(opaque(expr, [])) } else { Transformed::no(expr) })
+}

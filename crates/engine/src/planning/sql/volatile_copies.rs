@@ -1,0 +1,139 @@
+//! Calls of `random()` and `uuid()` that DataFusion's SQL planner would copy or merge.
+//!
+//! - It plans a `WITH` query once per reference, so each reference would see other values. PostgreSQL evaluates the
+//!   query once. Such a statement is rejected.
+//! - It replaces an output name in `HAVING` or `QUALIFY` by its expression, which would be evaluated again. PostgreSQL
+//!   allows no output names there. Such a statement is rejected.
+//! - It computes equal aggregates, window functions and group keys once. Repeated ones in a select list are labelled,
+//!   so that `sum(random()) - sum(random())` is not zero.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, ObjectName, Query, Select, SelectItem, Statement, Value, Visit, VisitMut, VisitorMut,
+    visit_expressions, visit_expressions_mut, visit_relations,
+};
+
+use super::{cast_labels, function_call, ignored_clauses};
+use crate::planning::sql_rejection::SqlRefusal;
+
+const VOLATILE: [&str; 3] = ["random", "rand", "uuid"];
+
+/// Rejects or rewrites the statement.
+pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRefusal> {
+    if !has_call(statement) {
+        return Ok(());
+    }
+    VisitMut::visit(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
+}
+
+fn is_named(name: &ObjectName, wanted: &str) -> bool {
+    matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(wanted)))
+}
+
+fn is_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if VOLATILE.iter().any(|name| is_named(&function.name, name)))
+}
+
+fn has_call(node: &impl Visit) -> bool {
+    visit_expressions(node, |expr| if is_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        .is_break()
+}
+
+/// Whether it is the call of an aggregate or window function.
+fn is_aggregate(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if !ignored_clauses::is_of_values(&function.name))
+}
+
+/// Whether it has a call outside of aggregates and window functions, whose results are computed once.
+fn has_direct_call(expr: &Expr) -> bool {
+    let mut outside = expr.clone();
+    let _ = visit_expressions_mut(&mut outside, |part| {
+        if is_aggregate(part) {
+            *part = Expr::value(Value::Null);
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    has_call(&outside)
+}
+
+fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
+    let found = visit_expressions(condition, |part| match part {
+        Expr::Identifier(name) if name.value.eq_ignore_ascii_case(&column.value) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_break()
+}
+
+/// Counts the references to a table. Ignores case and shadowing, so it may count too many but never too few.
+fn references(query: &Query, table: &Ident) -> usize {
+    let mut count = 0;
+    let _ = visit_relations(query, |name| {
+        count += usize::from(is_named(name, &table.value));
+        ControlFlow::<()>::Continue(())
+    });
+    count
+}
+
+#[derive(Default)]
+struct VolatileCopies {
+    /// The `WITH` queries so far that call a volatile function, directly or through another one.
+    tables: Vec<Ident>,
+    labels: usize,
+}
+
+impl VolatileCopies {
+    /// Labels the calls in `expr` if it is among those `seen`.
+    fn label_if_repeated(&mut self, expr: &mut Expr, seen: &mut HashSet<String>) {
+        if !has_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
+            return;
+        }
+        let _ = visit_expressions_mut(expr, |call| {
+            if is_call(call) {
+                self.labels += 1;
+                let label = Value::SingleQuotedString(format!("{call}_{}", self.labels));
+                *call = function_call::call(cast_labels::NAME, vec![call.clone(), Expr::value(label)]);
+            }
+            ControlFlow::<()>::Continue(())
+        });
+    }
+}
+
+impl VisitorMut for VolatileCopies {
+    type Break = SqlRefusal;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
+        for table in query.with.iter().flat_map(|with| &with.cte_tables) {
+            if has_call(&table.query) || self.tables.iter().any(|other| references(&table.query, other) > 0) {
+                let name = &table.alias.name;
+                if references(query, name) - references(&table.query, name) > 1 {
+                    return ControlFlow::Break(SqlRefusal::VolatileWith(name.value.clone()));
+                }
+                self.tables.push(name.clone());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
+        let (mut items, mut aggregates) = (HashSet::new(), HashSet::new());
+        for item in &mut select.projection {
+            if let SelectItem::ExprWithAlias { expr, alias } = item
+                && has_direct_call(expr)
+                && (mentions(&select.having, alias) || mentions(&select.qualify, alias))
+            {
+                return ControlFlow::Break(SqlRefusal::VolatileAlias(alias.value.clone()));
+            }
+            let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
+            let _ = visit_expressions_mut(expr, |part| {
+                if is_aggregate(part) {
+                    self.label_if_repeated(part, &mut aggregates);
+                }
+                ControlFlow::<()>::Continue(())
+            });
+            self.label_if_repeated(expr, &mut items);
+        }
+        ControlFlow::Continue(())
+    }
+}

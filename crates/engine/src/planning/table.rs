@@ -1,0 +1,206 @@
+//! A table as DataFusion sees it: prunes partitions, takes filters, columns and limit, and gives a leaf.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{DFSchema, ToDFSchema};
+use datafusion::error::Result;
+use datafusion::execution::context::ExecutionProps;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
+use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
+use datafusion::physical_plan::ExecutionPlan;
+use overlay_cluster::routing::DatasetId;
+
+use super::estimate::{LeafRequest, rows_expected};
+use super::leaf::OverlayScanExec;
+use super::string_in_list::as_list;
+use super::time_ranges::as_ranges;
+use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
+use crate::message::{ScanPath, ZoneScan};
+use crate::range_predicate::RangePredicate;
+use crate::scan::predicate;
+use crate::storage::statistics::PartitionBounds;
+use crate::wire_predicate::{self, WirePredicate};
+
+/// A table within one query.
+#[derive(Debug)]
+pub struct OverlayTable {
+    context: Arc<QueryContext>,
+    dataset: DatasetId,
+    pinned: PinnedTable,
+    schema: SchemaRef,
+    df_schema: DFSchema,
+    /// Counts the leaves of the query's plans, whichever table they read.
+    leaves: Arc<AtomicU32>,
+}
+
+impl OverlayTable {
+    /// The data set's table, over the partitions that the query is pinned to.
+    pub fn try_new(
+        context: &Arc<QueryContext>,
+        dataset: DatasetId,
+        pinned: &PinnedTable,
+        leaves: &Arc<AtomicU32>,
+    ) -> Result<OverlayTable> {
+        let schema = Arc::clone(&context.relay.schema);
+        let df_schema = Arc::clone(&schema).to_dfschema()?;
+        Ok(OverlayTable {
+            context: Arc::clone(context),
+            dataset,
+            pinned: pinned.clone(),
+            schema,
+            df_schema,
+            leaves: Arc::clone(leaves),
+        })
+    }
+
+    /// The partitions that the query is pinned to.
+    pub fn partitions(&self) -> &[PinnedPartition] {
+        &self.pinned.partitions
+    }
+
+    /// Whether every node can evaluate the filter: it depends on the row alone, and survives the wire.
+    fn is_pushable(&self, filter: &Expr) -> bool {
+        let mut row_wise = !filter.is_volatile();
+        let walk = filter.apply(|expr| {
+            row_wise &= !matches!(
+                expr,
+                Expr::ScalarSubquery(_)
+                    | Expr::InSubquery(_)
+                    | Expr::Exists(_)
+                    | Expr::SetComparison(_)
+                    | Expr::OuterReferenceColumn(..)
+                    | Expr::Placeholder(_)
+                    | Expr::ScalarVariable(..)
+                    | Expr::AggregateFunction(_)
+                    | Expr::WindowFunction(_)
+            );
+            Ok(if row_wise { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+        });
+        row_wise && walk.is_ok() && self.survives_the_wire(filter)
+    }
+
+    fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
+        // The optimizer asks with names such as `observations.utc`; the table's own schema knows `utc`.
+        let filter = &self.with_time_ranges(unnormalize_col(filter.clone()))?;
+        create_physical_expr(filter, &self.df_schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())
+    }
+
+    fn with_time_ranges(&self, filter: Expr) -> Result<Expr> {
+        if self.context.scan_path == ScanPath::Reference { Ok(filter) } else { as_ranges(filter, &self.df_schema) }
+    }
+
+    fn survives_the_wire(&self, filter: &Expr) -> bool {
+        let Ok(physical) = self.to_physical(filter) else {
+            return false;
+        };
+        wire_predicate::encode(&physical)
+            .and_then(|bytes| wire_predicate::decode(&bytes, &self.context.relay.functions, &self.schema))
+            .is_ok()
+    }
+
+    /// The rows that a scan of this table will give, at a guess; `None` where nobody has counted.
+    pub fn rows_expected(&self, scan: &TableScan) -> Result<Option<f64>> {
+        let filters = scan.filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
+        let read = RangePredicate::of(&conjunction(filters.iter().cloned()), &self.schema);
+        let asked = match &read {
+            _ if filters.is_empty() => LeafRequest::Everything,
+            Some(read) => LeafRequest::Rows(read),
+            None => LeafRequest::SomeRows,
+        };
+        let rows = rows_expected(&self.pinned.partitions, &asked, &self.schema);
+        Ok(rows.map(|rows| scan.fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
+    }
+
+    /// Splits partitions into those that may match and those that cannot.
+    fn prune(
+        &self,
+        partitions: &[PinnedPartition],
+        predicate: Option<&Arc<dyn PhysicalExpr>>,
+    ) -> (Vec<PinnedPartition>, Vec<PinnedPartition>) {
+        let all = partitions.iter();
+        let Some(predicate) = predicate else { return (all.cloned().collect(), Vec::new()) };
+        let ranges = RangePredicate::of(predicate, &self.schema);
+        if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
+            return all
+                .cloned()
+                .partition(|partition| partition.stats.as_ref().is_none_or(|stats| ranges.may_match(stats)));
+        }
+        let partitions = all.clone().map(|partition| partition.stats.as_ref()).collect();
+        let bounds = PartitionBounds { schema: &self.schema, partitions };
+        let pruning = predicate::pruning(predicate, &self.schema);
+        let may_match = predicate::prune(pruning.as_ref(), &bounds);
+        let (keep, drop): (Vec<_>, Vec<_>) = all.zip(may_match).partition(|(_, may_match)| *may_match);
+        let ids =
+            |list: Vec<(&PinnedPartition, bool)>| list.into_iter().map(|(partition, _)| partition.clone()).collect();
+        (ids(keep), ids(drop))
+    }
+}
+
+#[async_trait]
+impl TableProvider for OverlayTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(filters
+            .iter()
+            .map(|filter| match self.is_pushable(filter) {
+                true => TableProviderFilterPushDown::Exact,
+                false => TableProviderFilterPushDown::Unsupported,
+            })
+            .collect())
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let filters = filters
+            .iter()
+            .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
+            .collect::<Result<Vec<_>>>()?;
+        let predicate = conjunction_opt(filters.iter().map(|filter| {
+            let list = as_list(filter, &self.pinned.partitions, &self.schema);
+            list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
+        }));
+        let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
+        let schema = Arc::new(self.schema.project(&projection)?);
+        let scan = ZoneScan {
+            leaf: self.leaves.fetch_add(1, Ordering::Relaxed),
+            projection,
+            predicate: WirePredicate::planned(predicate.as_ref(), &self.schema)?,
+            stage: None,
+            scan_path: self.context.scan_path,
+        };
+        let leaf = scan.leaf;
+        let spec = LeafSpec {
+            scan: Arc::new(scan),
+            dataset: self.dataset,
+            partitions,
+            schema,
+            limit: limit.map(|limit| limit as u64),
+        };
+        if !self.pinned.left_out.is_empty() {
+            let (lacking, _) = self.prune(&self.pinned.left_out, conjunction_opt(filters).as_ref());
+            self.context.sink.lacks(leaf, lacking.iter().map(|day| day.id.date).collect());
+        }
+        let pruned = pruned.into_iter().map(|partition| partition.id).collect();
+        Ok(Arc::new(OverlayScanExec::new(Arc::clone(&self.context), spec, predicate, pruned)))
+    }
+}

@@ -1,0 +1,126 @@
+//! Turns conditions on local days, months and years into ranges of the time column.
+//!
+//! `(utc AT TIME ZONE z)::date = d` says nothing to a partition's bounds, but `utc >= a AND utc < b` prunes partitions and
+//! takes the fast scan. Each supported function is non-decreasing, so `f(x) >= c` is `x >= t` for some threshold `t`, and
+//! the other comparisons follow from that. Where there is no such threshold, the condition stays as it is.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use chrono::NaiveDate;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::utils::disjunction;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, lit};
+
+use super::sql::session_time::literal_str;
+use crate::functions::datetime::calendar::{DAY, HOUR, SECOND, TimeField, in_range, midnight};
+use crate::functions::datetime::signatures::is_instant;
+use crate::functions::datetime::zone_rules::ZoneRules;
+
+/// The longest `IN` list that becomes ranges. A longer one is faster as a hash lookup.
+const LISTED_MAX: usize = 64;
+
+/// Rewrites a simplified filter of a table.
+pub fn as_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {
+    let ranges = filter.transform_up(|expr| {
+        let range = match &expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+                compare(left, *op, right, columns).or_else(|| compare(right, op.swap()?, left, columns))
+            }
+            Expr::InList(list) if !list.negated && list.list.len() <= LISTED_MAX => {
+                let each = list.list.iter().map(|value| compare(&list.expr, Operator::Eq, value, columns));
+                each.collect::<Option<Vec<_>>>().and_then(disjunction)
+            }
+            _ => None,
+        };
+        Ok(range.map_or(Transformed::no(expr), Transformed::yes))
+    });
+    ranges.data()
+}
+
+fn compare(value: &Expr, op: Operator, constant: &Expr, columns: &DFSchema) -> Option<Expr> {
+    // `value = constant` holds where `time` is in `start..end`.
+    let (time, start, end) = match (value, constant.as_literal()?) {
+        (Expr::Column(_), _) => return None,
+        (_, ScalarValue::Date32(Some(days))) => (value, i64::from(*days).checked_mul(DAY)?, None),
+        (_, ScalarValue::TimestampSecond(Some(seconds), _)) => (value, seconds.checked_mul(SECOND)?, None),
+        (_, ScalarValue::TimestampMicrosecond(Some(micros), _)) => (value, *micros, None),
+        (Expr::ScalarFunction(call), ScalarValue::Float64(Some(year))) if call.name() == "date_part" => {
+            let [field, time, zone @ ..] = call.args.as_slice() else { return None };
+            let is_year = literal_str(field)?.parse().ok() == Some(TimeField::Year) && year.fract() == 0.0;
+            let start_of = |year: f64| zone_of(zone)?.threshold(midnight(NaiveDate::from_ymd_opt(year as i32, 1, 1)?));
+            (is_year.then_some(time)?, start_of(*year)?, Some(start_of(year + 1.0)?))
+        }
+        _ => return None,
+    };
+    let end = end.unwrap_or(in_range(Some(start)).ok()? + 1);
+    let from = |bound| threshold(time, bound, columns).map(|(column, bound)| column.clone().gt_eq(bound));
+    let before = |bound| threshold(time, bound, columns).map(|(column, bound)| column.clone().lt(bound));
+    match op {
+        Operator::Eq => Some(from(start)?.and(before(end)?)),
+        Operator::NotEq => Some(before(start)?.or(from(end)?)),
+        Operator::Lt => before(start),
+        Operator::LtEq => before(end),
+        Operator::Gt => from(end),
+        Operator::GtEq => from(start),
+        _ => None,
+    }
+}
+
+/// Returns the column and the constant such that `time >= bound` is `column >= constant`. `bound` is in microseconds.
+fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a Expr, Expr)> {
+    let round_up = |unit: i64| bound + (-bound).rem_euclid(unit);
+    let type_of = |expr: &Expr| expr.get_type(columns).ok();
+    let is_utc = |label: &Option<_>| label.as_deref().is_none_or(|label: &str| label == "UTC");
+    let (inner, bound) = match time {
+        Expr::Column(_) => {
+            let DataType::Timestamp(TimeUnit::Second, label) = type_of(time)? else { return None };
+            return Some((time, lit(ScalarValue::TimestampSecond(Some(round_up(SECOND) / SECOND), label))));
+        }
+        Expr::Cast(Cast { expr, field }) => match (type_of(expr)?, field.data_type()) {
+            (DataType::Timestamp(_, from), DataType::Date32) if is_utc(&from) => (&**expr, round_up(DAY)),
+            (DataType::Date32, DataType::Timestamp(_, to)) if is_utc(to) => (&**expr, bound),
+            (DataType::Timestamp(coarse, from), DataType::Timestamp(fine, to))
+                if coarse <= *fine && is_utc(&from) && is_utc(to) =>
+            {
+                (&**expr, bound)
+            }
+            _ => return None,
+        },
+        Expr::ScalarFunction(call) => match (call.name(), call.args.as_slice()) {
+            ("opaque" | "in_microseconds", [inner, ..]) => (inner, bound),
+            ("timezone", [zone, inner]) => match literal_str(zone)?.parse().ok()? {
+                ZoneRules::UTC => (inner, bound),
+                zone if is_instant(&type_of(inner)?) => (inner, zone.threshold(bound)?),
+                _ => return None,
+            },
+            ("date_trunc", [unit, inner, zone @ ..]) => {
+                (inner, truncation_threshold(literal_str(unit)?.parse().ok()?, bound, zone_of(zone)?)?)
+            }
+            _ => return None,
+        },
+        _ => return None,
+    };
+    threshold(inner, bound, columns)
+}
+
+/// Returns the first instant that is truncated to `bound` or later.
+fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<i64> {
+    // From the start of a unit, this reaches into the next one.
+    let step = match unit {
+        TimeField::Clock(length) if zone == ZoneRules::UTC => length,
+        TimeField::Day => 36 * HOUR,
+        TimeField::Week => 10 * DAY,
+        TimeField::Month => 45 * DAY,
+        TimeField::Quarter => 135 * DAY,
+        TimeField::Year => 540 * DAY,
+        _ => return None,
+    };
+    let start = unit.truncate(bound, zone).ok()?;
+    let start = if start >= bound { start } else { unit.truncate(start + step, zone).ok()? };
+    zone.threshold(zone.to_local(start))
+}
+
+/// Reads the optional last argument of a function.
+fn zone_of(argument: &[Expr]) -> Option<ZoneRules> {
+    argument.first().map_or(Some(ZoneRules::UTC), |zone| literal_str(zone)?.parse().ok())
+}

@@ -1,0 +1,260 @@
+//! Least and greatest values, in the form DataFusion's pruning asks for: of the zones of a held partition, and of
+//! the partitions of a manifest. What is not known is null, and null never prunes.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampSecondArray, UInt64Array,
+};
+use arrow::compute::{cast, take};
+use arrow::datatypes::{DataType, Float64Type, Schema, SchemaRef, TimeUnit};
+use datafusion::common::pruning::PruningStatistics;
+use datafusion::common::{Column, ScalarValue};
+use overlay_columnar::float_order::float_of_key;
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+use overlay_ingest::PartitionFile;
+
+use super::zone::Zone;
+use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};
+
+/// Per column, one entry a zone.
+#[derive(Debug)]
+pub struct ZoneMap {
+    schema: SchemaRef,
+    columns: Vec<Option<ColumnBounds>>,
+    rows: ArrayRef,
+}
+
+#[derive(Debug)]
+struct ColumnBounds {
+    min: ArrayRef,
+    max: ArrayRef,
+    null_count: ArrayRef,
+}
+
+impl ZoneMap {
+    /// Converts the bounds in the index of `zones`, which must not be empty. No row is read.
+    pub fn of(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
+        let schema = Arc::clone(zones[0].rows.schema());
+        let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
+        let fields = schema.fields().iter().enumerate();
+        let columns = fields.map(|(column, field)| column_bounds(index, column, field.data_type(), &rows)).collect();
+        ZoneMap { schema, columns, rows: Arc::new(rows) }
+    }
+
+    /// From what a file says of its pages, without reading any.
+    pub fn of_file(file: &PartitionFile) -> ZoneMap {
+        let schema = file.schema();
+        let bounds = |column| {
+            let bounds = file.bounds(column)?;
+            let null_count = Arc::new(bounds.null_count.clone());
+            Some(ColumnBounds { min: Arc::clone(&bounds.min), max: Arc::clone(&bounds.max), null_count })
+        };
+        let columns = (0..schema.fields().len()).map(bounds).collect();
+        // A partition without rows has one zone.
+        let rows = (0..file.zone_count().max(1)).map(|zone| file.rows_of(zone) as u64);
+        ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
+    }
+
+    /// The table's schema.
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// The same of some of the zones, as far as there are so many; nothing is copied.
+    pub fn slice(&self, start: usize, zones: usize) -> ZoneMap {
+        let start = start.min(self.rows.len());
+        let zones = zones.min(self.rows.len() - start);
+        let slice = |array: &ArrayRef| array.slice(start, zones);
+        let columns = self.columns.iter().map(|column| {
+            let column = column.as_ref()?;
+            let (min, max) = (slice(&column.min), slice(&column.max));
+            Some(ColumnBounds { min, max, null_count: slice(&column.null_count) })
+        });
+        ZoneMap { schema: Arc::clone(&self.schema), columns: columns.collect(), rows: slice(&self.rows) }
+    }
+
+    fn bounds(&self, column: &Column) -> Option<&ColumnBounds> {
+        let index = self.schema.index_of(&column.name).ok()?;
+        self.columns[index].as_ref()
+    }
+}
+
+fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &UInt64Array) -> Option<ColumnBounds> {
+    let bounds = index.bounds(column)?;
+    let values = |end: Extreme| -> Option<ArrayRef> {
+        let key =
+            |zone: &ZoneBounds| (zone.low <= zone.high).then(|| end.of(&Bounds { min: zone.low, max: zone.high }));
+        let keys: Int64Array = bounds.iter().map(key).collect();
+        match data_type {
+            // Both zeros have one key, so a lower bound of zero must include -0.0.
+            DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, end) {
+                (0, Extreme::Least) => -0.0,
+                _ => float_of_key(key),
+            }))),
+            DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
+            _ => cast(&keys, data_type).ok(),
+        }
+    };
+    // The index does not count nulls. Pruning only needs to know whether no row or every row is null.
+    let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.nulls {
+        true => (zone.low > zone.high).then_some(*rows),
+        false => Some(0),
+    });
+    let null_count = Arc::new(null_count.collect::<UInt64Array>());
+    Some(ColumnBounds { min: values(Extreme::Least)?, max: values(Extreme::Greatest)?, null_count })
+}
+
+impl PruningStatistics for ZoneMap {
+    fn min_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.bounds(column).map(|bounds| Arc::clone(&bounds.min))
+    }
+
+    fn max_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.bounds(column).map(|bounds| Arc::clone(&bounds.max))
+    }
+
+    fn num_containers(&self) -> usize {
+        self.rows.len()
+    }
+
+    fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
+        self.bounds(column).map(|bounds| Arc::clone(&bounds.null_count))
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        Some(Arc::clone(&self.rows))
+    }
+
+    fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        None
+    }
+}
+
+/// The statistics of a list of partitions of one schema, one entry each; `None` where nothing is known yet.
+pub struct PartitionBounds<'a> {
+    pub schema: &'a Schema,
+    pub partitions: Vec<Option<&'a PartitionStats>>,
+}
+
+/// One of the two ends of bounds.
+#[derive(Clone, Copy)]
+enum Extreme {
+    Least,
+    Greatest,
+}
+
+impl Extreme {
+    fn of<T: Copy>(self, bounds: &Bounds<T>) -> T {
+        match self {
+            Extreme::Least => bounds.min,
+            Extreme::Greatest => bounds.max,
+        }
+    }
+}
+
+impl PartitionBounds<'_> {
+    /// What is known of a column, by partition.
+    fn known(&self, column: usize) -> impl Iterator<Item = Option<&ColumnStats>> {
+        self.partitions.iter().map(move |stats| stats.and_then(|stats| stats.column(column)))
+    }
+
+    fn ends(&self, column: &Column, end: Extreme) -> Option<ArrayRef> {
+        let index = self.schema.index_of(&column.name).ok()?;
+        let integers = || {
+            self.known(index).map(|known| match known {
+                Some(ColumnStats::Integers(bounds)) => Some(end.of(bounds)),
+                _ => None,
+            })
+        };
+        Some(match self.schema.field(index).data_type() {
+            DataType::Float64 => Arc::new(Float64Array::from_iter(self.known(index).map(|known| match known {
+                Some(ColumnStats::Floats(bounds)) => Some(end.of(bounds)),
+                _ => None,
+            }))),
+            DataType::Timestamp(TimeUnit::Second, zone) => {
+                Arc::new(TimestampSecondArray::from_iter(integers()).with_timezone_opt(zone.clone()))
+            }
+            DataType::Int8 | DataType::Int16 => Arc::new(Int64Array::from_iter(integers())),
+            DataType::Dictionary(..) if self.lists_texts(index) => {
+                Arc::new(StringArray::from_iter(self.known(index).map(|known| match (known, end) {
+                    (Some(ColumnStats::Texts(texts)), Extreme::Least) => texts.iter().min(),
+                    (Some(ColumnStats::Texts(texts)), Extreme::Greatest) => texts.iter().max(),
+                    _ => None,
+                })))
+            }
+            _ => return None,
+        })
+    }
+
+    fn lists_texts(&self, column: usize) -> bool {
+        self.known(column).any(|known| matches!(known, Some(ColumnStats::Texts(_))))
+    }
+}
+
+impl PruningStatistics for PartitionBounds<'_> {
+    fn min_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.ends(column, Extreme::Least)
+    }
+
+    fn max_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.ends(column, Extreme::Greatest)
+    }
+
+    fn num_containers(&self) -> usize {
+        self.partitions.len()
+    }
+
+    fn null_counts(&self, _: &Column) -> Option<ArrayRef> {
+        None
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        Some(Arc::new(UInt64Array::from_iter(self.partitions.iter().map(|stats| stats.map(|stats| stats.rows)))))
+    }
+
+    fn contained(&self, column: &Column, values: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        let index = self.schema.index_of(&column.name).ok().filter(|index| self.lists_texts(*index))?;
+        let wanted: Option<Vec<&str>> = values.iter().map(|value| value.try_as_str().flatten()).collect();
+        let wanted = wanted?;
+        // False says that none of the values occurs; true would say that nothing else does, which is not claimed.
+        let absent = |known: Option<&ColumnStats>| match known {
+            Some(ColumnStats::Texts(texts)) if !texts.iter().any(|text| wanted.contains(&text.as_str())) => Some(false),
+            _ => None,
+        };
+        Some(BooleanArray::from_iter(self.known(index).map(absent)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{AsArray, DictionaryArray, Int16Array, RecordBatch};
+    use arrow::datatypes::Int32Type;
+    use overlay_core::{Date, PartitionId};
+
+    use super::*;
+
+    #[test]
+    fn zone_map_has_the_bounds_of_the_index() {
+        let times = |values: Vec<i64>| Arc::new(TimestampSecondArray::from(values).with_timezone("UTC")) as ArrayRef;
+        let batch = RecordBatch::try_from_iter([
+            ("f", Arc::new(Float64Array::from(vec![-0.0, 2.5, -7.0, -1.0, 3.0, 3.0])) as ArrayRef),
+            ("i", Arc::new(Int16Array::from(vec![Some(4), Some(1), None, Some(9), None, None]))),
+            ("s", Arc::new(DictionaryArray::<Int32Type>::from_iter(["a", "b", "c", "b", "c", "c"]))),
+            ("t", times(vec![1, 2, 4, 3, 5, 6])),
+        ])
+        .unwrap();
+        let id = PartitionId { date: Date::new(2020, 8, 10).unwrap(), digest: 0 };
+        let zones = [0, 1, 2].map(|zone| Zone::new(id, zone, &batch.slice(2 * zone as usize, 2)));
+        let map = ZoneMap::of(&zones, &ZoneIndex::of(&zones));
+        let min = |name| map.min_values(&Column::from_name(name)).unwrap();
+        let max = |name| map.max_values(&Column::from_name(name)).unwrap();
+        assert_eq!(min("f").as_primitive(), &Float64Array::from(vec![-0.0, -7.0, 3.0]));
+        assert_eq!(max("i").as_primitive(), &Int16Array::from(vec![Some(4), Some(9), None]));
+        assert_eq!(min("s").as_string(), &StringArray::from(vec!["a", "b", "c"]));
+        assert_eq!(&max("t"), &times(vec![2, 4, 6]));
+        let nulls = map.null_counts(&Column::from_name("i")).unwrap();
+        assert_eq!(nulls.as_primitive(), &UInt64Array::from(vec![Some(0), None, Some(2)]));
+    }
+}

@@ -1,0 +1,104 @@
+//! Enforces the [`crate::access_policy`] on every listener, before a request reaches its handler.
+//!
+//! The checks run in this order: the path is listed, the request does not come from a page of another site
+//! (`cross_site`), and the caller has the permission. Handlers make no access decisions, except that `Join` verifies
+//! its token.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use overlay_core::api::failure::Failure;
+use tonic::Status;
+
+use crate::access_policy::{self, ApiKind, Permission};
+use crate::cluster_key::ClusterKey;
+use crate::connector::Caller;
+use crate::cross_site;
+use crate::grpc_status::to_status;
+
+/// Identifies callers that do not present the cluster key.
+#[async_trait]
+pub trait CallerTrust: Send + Sync + 'static {
+    /// Fails unless clients on this host may read.
+    async fn check_host(&self, host: IpAddr) -> Result<(), Failure>;
+
+    /// Returns whether the cluster listens on loopback only and the caller runs as the same user as this node.
+    async fn is_local_owner(&self, caller: &Caller) -> bool;
+}
+
+/// Decides whether a request may reach its handler.
+pub struct AccessControl {
+    pub key: ClusterKey,
+    pub trust: Arc<dyn CallerTrust>,
+    /// The node's host name in the configuration, which HTTP requests may use in `Host`.
+    pub host_name: String,
+    /// Formats the rejection of a path that a front end serves. Returns `None` for all other paths.
+    pub front_rejection: fn(&str, &Failure) -> Option<Response>,
+}
+
+/// Marks a `Join` request whose caller needs no token.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TokenExemption;
+
+/// Passes the request on if the policy allows it, and responds with the rejection otherwise.
+pub(super) async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let Some((kind, permission)) = access_policy::lookup(head.uri.path()) else {
+        return not_found(Request::from_parts(head, body)).await;
+    };
+    match access.authorize(&mut head, kind, permission).await {
+        Ok(()) => next.run(Request::from_parts(head, body)).await,
+        Err(failure) => match ((access.front_rejection)(head.uri.path(), &failure), kind) {
+            (Some(response), _) => response,
+            (None, ApiKind::Grpc) => to_status(failure).into_http(),
+            // This build has no HTTP front end.
+            (None, ApiKind::Http) => StatusCode::NOT_FOUND.into_response(),
+        },
+    }
+}
+
+/// Responds, in the caller's protocol, that the path does not exist.
+pub(super) async fn not_found(request: Request) -> Response {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        return Status::unimplemented("").into_http();
+    }
+    let known = "there is /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and /readyz\n";
+    (StatusCode::NOT_FOUND, known).into_response()
+}
+
+impl AccessControl {
+    async fn authorize(&self, head: &mut Parts, kind: ApiKind, permission: Permission) -> Result<(), Failure> {
+        // gRPC clients choose their authority freely, and browsers cannot speak HTTP/2 without TLS.
+        if kind == ApiKind::Http {
+            cross_site::check_host_name(head, &self.host_name)?;
+        }
+        cross_site::check_initiator(head, permission)?;
+        let Err(without_key) = self.key.check(&head.headers) else {
+            head.extensions.insert(TokenExemption);
+            return Ok(());
+        };
+        let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
+        match permission {
+            Permission::Public => Ok(()),
+            Permission::Read => match caller.host {
+                Some(host) => self.trust.check_host(host).await,
+                // Only a pipe within this process has no address.
+                None => Ok(()),
+            },
+            Permission::Write | Permission::Admin | Permission::Peer => Err(without_key),
+            Permission::Join => {
+                if self.trust.is_local_owner(&caller).await {
+                    head.extensions.insert(TokenExemption);
+                }
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The access policy: the permission that each gRPC method and HTTP route requires.
+//!
+//! The policy denies by default. A path that is not listed here never reaches its handler, so a new method or route
+//! needs a row before it works. [`crate::access_control`] enforces the table.
+
+use Permission::{Admin, Join, Peer, Public, Read, Write};
+
+/// The permission that a call requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission {
+    /// Health, status, metrics and API descriptions. Granted to every caller.
+    Public,
+    /// Queries, rows and table metadata. Granted to hosts of the cluster and to callers with the cluster key.
+    Read,
+    /// Changes to datasets. Requires the cluster key.
+    Write,
+    /// Logs, settings, membership, keys and shutdown. Requires the cluster key.
+    Admin,
+    /// Calls between nodes. Requires the cluster key.
+    Peer,
+    /// Joining the cluster. Requires the cluster key, the node's own user in a loopback-only cluster, or a join token.
+    /// The token is part of the message, so the handler verifies it.
+    Join,
+}
+
+/// gRPC methods, by request path.
+pub const GRPC_METHODS: &[(&str, Permission)] = &[
+    ("/overlay.v1.Overlay/Query", Read),
+    ("/overlay.v1.Overlay/Ask", Read),
+    ("/overlay.v1.Overlay/GetChunk", Read),
+    ("/overlay.v1.Overlay/StreamChunks", Read),
+    ("/overlay.v1.Overlay/Cancel", Read),
+    ("/overlay.v1.Overlay/GetStatus", Public),
+    ("/overlay.v1.Overlay/GetMetrics", Public),
+    ("/overlay.v1.Overlay/GetDataVersion", Read),
+    ("/overlay.v1.Overlay/Forward", Read),
+    ("/overlay.v1.Overlay/GetLogs", Admin),
+    ("/overlay.v1.Overlay/Control", Admin),
+    ("/overlay.v1.Overlay/Shutdown", Admin),
+    ("/overlay.v1.Datasets/ListDatasets", Read),
+    ("/overlay.v1.Datasets/DownloadPartition", Read),
+    ("/overlay.v1.Datasets/OfferPartitions", Write),
+    ("/overlay.v1.Datasets/UploadPiece", Write),
+    ("/overlay.v1.Datasets/AddPartitions", Write),
+    ("/overlay.v1.Datasets/EditDataset", Write),
+    ("/overlay.v1.Members/Join", Join),
+    ("/overlay.v1.Members/CreateJoinToken", Admin),
+    ("/overlay.v1.Members/RevokeJoinTokens", Admin),
+    ("/overlay.v1.Members/Leave", Admin),
+    ("/overlay.v1.Members/RotateKey", Admin),
+    ("/overlay.v1.Members/ChangeKey", Peer),
+    ("/overlay.v1.Peer/Hello", Peer),
+    ("/overlay.v1.Peer/Announce", Peer),
+    ("/overlay.v1.Peer/Scan", Peer),
+    ("/overlay.v1.Peer/Trace", Peer),
+    ("/overlay.v1.Peer/FetchPartition", Peer),
+    ("/overlay.v1.Peer/ListPartitions", Peer),
+    ("/overlay.v1.Peer/ReplicatePartition", Peer),
+    ("/overlay.v1.Peer/DeletePartition", Peer),
+    ("/overlay.v1.Peer/ExchangeShared", Peer),
+    // Flight SQL is read-only here: DoPut binds parameters, and DoAction prepares and cancels queries.
+    ("/arrow.flight.protocol.FlightService/Handshake", Read),
+    ("/arrow.flight.protocol.FlightService/ListFlights", Read),
+    ("/arrow.flight.protocol.FlightService/GetFlightInfo", Read),
+    ("/arrow.flight.protocol.FlightService/PollFlightInfo", Read),
+    ("/arrow.flight.protocol.FlightService/GetSchema", Read),
+    ("/arrow.flight.protocol.FlightService/DoGet", Read),
+    ("/arrow.flight.protocol.FlightService/DoPut", Read),
+    ("/arrow.flight.protocol.FlightService/DoExchange", Read),
+    ("/arrow.flight.protocol.FlightService/DoAction", Read),
+    ("/arrow.flight.protocol.FlightService/ListActions", Read),
+    ("/grpc.health.v1.Health/Check", Public),
+    ("/grpc.health.v1.Health/Watch", Public),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Public),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Public),
+];
+
+/// HTTP routes, by request path. A row applies to every request method.
+pub const HTTP_ROUTES: &[(&str, Permission)] = &[
+    ("/api/v1/query", Read),
+    ("/api/v1/query.csv", Read),
+    ("/api/v1/query.json", Read),
+    ("/api/v1/query.jsonl", Read),
+    ("/api/v1/query.arrow", Read),
+    ("/api/v1/query.parquet", Read),
+    ("/api/v1/openapi.json", Public),
+    ("/api/v1/status", Public),
+    ("/metrics", Public),
+    ("/healthz", Public),
+    ("/readyz", Public),
+];
+
+/// The table that lists a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApiKind {
+    Grpc,
+    Http,
+}
+
+/// Looks up a request path, which must match exactly. Returns `None` if the path is not listed and must be rejected.
+pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
+    let find = |table: &[(&str, Permission)]| table.iter().find(|row| row.0 == path).map(|row| row.1);
+    let method = find(GRPC_METHODS).map(|permission| (ApiKind::Grpc, permission));
+    method.or_else(|| find(HTTP_ROUTES).map(|permission| (ApiKind::Http, permission)))
+}

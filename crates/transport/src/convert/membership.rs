@@ -1,0 +1,272 @@
+//! Messages between neighbours, in our words and back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
+use overlay_cluster::routing::assignment::Order;
+use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::path::Path;
+use overlay_cluster::routing::placement::Placement;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::FailureKind;
+use overlay_core::api::response::NodeWork;
+use overlay_core::lengths::in_32_bits;
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+use overlay_core::{Date, NodeId, PartitionId, Team};
+
+use super::bounds::{columns, core_time, cores, each_once, of_a_scan, of_a_zone, within_a_day};
+use crate::grpc_status::{malformed, micros, millis, time_left};
+use crate::wire;
+
+pub(crate) fn names(nodes: &[NodeId]) -> Vec<String> {
+    nodes.iter().map(NodeId::to_string).collect()
+}
+
+pub(crate) fn nodes(names: Vec<String>) -> Vec<NodeId> {
+    names.iter().map(|name| NodeId::from(name.as_str())).collect()
+}
+
+pub(crate) fn partition_ref(id: &PartitionId) -> wire::PartitionRef {
+    wire::PartitionRef { day: id.date.days(), digest: id.digest.to_be_bytes().to_vec() }
+}
+
+pub(crate) fn partition_id(partition: Option<wire::PartitionRef>) -> Result<PartitionId, Failure> {
+    let partition = partition.ok_or_else(|| malformed("a partition is not named"))?;
+    let date = Date::of_unix_seconds(i64::from(partition.day) * 86_400)
+        .ok_or_else(|| malformed(format!("day {} of a partition is beyond the calendar", partition.day)))?;
+    let digest: [u8; 16] = partition
+        .digest
+        .try_into()
+        .map_err(|digest: Vec<u8>| malformed(format!("a partition's digest has {} bytes, not 16", digest.len())))?;
+    Ok(PartitionId { date, digest: u128::from_be_bytes(digest) })
+}
+
+pub(crate) fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
+    partitions.into_iter().map(|partition| partition_id(Some(partition))).collect()
+}
+
+// --- scans ---
+
+/// Fails if its predicate cannot be written.
+/// Returns the wire code of `value`: its index in `table`.
+pub fn position<T: PartialEq>(table: &[T], value: &T) -> u32 {
+    table.iter().position(|entry| entry == value).map_or(u32::MAX, in_32_bits)
+}
+
+const STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
+
+pub(crate) fn announcement_to_wire(announcement: &Announcement) -> wire::Announcement {
+    wire::Announcement {
+        origin: announcement.origin.to_string(),
+        incarnation: announcement.incarnation,
+        sequence: announcement.sequence,
+        nonce: announcement.nonce,
+        state: position(&STATES, &announcement.state),
+        address: announcement.address.to_string(),
+        gossip_port: announcement.gossip_port.map_or(0, u32::from),
+        links: names(&announcement.links),
+        socket_links: names(&announcement.socket_links),
+        known_digest: announcement.known_digest,
+        known: (announcement.known.as_ref())
+            .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_to_wire).collect() }),
+        holds: announcement.holds.iter().map(partition_ref).collect(),
+        on_disk: announcement.on_disk.iter().map(partition_ref).collect(),
+        quarantined: announcement.quarantined.iter().map(partition_ref).collect(),
+        copies: announcement.copies.iter().map(partition_ref).collect(),
+        shared_digest: announcement.shared_digest,
+        disk_bytes_free: announcement.disk_bytes_free,
+        load: Some(load_to_wire(announcement.load)),
+        placement: announcement.placement.as_ref().map(|placement| placement_to_wire(placement)),
+        term: announcement.sync.term,
+        leader_term: announcement.sync.leader_term,
+        lists_digest: announcement.sync.lists_digest,
+        down: names(&announcement.sync.down),
+        catalog_unstored: announcement.sync.is_catalog_unstored,
+    }
+}
+
+pub(crate) fn known_to_wire(known: &KnownPartition) -> wire::KnownPartition {
+    wire::KnownPartition {
+        partition: Some(partition_ref(&known.id)),
+        dataset: known.dataset.0,
+        csv_bytes: known.csv_bytes,
+        stats: known.stats.as_ref().map(stats_to_wire),
+    }
+}
+
+pub(crate) fn load_to_wire(load: Load) -> wire::Load {
+    let Load { active, queued, capacity, service_ms } = load;
+    wire::Load { active, queued, capacity, service_ms }
+}
+
+pub(crate) fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
+    let wire::Load { active, queued, capacity, service_ms } = load;
+    if !(service_ms.is_finite() && service_ms >= 0.0) {
+        return Err(malformed(format!("{service_ms} ms is no time that work takes")));
+    }
+    let capacity = cores(capacity)?;
+    Ok(Load { active, queued, capacity, service_ms })
+}
+
+/// The number of a node's start, as far as anybody can count on from it.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the bound moves with the time of day, whatever the node's own clock says"
+)]
+pub(crate) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    if number > incarnation_max(now) {
+        let node: String = node.chars().take(64).collect();
+        return Err(malformed(format!("{node:?} cannot have started {number} times")));
+    }
+    Ok(number)
+}
+
+pub(crate) fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
+    let incarnation = incarnation(announcement.incarnation, &announcement.origin)?;
+    let state = STATES.get(announcement.state as usize);
+    let load = load_from_wire(announcement.load.unwrap_or_default())?;
+    let known = match announcement.known {
+        None => None,
+        Some(known) => {
+            Some(Arc::new(known.partitions.into_iter().map(known_from_wire).collect::<Result<Vec<_>, Failure>>()?))
+        }
+    };
+    Ok(Announcement {
+        origin: NodeId::from(announcement.origin.as_str()),
+        incarnation,
+        sequence: announcement.sequence,
+        nonce: announcement.nonce,
+        state: *state.ok_or_else(|| malformed(format!("{} is no state of a node", announcement.state)))?,
+        // Nobody dials it, so what can be none is left out.
+        address: Some(announcement.address).filter(|said| is_address(said)).unwrap_or_default().into(),
+        gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
+        links: nodes(announcement.links),
+        socket_links: nodes(announcement.socket_links),
+        known_digest: announcement.known_digest,
+        known,
+        holds: Arc::new(ascending(partition_ids(announcement.holds)?)),
+        on_disk: Arc::new(ascending(partition_ids(announcement.on_disk)?)),
+        quarantined: Arc::new(ascending(partition_ids(announcement.quarantined)?)),
+        copies: Arc::new(ascending(partition_ids(announcement.copies)?)),
+        shared_digest: announcement.shared_digest,
+        disk_bytes_free: announcement.disk_bytes_free,
+        load,
+        placement: announcement.placement.map(placement_from_wire).transpose()?.map(Arc::new),
+        sync: SyncReport {
+            term: announcement.term,
+            leader_term: announcement.leader_term,
+            lists_digest: announcement.lists_digest,
+            down: nodes(announcement.down),
+            is_catalog_unstored: announcement.catalog_unstored,
+        },
+    })
+}
+
+/// Others look things up in it.
+pub(crate) fn ascending(mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
+    ids.sort_unstable();
+    ids
+}
+
+/// Whether it could be a host and a port.
+pub(crate) fn is_address(text: &str) -> bool {
+    text.len() <= 300 && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+pub(crate) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
+    let id = partition_id(known.partition)?;
+    let csv_bytes = within_a_day(known.csv_bytes, "bytes of CSV")?;
+    let stats = known.stats.map(stats_from_wire).transpose()?;
+    // Answers are held against this number of rows, and a row has a line of its own.
+    if let Some(stats) = stats.as_ref().filter(|stats| stats.rows > csv_bytes) {
+        return Err(malformed(format!("partition {id} cannot have {} rows in {csv_bytes} bytes of CSV", stats.rows)));
+    }
+    Ok(KnownPartition { id, dataset: DatasetId(known.dataset), csv_bytes, stats })
+}
+
+fn placement_to_wire(placement: &Placement) -> wire::Placement {
+    let placed = |(id, holders): (&PartitionId, &Vec<NodeId>)| wire::PlacedPartition {
+        partition: Some(partition_ref(id)),
+        holders: names(holders),
+    };
+    wire::Placement {
+        leader: placement.leader.to_string(),
+        incarnation: placement.incarnation,
+        version: placement.version,
+        partitions: placement.holders.iter().map(placed).collect(),
+        homeless: placement.homeless.iter().map(partition_ref).collect(),
+        added: placement.added.iter().map(partition_ref).collect(),
+        basis: placement.basis,
+    }
+}
+
+fn placement_from_wire(placement: wire::Placement) -> Result<Placement, Failure> {
+    let placed = |placed: wire::PlacedPartition| match placed.holders.is_empty() {
+        true => Err(malformed("a placed partition has no holder")),
+        false => Ok((partition_id(placed.partition)?, nodes(placed.holders))),
+    };
+    Ok(Placement {
+        leader: NodeId::from(placement.leader.as_str()),
+        incarnation: placement.incarnation,
+        version: placement.version,
+        holders: placement.partitions.into_iter().map(placed).collect::<Result<_, _>>()?,
+        homeless: partition_ids(placement.homeless)?,
+        added: partition_ids(placement.added)?.into_iter().collect(),
+        basis: placement.basis,
+    })
+}
+
+fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {
+    let floats = |key| match stats.get(key) {
+        Some(&ColumnStats::Floats(Bounds { min, max })) => Some(wire::FloatBounds { min, max }),
+        _ => None,
+    };
+    let integers = |key| match stats.get(key) {
+        Some(&ColumnStats::Integers(Bounds { min, max })) => Some(wire::IntBounds { min, max }),
+        _ => None,
+    };
+    wire::Stats {
+        rows: stats.rows,
+        parameters: stats.parameters().map(|names| wire::Names { names: names.to_vec() }),
+        utc: integers("utc"),
+        latitude: floats("latitude"),
+        longitude: floats("longitude"),
+        concentration: floats("concentration"),
+        raw_concentration: floats("raw_concentration"),
+        aqi: integers("aqi"),
+        category: integers("category"),
+    }
+}
+
+/// Pruning believes statistics: bounds that are none are refused.
+fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
+    let no_bounds = |min: &dyn std::fmt::Display, max: &dyn std::fmt::Display| {
+        malformed(format!("the statistics of a partition go from {min} to {max}"))
+    };
+    let floats = |bounds: Option<wire::FloatBounds>| match bounds {
+        Some(wire::FloatBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Floats(Bounds { min, max }))),
+        Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
+        None => Ok(None),
+    };
+    let integers = |bounds: Option<wire::IntBounds>| match bounds {
+        Some(wire::IntBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Integers(Bounds { min, max }))),
+        Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
+        None => Ok(None),
+    };
+    let columns = [
+        ("parameters", stats.parameters.map(|names| ColumnStats::Texts(names.names.into()))),
+        ("utc", integers(stats.utc)?),
+        ("latitude", floats(stats.latitude)?),
+        ("longitude", floats(stats.longitude)?),
+        ("concentration", floats(stats.concentration)?),
+        ("raw_concentration", floats(stats.raw_concentration)?),
+        ("aqi", integers(stats.aqi)?),
+        ("category", integers(stats.category)?),
+    ];
+    Ok(PartitionStats::from_keys(within_a_day(stats.rows, "rows")?, columns))
+}

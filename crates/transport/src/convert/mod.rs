@@ -1,0 +1,121 @@
+//! Conversion between domain types and protobuf messages.
+//!
+//! [`Wire`] defines how each field type is represented, and `message!` derives both directions of a struct from one
+//! list of fields. The compiler rejects a list that omits a field of either side.
+
+pub mod bounds;
+pub mod dataset;
+pub mod membership;
+pub mod node_status;
+pub mod query;
+pub mod replica;
+pub mod trace;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use overlay_core::api::failure::Failure;
+use overlay_core::{Date, NodeId, Role, Team};
+
+use crate::grpc_status::{malformed, micros};
+
+/// A domain type that protobuf messages represent as `W`.
+pub(super) trait Wire<W>: Sized {
+    /// Converts the value for sending.
+    fn into_wire(self) -> W;
+
+    /// Validates and converts a received value.
+    fn from_wire(wire: W) -> Result<Self, Failure>;
+}
+
+/// Implements [`Wire`] for a type, given the conversion in each direction.
+macro_rules! representation {
+    ($type:ty as $wire:ty, |$value:ident| $into_wire:expr, |$received:ident| $from_wire:expr) => {
+        impl Wire<$wire> for $type {
+            fn into_wire(self) -> $wire {
+                let $value = self;
+                $into_wire
+            }
+
+            fn from_wire($received: $wire) -> Result<Self, Failure> {
+                $from_wire
+            }
+        }
+    };
+}
+
+/// Implements [`Wire`] for a struct, field by field.
+///
+/// `renamed` lists the fields whose name differs on the wire. `derived` lists wire fields that are computed by the
+/// struct's method of the same name and ignored on receipt.
+macro_rules! message {
+    ($type:ident as wire::$wire:ident { $($field:ident),* $(,)? }
+     $(renamed { $($ours:ident: $theirs:ident),* })? $(derived { $($derived:ident),* })?) => {
+        representation!(
+            $type as wire::$wire,
+            |value| wire::$wire {
+                $($($derived: value.$derived(),)*)?
+                $($field: value.$field.into_wire(),)*
+                $($($theirs: value.$ours.into_wire(),)*)?
+            },
+            |received| Ok($type {
+                $($field: Wire::from_wire(received.$field)?,)*
+                $($($ours: Wire::from_wire(received.$theirs)?,)*)?
+            })
+        );
+    };
+}
+
+macro_rules! unchanged {
+    ($($type:ty),*) => { $(representation!($type as $type, |value| value, |value| Ok(value));)* };
+}
+
+pub(super) use {message, representation};
+
+unchanged!(bool, u32, u64, f64, String, BTreeMap<String, u64>);
+representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
+representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
+representation!(Role as String, |role| role.to_string(), |name| role(&name));
+representation!(Date as String, |date| date.to_string(), |text| date(&text));
+// Only for fields in microseconds (`_us`).
+representation!(Duration as u64, |duration| micros(duration), |count| Ok(Duration::from_micros(count)));
+
+fn role(name: &str) -> Result<Role, Failure> {
+    let role = [Role::Leader, Role::TeamLeader, Role::Worker].into_iter().find(|role| role.to_string() == name);
+    role.ok_or_else(|| malformed(format!("unknown role {name:?}")))
+}
+
+fn date(text: &str) -> Result<Date, Failure> {
+    text.parse::<Date>().map_err(|error| malformed(error.to_string()))
+}
+
+impl<W, T: Wire<W>> Wire<Vec<W>> for Vec<T> {
+    fn into_wire(self) -> Vec<W> {
+        self.into_iter().map(T::into_wire).collect()
+    }
+
+    fn from_wire(items: Vec<W>) -> Result<Vec<T>, Failure> {
+        items.into_iter().map(T::from_wire).collect()
+    }
+}
+
+impl<W, T: Wire<W>> Wire<Option<W>> for Option<T> {
+    fn into_wire(self) -> Option<W> {
+        self.map(T::into_wire)
+    }
+
+    fn from_wire(value: Option<W>) -> Result<Option<T>, Failure> {
+        value.map(T::from_wire).transpose()
+    }
+}
+
+/// An empty string represents `None`.
+impl<T: Wire<String>> Wire<String> for Option<T> {
+    fn into_wire(self) -> String {
+        self.map(T::into_wire).unwrap_or_default()
+    }
+
+    fn from_wire(text: String) -> Result<Option<T>, Failure> {
+        (!text.is_empty()).then(|| T::from_wire(text)).transpose()
+    }
+}

@@ -1,0 +1,40 @@
+//! Wire representation of node status and metrics.
+
+use overlay_core::api::failure::Failure;
+use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics, flow_metrics, node_metrics, peer_metrics};
+use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
+
+use super::{Wire, message, representation};
+use crate::wire;
+
+message! {
+    NodeStatus as wire::NodeStatus {
+        process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
+        unix_us, data_source, disk, links, leader, unheard, members, partitions, left_out,
+    }
+}
+
+message! {
+    MemberStatus as wire::MemberStatus {
+        process_id, role, team, address, announced_address, state, rows, partitions, links, socket_links, neighbors,
+        liveness, liveness_reason, liveness_ms, incarnation, announcements, cores, disk_bytes_free,
+    }
+}
+
+message! {
+    PartitionStatus as wire::PartitionStatus {
+        table, date, partition, team, rows, csv_bytes, holders, last_holders, placed, on_disk, quarantined,
+    }
+}
+
+/// Passes the fields of a table of metrics to `message!`.
+macro_rules! metrics_message {
+    ({ $name:ident as wire::$wire:ident $(, $more:ident)* }
+     $(#[$help:meta] $field:ident: $type:ty = $kind:ident $unit:ident;)*) => {
+        message! { $name as wire::$wire { $($field,)* $($more,)* } }
+    };
+}
+
+flow_metrics!(metrics_message { FlowMetrics as wire::FlowMetrics });
+peer_metrics!(metrics_message { PeerMetrics as wire::PeerMetrics });
+node_metrics!(metrics_message { Metrics as wire::MetricsReply, flows, peers });

@@ -1,0 +1,248 @@
+//! Queries and answers, in our words and back.
+
+use overlay_columnar::encoding::{ChunkMeta, ENCODINGS};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{Ask, BoundingBox, QuerySpec, RangeFilter};
+use overlay_core::api::response::{
+    CoverageSummary, Footer, LeftOutDays, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus,
+};
+use overlay_core::time_zone::TimeZone;
+use overlay_core::{Date, DateRange, Link};
+
+use super::{Wire, message, representation};
+use crate::chunk_batch::ChunkBatch;
+use crate::chunk_message::ChunkMessage;
+use crate::grpc_status::{malformed, millis, time_left};
+use crate::wire;
+
+pub(crate) fn query_id(uid: &str) -> Result<QueryId, Failure> {
+    uid.parse().map_err(|_| {
+        let shown: String = uid.chars().take(40).collect();
+        Failure::new(Reason::BadUid, format!("{shown:?} is not a query's uid"))
+    })
+}
+
+pub(crate) fn state(name: &str) -> Result<QueryState, Failure> {
+    QueryState::by_name(name).ok_or_else(|| malformed(format!("{name:?} is no state of a query")))
+}
+
+fn encoding_to_wire(name: &str) -> wire::Encoding {
+    match name {
+        "json" => wire::Encoding::Json,
+        "packed" => wire::Encoding::Packed,
+        _ => wire::Encoding::ArrowIpc,
+    }
+}
+
+fn encoding_from_wire(encoding: i32) -> Result<&'static str, Failure> {
+    let name = match wire::Encoding::try_from(encoding) {
+        Ok(wire::Encoding::ArrowIpc) => "arrow_ipc",
+        Ok(wire::Encoding::Json) => "json",
+        Ok(wire::Encoding::Packed) => "packed",
+        Err(_) => return Err(malformed(format!("{encoding} is no encoding"))),
+    };
+    let line = ENCODINGS.iter().find(|line| line.name == name);
+    line.map(|line| line.name).ok_or_else(|| malformed(format!("the encoding {name} is not available")))
+}
+
+pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryRequest {
+    let ask = match spec.ask {
+        Ask::Sql(sql) => wire::query_request::Ask::Sql(sql),
+        Ask::Range(filter) => wire::query_request::Ask::Range(wire::RangeQuery {
+            table: filter.table.unwrap_or_default(),
+            parameter: filter.parameter,
+            min_value: filter.min,
+            max_value: filter.max,
+            date_start: filter.dates.map(|dates| dates.from.to_string()),
+            date_end: filter.dates.map(|dates| dates.to.to_string()),
+            lat_min: filter.bbox.map(|bbox| bbox.south),
+            lat_max: filter.bbox.map(|bbox| bbox.north),
+            lon_min: filter.bbox.map(|bbox| bbox.west),
+            lon_max: filter.bbox.map(|bbox| bbox.east),
+            agency: filter.agency,
+            site_contains: filter.site_contains,
+            hour: filter.hour.map(u32::from),
+            aqi_min: filter.aqi_min.map(i32::from),
+            columns: filter.columns,
+        }),
+    };
+    wire::QueryRequest {
+        ask: Some(ask),
+        team: spec.team.into_wire(),
+        encoding: encoding_to_wire(spec.encoding).into(),
+        time_left_ms: spec.time_left.map(millis).unwrap_or(0),
+        allow_partial: spec.allow_partial,
+        limit: spec.limit,
+        cancel_on_disconnect: spec.cancel_on_disconnect,
+        wait: spec.wait,
+        client_id: client_id.to_owned(),
+        fixed_order: spec.fixed_order,
+        in_parts: spec.in_parts,
+        parameters_only: spec.parameters_only,
+        time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
+    }
+}
+
+pub(crate) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure> {
+    let ask = match request.ask.ok_or_else(|| malformed("the query asks nothing: set range or sql"))? {
+        wire::query_request::Ask::Sql(sql) => Ask::Sql(sql),
+        wire::query_request::Ask::Range(range) => Ask::Range(filter_from_wire(range)?),
+    };
+    let time_zone = request.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
+    Ok(QuerySpec {
+        ask,
+        time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
+        team: Wire::from_wire(request.team)?,
+        encoding: encoding_from_wire(request.encoding)?,
+        time_left: (request.time_left_ms > 0).then(|| time_left(request.time_left_ms)),
+        allow_partial: request.allow_partial,
+        limit: request.limit,
+        fixed_order: request.fixed_order,
+        in_parts: request.in_parts,
+        parameters_only: request.parameters_only,
+        cancel_on_disconnect: request.cancel_on_disconnect,
+        wait: request.wait,
+    })
+}
+
+fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
+    let from: Option<Date> = Wire::from_wire(range.date_start)?;
+    let to: Option<Date> = Wire::from_wire(range.date_end)?;
+    let dates = (from.is_some() || to.is_some())
+        .then(|| DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
+    let bbox = match (range.lat_min, range.lon_min, range.lat_max, range.lon_max) {
+        (None, None, None, None) => None,
+        (south, west, north, east) => Some(BoundingBox {
+            south: south.unwrap_or(-90.0),
+            west: west.unwrap_or(-180.0),
+            north: north.unwrap_or(90.0),
+            east: east.unwrap_or(180.0),
+        }),
+    };
+    if let Some(BoundingBox { south, west, north, east }) = bbox {
+        if south > north {
+            return Err(malformed(format!("lat_min {south} lies above lat_max {north}")));
+        }
+        // Beyond 180 degrees a comparison would find half of what is meant; a box around the whole map means all of it.
+        let is_beyond = west.abs() > 180.0 || east.abs() > 180.0;
+        if is_beyond && !(west <= -180.0 && east >= 180.0) {
+            let what = format!("lon_min {west} and lon_max {east} must be degrees from -180 to 180");
+            return Err(malformed(format!("{what}; in a box across 180 degrees lon_min is the greater one")));
+        }
+    }
+    let hour = range.hour.map(|hour| u8::try_from(hour).ok().filter(|hour| *hour < 24).ok_or(hour)).transpose();
+    let aqi_min = range.aqi_min.map(|min| i16::try_from(min).map_err(|_| min)).transpose();
+    Ok(RangeFilter {
+        agency: range.agency,
+        site_contains: range.site_contains,
+        hour: hour.map_err(|hour| malformed(format!("hour {hour} is none from 0 to 23")))?,
+        aqi_min: aqi_min.map_err(|min| malformed(format!("aqi_min {min} is no index")))?,
+        table: Some(range.table).filter(|table| !table.is_empty()),
+        parameter: range.parameter,
+        min: range.min_value,
+        max: range.max_value,
+        dates,
+        bbox,
+        columns: range.columns,
+    })
+}
+
+pub(crate) fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
+    ChunkBatch {
+        chunks: message.chunks.into_wire(),
+        data: message.data,
+        checksum: message.checksum,
+        partial: message.partial,
+        footer: message.footer.into_wire(),
+        schema: message.schema,
+        uid: String::new(),
+        tables_version: message.tables_version.map(|version| version.to_be_bytes().to_vec()).unwrap_or_default(),
+    }
+}
+
+pub(crate) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure> {
+    Ok(ChunkMessage {
+        chunks: Wire::from_wire(batch.chunks)?,
+        data: batch.data,
+        checksum: batch.checksum,
+        partial: batch.partial,
+        schema: batch.schema,
+        tables_version: batch.tables_version.try_into().ok().map(u128::from_be_bytes),
+        total_chunks: None,
+        footer: Wire::from_wire(batch.footer)?,
+    })
+}
+
+pub(crate) fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryState) -> wire::ChunkReply {
+    let meta = message.chunks.first().copied();
+    wire::ChunkReply {
+        uid: id.to_string(),
+        chunk_index: meta.map_or(0, |meta| meta.index),
+        total_chunks: message.total_chunks,
+        data: message.data.joined(),
+        is_last: meta.is_some_and(|meta| meta.is_last),
+        status: state.name().to_owned(),
+        rows: meta.map_or(0, |meta| meta.rows),
+        checksum: message.checksum,
+        partial: message.partial,
+        footer: message.footer.into_wire(),
+        schema: message.schema,
+    }
+}
+
+pub(crate) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, Failure> {
+    let bytes = reply.data.len() as u64;
+    Ok(ChunkMessage {
+        chunks: vec![ChunkMeta { index: reply.chunk_index, rows: reply.rows, is_last: reply.is_last, bytes }],
+        data: reply.data.into(),
+        checksum: reply.checksum,
+        partial: reply.partial,
+        schema: reply.schema,
+        tables_version: None,
+        total_chunks: reply.total_chunks,
+        footer: Wire::from_wire(reply.footer)?,
+    })
+}
+
+representation!(QueryId as String, |id| id.to_string(), |uid| query_id(&uid));
+representation!(QueryState as String, |state| state.name().to_owned(), |name| state(&name));
+representation!(
+    Link as wire::LinkEnds,
+    |link| wire::LinkEnds { a: link.ends().0.to_string(), b: link.ends().1.to_string() },
+    |ends| Ok(Link::between(&ends.a.as_str().into(), &ends.b.as_str().into()))
+);
+representation!(CoverageSummary as Option<wire::Coverage>, |coverage| Some(coverage.into_wire()), |coverage| {
+    Wire::from_wire(coverage.ok_or_else(|| malformed("the footer has no coverage"))?)
+});
+
+message! {
+    QueryHandle as wire::QueryReply { total_chunks, total_records, hops, partial_allowed }
+    renamed { id: uid, state: status }
+}
+
+message! {
+    QueryStatus as wire::QueryStatus { total_chunks, total_records, records_so_far, partial, footer }
+    renamed { id: uid, state: status }
+}
+
+message! {
+    Footer as wire::Footer { rows, coverage }
+    renamed {
+        id: uid, state: status, elapsed: elapsed_us, queued: queued_us, planned: planned_us, is_cached: cached,
+        work: nodes, adopted: adopted_links
+    }
+    derived { rows_scanned, bytes_scanned }
+}
+
+message! {
+    CoverageSummary as wire::Coverage {
+        manifest_version, partitions, answered, pruned, not_needed, gaps, unheard, left_out,
+    }
+}
+
+message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes } renamed { index: chunk_index } }
+message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent } renamed { cpu: cpu_us } }
+message! { MissingPartition as wire::Gap { date, partition, node, route, code, message } }
+message! { LeftOutDays as wire::LeftOutDays { table, from, to, rows, team } }

@@ -1,0 +1,81 @@
+//! Rejects requests that a browser sends on behalf of another site: cross-site request forgery and DNS rebinding.
+//!
+//! A browser on a host of the cluster may read, so any page that it displays could otherwise run statements. See
+//! <https://www.w3.org/TR/fetch-metadata/> for the `Sec-Fetch-*` headers.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+
+use axum::http::Method;
+use axum::http::request::Parts;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+
+use crate::access_policy::Permission;
+
+/// Fails unless the request names this node by an IP address, by `localhost` or by `own`. Another site can point any
+/// name of its own at this host, and its pages could then read the responses.
+pub(super) fn check_host_name(head: &Parts, own: &str) -> Result<(), Failure> {
+    let Some(authority) = authority(head) else { return Ok(()) };
+    let name = without_port(&authority);
+    let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
+    if is_address || ["localhost", own].iter().any(|known| name.trim_end_matches('.').eq_ignore_ascii_case(known)) {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(64).collect();
+    let message = format!("this is {own}, not {shown:?}: ask by that name or by the address");
+    Err(Failure::new(Reason::AnotherNode, message))
+}
+
+/// Fails if a page of another site may have initiated the request. Links to public routes are allowed. Links to other
+/// routes are not, because a submitted form and a script that navigates send the same headers as a link.
+pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<(), Failure> {
+    let is = |name, value: &str| header(head, name).is_some_and(|found| found == value);
+    let is_link = head.method == Method::GET && is("sec-fetch-mode", "navigate") && is("sec-fetch-dest", "document");
+    let is_public = permission == Permission::Public;
+    let names_other_site = |name| {
+        let own = authority(head);
+        header(head, name).is_some_and(|url| own.is_none() || authority_of(&url) != own.as_deref())
+    };
+    let site = header(head, "sec-fetch-site");
+    let is_foreign = match site.as_deref() {
+        Some("same-origin" | "none") => false,
+        Some(_) => !(is_public && is_link),
+        None => !is_public && names_other_site("referer"),
+    };
+    if is_foreign || names_other_site("origin") {
+        let message = "requests from pages of other sites are rejected; enter the URL in the address bar instead";
+        return Err(Failure::new(Reason::ForeignPage, message));
+    }
+    // Over plain HTTP, browsers send `Sec-Fetch-*` to loopback addresses only, and a page can suppress `Referer`.
+    // Programs that imitate a browser's user agent do not send a language.
+    let is_browser = header(head, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+        && head.headers.contains_key("accept-language");
+    if !is_public && is_browser && site.is_none() {
+        let message = "the browser sent no Sec-Fetch-Site header, so a page of another site may have made this \
+                       request; use a loopback address, an HTTPS proxy, or a client such as curl";
+        return Err(Failure::new(Reason::ForeignPage, message));
+    }
+    Ok(())
+}
+
+/// Returns a header's value. Invalid bytes are replaced, so that a malformed header does not count as absent.
+fn header<'a>(head: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
+    head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()))
+}
+
+/// Returns the host and port that the request names: `:authority` in HTTP/2, `Host` in HTTP/1.
+fn authority(head: &Parts) -> Option<Cow<'_, str>> {
+    head.uri.authority().map(|authority| Cow::from(authority.as_str())).or_else(|| header(head, "host"))
+}
+
+fn authority_of(url: &str) -> Option<&str> {
+    url.split_once("://")?.1.split('/').next()
+}
+
+fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => authority,
+    }
+}

@@ -1,0 +1,319 @@
+//! The Air Quality Index (AQI) of the United States: what a concentration means for the people who breathe it.
+//!
+//! 40 CFR part 58, appendix G, as EPA-454/B-24-002 explains it. The concentration is cut to the digits that the index
+//! is defined for, never rounded; within its band the index is linear, and rounded with halves up, in whole numbers.
+//! Every one of the 1,098,520 indices of the 2020 fire season is what this gives.
+//!
+//! The breakpoints were changed: those of PM2.5 on 18 March 2013 and 6 May 2024, those of ozone on 28 December 2015. So
+//! an index is one of a [`Standard`].
+
+use overlay_core::Date;
+
+/// Which breakpoints count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Standard {
+    /// From 18 March 2013 to 5 May 2024; of ozone those since 28 December 2015.
+    Of2012,
+    /// Since 6 May 2024.
+    Of2024,
+}
+
+/// A pollutant that has an index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Pollutant {
+    Pm25,
+    Pm10,
+    /// By the breakpoints for a mean of eight hours, as AirNow does it hour by hour.
+    Ozone,
+    No2,
+    So2,
+    /// AirNow gives none in hourly data, though there is one for a mean of eight hours.
+    Co,
+}
+
+/// What a `parameter` of AirNow is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Parameter {
+    Pollutant(Pollutant),
+    /// Such as the temperature.
+    WithoutIndex,
+}
+
+/// Pollutants as AirNow names them.
+const POLLUTANTS: [(&str, Pollutant); 6] = [
+    ("PM2.5", Pollutant::Pm25),
+    ("PM10", Pollutant::Pm10),
+    ("OZONE", Pollutant::Ozone),
+    ("NO2", Pollutant::No2),
+    ("SO2", Pollutant::So2),
+    ("CO", Pollutant::Co),
+];
+
+/// What AirNow's hourly files have besides.
+const WITHOUT_INDEX: [&str; 17] = [
+    "NO", "NOX", "NOY", "NO2Y", "NH3", "PMC", "BC", "UV-AETH", "TEMP", "WS", "RWS", "WD", "RWD", "RHUM", "BARPR",
+    "SRAD", "PRECIP",
+];
+
+/// The greatest concentration of a band, in steps of the pollutant, and the index there.
+type Band = (i64, i64);
+
+impl Parameter {
+    /// The parameter that AirNow calls so, in whatever case; `None` if it knows none of this name.
+    pub fn named(name: &str) -> Option<Parameter> {
+        let pollutant = POLLUTANTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+        let other = || WITHOUT_INDEX.iter().any(|known| known.eq_ignore_ascii_case(name));
+        match pollutant {
+            Some((_, pollutant)) => Some(Parameter::Pollutant(*pollutant)),
+            None => other().then_some(Parameter::WithoutIndex),
+        }
+    }
+
+    /// Every name there is, those with an index first.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        POLLUTANTS.iter().map(|(name, _)| *name).chain(WITHOUT_INDEX)
+    }
+}
+
+impl Standard {
+    /// What counted for a pollutant on a day; `None` where that is neither.
+    pub fn on(day: Date, pollutant: Pollutant) -> Option<Standard> {
+        let first = match pollutant {
+            Pollutant::Ozone => Date::new(2015, 12, 28),
+            _ => Date::new(2013, 3, 18),
+        };
+        if Some(day) >= Date::new(2024, 5, 6) {
+            return Some(Standard::Of2024);
+        }
+        (Some(day) >= first).then_some(Standard::Of2012)
+    }
+}
+
+impl Pollutant {
+    /// Whether its index is defined for tenths of its unit; that of the others is for whole numbers.
+    fn has_tenths(self) -> bool {
+        matches!(self, Pollutant::Pm25 | Pollutant::Co)
+    }
+
+    fn bands(self, standard: Standard) -> &'static [Band] {
+        match (self, standard) {
+            (Pollutant::Pm25, Standard::Of2012) => {
+                &[(120, 50), (354, 100), (554, 150), (1504, 200), (2504, 300), (3504, 400), (5004, 500)]
+            }
+            (Pollutant::Pm25, Standard::Of2024) => {
+                &[(90, 50), (354, 100), (554, 150), (1254, 200), (2254, 300), (3254, 500)]
+            }
+            (Pollutant::Pm10, Standard::Of2012) => {
+                &[(54, 50), (154, 100), (254, 150), (354, 200), (424, 300), (504, 400), (604, 500)]
+            }
+            (Pollutant::Pm10, Standard::Of2024) => {
+                &[(54, 50), (154, 100), (254, 150), (354, 200), (424, 300), (604, 500)]
+            }
+            (Pollutant::Ozone, _) => &[(54, 50), (70, 100), (85, 150), (105, 200), (200, 300)],
+            (Pollutant::No2, Standard::Of2012) => {
+                &[(53, 50), (100, 100), (360, 150), (649, 200), (1249, 300), (1649, 400), (2049, 500)]
+            }
+            (Pollutant::No2, Standard::Of2024) => {
+                &[(53, 50), (100, 100), (360, 150), (649, 200), (1249, 300), (2049, 500)]
+            }
+            (Pollutant::So2, _) => &[(35, 50), (75, 100), (185, 150), (304, 200)],
+            (Pollutant::Co, Standard::Of2012) => {
+                &[(44, 50), (94, 100), (124, 150), (154, 200), (304, 300), (404, 400), (504, 500)]
+            }
+            (Pollutant::Co, Standard::Of2024) => &[(44, 50), (94, 100), (124, 150), (154, 200), (304, 300), (504, 500)],
+        }
+    }
+
+    /// Whether the index is not defined above the last band: ozone above that is judged by its mean of one hour, SO2 by
+    /// that of 24. The others go on as their last band does, without a greatest value.
+    fn ends(self) -> bool {
+        matches!(self, Pollutant::Ozone | Pollutant::So2)
+    }
+
+    /// The index of a concentration in the unit that AirNow gives (UG/M3, PPB, and PPM of CO); `None` below zero, where
+    /// it is not defined, or where there is no concentration.
+    pub fn aqi(self, standard: Standard, concentration: f64) -> Option<i32> {
+        /// Means of tenths are a little less than what they stand for.
+        const HALF_A_MILLIONTH: f64 = 5e-7;
+        let tenths = (concentration + HALF_A_MILLIONTH.copysign(concentration)) * 10.0;
+        if !tenths.is_finite() {
+            return None;
+        }
+        self.aqi_of_tenths(standard, tenths as i64)
+    }
+
+    /// The same of a concentration in tenths of its unit.
+    pub fn aqi_of_tenths(self, standard: Standard, tenths: i64) -> Option<i32> {
+        // Toward zero: what is less than a step below zero is zero.
+        let value = i128::from(if self.has_tenths() { tenths } else { tenths / 10 });
+        if value < 0 {
+            return None;
+        }
+        let bands = self.bands(standard);
+        let last = bands.len().checked_sub(1)?;
+        let band = bands.iter().position(|(end, _)| value <= i128::from(*end));
+        let place = band.or((!self.ends()).then_some(last))?;
+        let (low, index_low) = match place.checked_sub(1) {
+            Some(before) => (bands[before].0 + 1, bands[before].1 + 1),
+            None => (0, 0),
+        };
+        let (high, index_high) = bands[place];
+        let (run, rise) = (i128::from(high - low), i128::from(index_high - index_low));
+        let twice = 2 * (value - i128::from(low)) * rise + (2 * i128::from(index_low) + 1) * run;
+        i32::try_from(twice / (2 * run)).ok()
+    }
+}
+
+/// What an index means, from 1 to 6; `None` for what is no index.
+pub fn category(aqi: i64) -> Option<i8> {
+    const BOUNDS: [i64; 5] = [50, 100, 150, 200, 300];
+    (aqi >= 0).then(|| 1 + BOUNDS.iter().filter(|bound| aqi > **bound).count() as i8)
+}
+
+/// The name of a category.
+pub fn category_name(category: i8) -> Option<&'static str> {
+    Some(match category {
+        1 => "Good",
+        2 => "Moderate",
+        3 => "Unhealthy for Sensitive Groups",
+        4 => "Unhealthy",
+        5 => "Very Unhealthy",
+        6 => "Hazardous",
+        _ => return None,
+    })
+}
+
+/// The colour of a category, as `#RRGGBB`: EPA-454/B-24-002, table 2.
+pub fn category_color(category: i8) -> Option<&'static str> {
+    Some(match category {
+        1 => "#00E400",
+        2 => "#FFFF00",
+        3 => "#FF7E00",
+        4 => "#FF0000",
+        5 => "#8F3F97",
+        6 => "#7E0023",
+        _ => return None,
+    })
+}
+
+/// Whether a site's id, short or full, is that of a monitor that moves. Its place is the one that it had last, not
+/// where the air was.
+pub fn is_mobile(id: &str) -> bool {
+    // Those of the United States, Canada and Mexico. Elsewhere MM may be the beginning of a country: 104MMR010001 is an
+    // embassy.
+    let within_country = ["840", "124", "484"].iter().find_map(|country| id.strip_prefix(country));
+    within_country.unwrap_or(id).starts_with("MM")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(pollutant: Pollutant, concentration: f64, of_2012: Option<i32>, of_2024: Option<i32>) {
+        let found = [Standard::Of2012, Standard::Of2024].map(|standard| pollutant.aqi(standard, concentration));
+        assert_eq!(found, [of_2012, of_2024], "{pollutant:?} {concentration}");
+    }
+
+    /// Worked out from the published breakpoints by hand, or printed with them.
+    #[test]
+    fn the_index_of_a_concentration() {
+        let both = |pollutant, cases: &[(f64, Option<i32>)]| {
+            cases.iter().for_each(|(concentration, aqi)| check(pollutant, *concentration, *aqi, *aqi));
+        };
+        for (concentration, of_2012, of_2024) in [
+            (-0.09, 0, 0),
+            (0.6, 3, 3),
+            (5.4, 23, 30),
+            (9.0, 38, 50),
+            (9.05, 38, 50),
+            (9.1, 38, 51),
+            (12.0, 50, 56),
+            (12.09, 50, 56),
+            (12.1, 51, 57),
+            // A mean of tenths.
+            (12.099_999_999, 51, 57),
+            (35.4, 100, 100),
+            (35.49, 100, 100),
+            (35.5, 101, 101),
+            (55.4, 150, 150),
+            (55.5, 151, 151),
+            (125.4, 187, 200),
+            (125.5, 187, 201),
+            (150.5, 201, 226),
+            (225.4, 275, 300),
+            (225.5, 275, 301),
+            (250.4, 300, 351),
+            (250.5, 301, 351),
+            (325.4, 375, 500),
+            (325.5, 375, 500),
+            (350.5, 401, 550),
+            (500.4, 500, 849),
+            (600.4, 566, 1048),
+            (5643.8, 3897, 11094),
+        ] {
+            check(Pollutant::Pm25, concentration, Some(of_2012), Some(of_2024));
+        }
+        both(Pollutant::Pm25, &[(-0.1, None), (f64::NAN, None), (f64::INFINITY, None), (1e300, None)]);
+        both(Pollutant::Pm10, &[(54.9, Some(50)), (55.0, Some(51)), (425.0, Some(301)), (604.0, Some(500))]);
+        for (concentration, of_2012, of_2024) in
+            [(470.0, 357, 351), (504.0, 400, 389), (505.0, 401, 390), (605.0, 501, 501), (7294.0, 7190, 7937)]
+        {
+            check(Pollutant::Pm10, concentration, Some(of_2012), Some(of_2024));
+        }
+        let ozone = [(54.9, 50), (55.0, 51), (70.0, 100), (71.0, 101), (72.0, 105), (74.0, 112), (76.0, 119)];
+        let ozone = ozone.into_iter().chain([(105.0, 200), (106.0, 201), (152.0, 249), (200.0, 300)]);
+        both(Pollutant::Ozone, &ozone.map(|(ppb, aqi)| (ppb, Some(aqi))).collect::<Vec<_>>());
+        both(Pollutant::Ozone, &[(201.0, None)]);
+        both(Pollutant::No2, &[(-1.0, None), (-0.9, Some(0)), (0.9, Some(0)), (53.9, Some(50)), (77.0, Some(76))]);
+        both(Pollutant::No2, &[(109.6, Some(103))]);
+        both(Pollutant::So2, &[(35.9, Some(50)), (36.0, Some(51)), (152.0, Some(135)), (304.0, Some(200))]);
+        both(Pollutant::So2, &[(305.0, None)]);
+        both(Pollutant::Co, &[(4.49, Some(50)), (4.5, Some(51)), (9.5, Some(101)), (12.4, Some(150))]);
+        check(Pollutant::Co, 40.4, Some(400), Some(400));
+    }
+
+    #[test]
+    fn the_breakpoints_of_a_day() {
+        let check = |pollutant, day: &str, standard| {
+            assert_eq!(Standard::on(day.parse().unwrap(), pollutant), standard, "{pollutant:?} {day}");
+        };
+        check(Pollutant::Pm25, "20130317", None);
+        check(Pollutant::Pm25, "20130318", Some(Standard::Of2012));
+        check(Pollutant::Pm25, "20240505", Some(Standard::Of2012));
+        check(Pollutant::Pm25, "20240506", Some(Standard::Of2024));
+        check(Pollutant::Ozone, "20151227", None);
+        check(Pollutant::Ozone, "20151228", Some(Standard::Of2012));
+    }
+
+    #[test]
+    fn categories_begin_after_their_bounds() {
+        let found = [-1, 0, 50, 51, 100, 150, 200, 201, 300, 301, 7000].map(category);
+        assert_eq!(
+            found,
+            [None, Some(1), Some(1), Some(2), Some(2), Some(3), Some(4), Some(5), Some(5), Some(6), Some(6)]
+        );
+        for category in 1..=6 {
+            assert!(category_name(category).is_some() && category_color(category).is_some(), "{category}");
+        }
+        assert_eq!((category_name(0), category_color(7)), (None, None));
+    }
+
+    #[test]
+    fn a_monitor_that_moves() {
+        for id in ["MMAIR0001", "840MMA000123", "840MMHI11018"] {
+            assert!(is_mobile(id), "{id}");
+        }
+        for id in ["060010001", "840060010001", "80011G001", "104MMR010001", "CC0050129", "", "84", "84é"] {
+            assert!(!is_mobile(id), "{id}");
+        }
+    }
+
+    #[test]
+    fn parameters_by_name() {
+        assert_eq!(Parameter::named("pm2.5"), Some(Parameter::Pollutant(Pollutant::Pm25)));
+        assert_eq!(Parameter::named("TEMP"), Some(Parameter::WithoutIndex));
+        assert_eq!(Parameter::named("O3"), None);
+        assert!(Parameter::names().all(|name| Parameter::named(name).is_some()));
+    }
+}

@@ -1,0 +1,211 @@
+//! A record to 13 fields, and the rejections that need no meaning: quotes, lengths, bytes, counts. What the fields mean
+//! is left to [`crate::airnow::row`], and where a record ends to [`crate::airnow::records`].
+//!
+//! A whole file is rarely split: see [`crate::airnow::series`] for the rows that are recognised instead. For the others there
+//! are two splitters: [`split_plain`] for a line in which every field is quoted and no quote is escaped, which is all
+//! of the real data, and [`split_any`] for the rest. Invariant: where the first gives an answer, the second would give
+//! the same one; a test holds both against a third, plain one.
+
+use memchr::{memchr, memchr3};
+
+use crate::rejects::{FIELD_BYTES_MAX, Reason};
+use crate::schema::COLUMN_COUNT;
+
+/// The longest text of a record: 13 fields of the greatest length, each in quotes and consisting of quotes.
+pub(crate) const RECORD_BYTES_MAX: usize = COLUMN_COUNT * (2 * FIELD_BYTES_MAX + 3);
+
+/// The fields of a record, without their quotes.
+pub(crate) type Fields<'a> = [&'a [u8]; COLUMN_COUNT];
+
+/// A record taken apart.
+pub(crate) struct Record<'a> {
+    pub(crate) fields: Fields<'a>,
+    /// The record, if it is one line and the fields stand in it as they are: each of them in quotes, none with a quote
+    /// in it.
+    pub(crate) quoted: Option<&'a [u8]>,
+}
+
+/// The 13 fields of a line, valid UTF-8 and without NUL, if it has nothing unusual about it.
+pub(crate) fn split_plain(line: &[u8]) -> Option<Fields<'_>> {
+    let usual = line.len() <= FIELD_BYTES_MAX
+        && memchr3(0, b'\n', b'\r', line).is_none()
+        && (line.is_ascii() || std::str::from_utf8(line).is_ok());
+    if usual { split_quoted(line) } else { None }
+}
+
+/// The fast path: `None` unless the line is 13 quoted fields without a quote inside.
+fn split_quoted(line: &[u8]) -> Option<Fields<'_>> {
+    let mut fields: Fields = [&[]; COLUMN_COUNT];
+    // Starts at the first field's opening quote and then, always, just past a field's `",`.
+    let mut rest = line.strip_prefix(b"\"")?;
+    let (last, others) = fields.split_last_mut()?;
+    for field in others {
+        let end = memchr(b'"', rest)?;
+        *field = &rest[..end];
+        rest = rest[end..].strip_prefix(b"\",\"")?;
+    }
+    let end = memchr(b'"', rest)?;
+    *last = &rest[..end];
+    (end + 1 == rest.len()).then_some(fields)
+}
+
+/// The slow path: any record, field by field into `unquoted`; or the first structural reason that applies.
+pub(crate) fn split_any<'a>(record: &[u8], unquoted: &'a mut Vec<u8>) -> Result<Fields<'a>, Reason> {
+    if record.len() > RECORD_BYTES_MAX {
+        return Err(Reason::RecordTooLong);
+    }
+    unquoted.clear();
+    let mut ends = [0; COLUMN_COUNT];
+    let mut count = 0;
+    let mut longest = 0;
+    let mut rest = Some(record);
+    while let Some(text) = rest {
+        let start = unquoted.len();
+        rest = match text.strip_prefix(b"\"") {
+            Some(quoted) => unquote(quoted, unquoted).ok_or(Reason::UnterminatedQuote)?,
+            None => {
+                let end = memchr(b',', text).unwrap_or(text.len());
+                unquoted.extend_from_slice(&text[..end]);
+                text.get(end + 1..)
+            }
+        };
+        longest = longest.max(unquoted.len() - start);
+        if let Some(end) = ends.get_mut(count) {
+            *end = unquoted.len();
+        }
+        count += 1;
+    }
+    if longest > FIELD_BYTES_MAX {
+        return Err(Reason::FieldTooLong);
+    }
+    if memchr(0, record).is_some() {
+        return Err(Reason::NulByte);
+    }
+    if std::str::from_utf8(record).is_err() {
+        return Err(Reason::InvalidUtf8);
+    }
+    match count.cmp(&COLUMN_COUNT) {
+        std::cmp::Ordering::Less => return Err(Reason::MissingFields),
+        std::cmp::Ordering::Greater => return Err(Reason::ExtraFields),
+        std::cmp::Ordering::Equal => {}
+    }
+    let mut start = 0;
+    Ok(ends.map(|end| &unquoted[std::mem::replace(&mut start, end)..end]))
+}
+
+/// Appends a quoted field, given from past its opening quote, and gives what follows it: `Some(None)` at the end of
+/// the line, else the text after the comma. `None` if the field has no proper end.
+fn unquote<'a>(mut text: &'a [u8], unquoted: &mut Vec<u8>) -> Option<Option<&'a [u8]>> {
+    loop {
+        let end = memchr(b'"', text)?;
+        unquoted.extend_from_slice(&text[..end]);
+        match text.get(end + 1) {
+            Some(b'"') => unquoted.push(b'"'),
+            Some(b',') => return Some(text.get(end + 2..)),
+            Some(_) => return None,
+            None => return Some(None),
+        }
+        text = &text[end + 2..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The rules said once more, byte by byte, with nothing shared with the code above.
+    fn plain_split(line: &[u8]) -> Result<Vec<Vec<u8>>, Reason> {
+        #[derive(PartialEq)]
+        enum At {
+            Start,
+            Unquoted,
+            Quoted,
+            QuoteInQuoted,
+        }
+        let mut fields = vec![Vec::new()];
+        let mut at = At::Start;
+        for &byte in line {
+            let field = fields.last_mut().unwrap();
+            at = match (at, byte) {
+                (At::Start, b'"') => At::Quoted,
+                (At::Start | At::Unquoted | At::QuoteInQuoted, b',') => {
+                    fields.push(Vec::new());
+                    At::Start
+                }
+                (At::Start | At::Unquoted, _) => {
+                    field.push(byte);
+                    At::Unquoted
+                }
+                (At::Quoted, b'"') => At::QuoteInQuoted,
+                (At::Quoted, _) => {
+                    field.push(byte);
+                    At::Quoted
+                }
+                (At::QuoteInQuoted, b'"') => {
+                    field.push(b'"');
+                    At::Quoted
+                }
+                (At::QuoteInQuoted, _) => return Err(Reason::UnterminatedQuote),
+            };
+        }
+        if at == At::Quoted {
+            return Err(Reason::UnterminatedQuote);
+        }
+        if fields.iter().any(|field| field.len() > 1_048_576) {
+            Err(Reason::FieldTooLong)
+        } else if line.contains(&0) {
+            Err(Reason::NulByte)
+        } else if String::from_utf8(line.to_vec()).is_err() {
+            Err(Reason::InvalidUtf8)
+        } else if fields.len() < 13 {
+            Err(Reason::MissingFields)
+        } else if fields.len() > 13 {
+            Err(Reason::ExtraFields)
+        } else {
+            Ok(fields)
+        }
+    }
+
+    fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Reason> {
+        let mut unquoted = Vec::new();
+        let fields = split_plain(line).map_or_else(|| split_any(line, &mut unquoted), Ok);
+        fields.map(|fields| fields.map(|field| field.to_vec()).to_vec())
+    }
+
+    fn check(line: &[u8], note: &str) {
+        let fields = split(line);
+        assert_eq!(fields, plain_split(line), "{note}: {:?}", String::from_utf8_lossy(line));
+    }
+
+    #[test]
+    fn mutated_lines_split_like_the_plain_splitter() {
+        let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(7_041_993);
+        let mut random = fastrand::Rng::with_seed(seed);
+        let quoted =
+            br#""41.7","-124.2","2020-08-10T01:00","PM2.5","17.3","UG/M3","18","62","2","A, B","C ","84","85""#;
+        let mixed = br#"41.7,-124.2,"2020-08-10T01:00",PM2.5,"17.3",UG/M3,18,62,2,"A ""x"" B","C, ",84,85"#;
+        let pieces: [&[u8]; 13] =
+            [b"\"", b"\"\"", b",", b"\",\"", b",\"", b"\",", b"\0", b"\xff", "é".as_bytes(), b" ", b"x", b"\r", b"\t"];
+        for case in 0..60_000 {
+            let mut line = if random.bool() { quoted.to_vec() } else { mixed.to_vec() };
+            for _ in 0..random.usize(0..4) {
+                let at = random.usize(0..=line.len());
+                let end = (at + random.usize(0..4)).min(line.len());
+                let piece = random.choice(&pieces).unwrap();
+                line.splice(at..end, piece.iter().copied());
+            }
+            check(&line, &format!("seed {seed}, case {case}"));
+        }
+    }
+
+    #[test]
+    fn the_longest_field_is_accepted_and_one_byte_more_is_not() {
+        for (length, quotes) in [(1 << 20, ""), ((1 << 20) + 1, ""), (1 << 20, "\""), ((1 << 20) + 1, "\"")] {
+            let line = format!("1,2,3,4,5,6,7,8,9,10,11,12,{quotes}{}{quotes}", "x".repeat(length));
+            check(line.as_bytes(), "long");
+            assert_eq!(split(line.as_bytes()).is_ok(), length == 1 << 20);
+        }
+        // Two quotes count as the one they stand for.
+        check(format!("1,2,3,4,5,6,7,8,9,10,11,12,\"{}\"", "\"\"".repeat(1 << 20)).as_bytes(), "escaped");
+    }
+}

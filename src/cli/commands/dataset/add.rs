@@ -1,0 +1,258 @@
+//! `overlay dataset add`: parses a directory, uploads the partitions that the cluster lacks, and writes them to a dataset.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use overlay_client::Client;
+use overlay_client::datasets::{UploadCount, new_change_id};
+use overlay_core::plural::{agree, plural};
+use overlay_core::{DateRange, PartitionId, Team};
+use overlay_ingest::progress::Bar;
+use overlay_ingest::replicas::ADDED;
+use overlay_ingest::run::{RunOptions, run as ingest};
+use overlay_ingest::{Cache, Dataset, Error, Layout, PartitionEntry};
+use overlay_transport::services::{AddOutcome, DatasetAddition};
+use tempfile::TempDir;
+
+use super::failed;
+use super::watch::{FinishedFiles, POLL_INTERVAL};
+use crate::cli::arguments::{Common, DatasetAddArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::{bytes, grouped};
+use crate::cli::target;
+use crate::node::runtime::os;
+
+/// How long `--watch` waits after a failed write.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Skipped files that are named individually.
+const SKIPPED_FILES_SHOWN: usize = 10;
+/// By how much reading gives way, in steps of niceness: as much as scans do.
+const READING_GIVES_WAY: i32 = 10;
+/// Where the cache is, below the folder. Not that of nodes which may serve the same files: there days are named after
+/// their data set, here after their content alone, so that the same files are the same days wherever they lie.
+const CACHE: &str = ".overlay-added";
+
+/// Adds the directory once, or with `--watch` whenever files in it are finished.
+pub async fn run(common: &Common, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
+    // An export is complete and does not change.
+    if arguments.watch && Cache::open(&arguments.folder).is_err() {
+        return watch(common, client, &arguments).await;
+    }
+    let directory = arguments.folder.clone();
+    let source = read(move || ParsedDirectory::open(&directory)).await?;
+    let partitions = source.partitions().map(|entry| entry.id).collect();
+    write(common, client, &arguments, &source, partitions, arguments.replace).await
+}
+
+/// Runs until it is interrupted. Errors are printed and the write is retried.
+async fn watch(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
+    eprintln!("watching {}; Ctrl-C ends it", arguments.folder.display());
+    let (mut files, mut added, mut last_error) = (FinishedFiles::default(), BTreeSet::new(), String::new());
+    loop {
+        let written = match files.poll(&arguments.folder, Instant::now()) {
+            Ok(Some(dataset)) => write_finished(common, client, arguments, dataset, &mut files, &mut added).await,
+            Ok(None) => Ok(()),
+            Err(error) if error.to_string() == last_error => Ok(()),
+            Err(error) => {
+                last_error = error.to_string();
+                Err(unreadable(&error))
+            }
+        };
+        if let Err(error) = &written {
+            error.print();
+            files.retry();
+        }
+        tokio::time::sleep(if written.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
+    }
+}
+
+/// Writes the finished files in `dataset`. `added` holds the partitions that earlier calls wrote.
+async fn write_finished(
+    common: &Common,
+    client: &Client,
+    arguments: &DatasetAddArgs,
+    dataset: Dataset,
+    files: &mut FinishedFiles,
+    added: &mut BTreeSet<PartitionId>,
+) -> Result<(), CliError> {
+    let source = read(move || ParsedDirectory::parse(dataset)).await?;
+    // A file that was reopened while it was parsed may end in the middle of a row.
+    let modified = files.modified_dates(&arguments.folder).map_err(|error| unreadable(&error))?;
+    // Replacing would remove the rows of every file that is not part of this write.
+    let replace = arguments.replace && files.are_all_finished() && modified.is_empty() && source.skipped().is_empty();
+    let stable = source.partitions().map(|entry| entry.id).filter(|id| !modified.contains(&id.date));
+    let stable: BTreeSet<PartitionId> = stable.collect();
+    let partitions: Vec<PartitionId> = stable.iter().filter(|id| replace || !added.contains(id)).copied().collect();
+    if partitions.is_empty() {
+        source.report_problems(&arguments.folder);
+    } else {
+        write(common, client, arguments, &source, partitions, replace).await?;
+    }
+    *added = stable;
+    Ok(())
+}
+
+async fn read(
+    parse: impl FnOnce() -> Result<ParsedDirectory, Error> + Send + 'static,
+) -> Result<ParsedDirectory, CliError> {
+    let reading = move || {
+        // Nodes of this machine, and those who ask them, come first. Threads that are started from here do the same.
+        os::give_way(READING_GIVES_WAY);
+        parse()
+    };
+    let read = tokio::task::spawn_blocking(reading).await;
+    let read = read.map_err(|error| CliError::caused(Exit::FAILED, "reading the folder was interrupted", &error))?;
+    read.map_err(|error| unreadable(&error))
+}
+
+fn unreadable(error: &Error) -> CliError {
+    let shown = CliError::of(Exit::FAILED, error);
+    match error.hint() {
+        Some(hint) => shown.hint(hint),
+        None => shown,
+    }
+}
+
+async fn write(
+    common: &Common,
+    client: &Client,
+    arguments: &DatasetAddArgs,
+    source: &ParsedDirectory,
+    partitions: Vec<PartitionId>,
+    replace: bool,
+) -> Result<Exit, CliError> {
+    let has_problems = source.report_problems(&arguments.folder);
+    if partitions.is_empty() {
+        return Err(CliError::new(Exit::FAILED, "nothing was added: no file has a valid row"));
+    }
+    if replace && !source.skipped().is_empty() {
+        let error =
+            CliError::new(Exit::FAILED, "nothing was added: --replace would remove the rows of the skipped files");
+        return Err(error.hint("repair or delete those files, or omit --replace"));
+    }
+    let addition = DatasetAddition {
+        name: arguments.name.clone(),
+        partitions,
+        tags: arguments.tags.iter().cloned().collect(),
+        team: arguments.team.as_deref().map(Team::from),
+        replace,
+        change: new_change_id().map_err(failed(client))?,
+    };
+    let (sent, begun) = (UploadCount::default(), Instant::now());
+    let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(failed(client))?;
+    report(&arguments.name, &outcome, &sent, begun.elapsed(), &target::config_flag(common));
+    Ok(if has_problems { Exit::PARTIAL } else { Exit::OK })
+}
+
+/// The parsed contents of a directory.
+struct ParsedDirectory {
+    cache: Arc<Cache>,
+    /// Holds the cache if the directory is read-only.
+    _temporary: Option<TempDir>,
+}
+
+impl ParsedDirectory {
+    /// Opens an export, or parses CSV files.
+    fn open(directory: &Path) -> Result<ParsedDirectory, Error> {
+        match Cache::open(directory) {
+            Ok(cache) => Ok(ParsedDirectory { cache: Arc::new(cache), _temporary: None }),
+            Err(error) if error.is_absence() => ParsedDirectory::parse(Dataset::open(directory)?),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn parse(dataset: Dataset) -> Result<ParsedDirectory, Error> {
+        let dataset = dataset.named(ADDED);
+        match cached(&dataset, &dataset.root.join(CACHE)) {
+            Err(Error::Io { source, .. })
+                if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
+            {
+                let path = std::env::temp_dir();
+                let temporary =
+                    tempfile::tempdir().map_err(|source| Error::Io { action: "make a folder in", path, source })?;
+                Ok(ParsedDirectory {
+                    cache: Arc::new(cached(&dataset, temporary.path())?),
+                    _temporary: Some(temporary),
+                })
+            }
+            cache => Ok(ParsedDirectory { cache: Arc::new(cache?), _temporary: None }),
+        }
+    }
+
+    /// Returns the partitions that have rows.
+    fn partitions(&self) -> impl Iterator<Item = &PartitionEntry> {
+        self.cache.manifest().partitions.iter().filter(|entry| entry.rows > 0)
+    }
+
+    /// Returns the path of each file without a valid row, and the reason.
+    fn skipped(&self) -> Vec<(&str, &'static str)> {
+        let manifest = self.cache.manifest();
+        let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
+        let skipped = files.filter(|file| file.ok == 0);
+        skipped.map(|file| (file.path.as_str(), file.refused.map_or("no valid row", |why| why.name()))).collect()
+    }
+
+    /// Prints the skipped files and the number of rejected rows. Returns whether there were any.
+    fn report_problems(&self, directory: &Path) -> bool {
+        let skipped = self.skipped();
+        for (path, reason) in skipped.iter().take(SKIPPED_FILES_SHOWN) {
+            eprintln!("skipped {}: {reason}", directory.join(path).display());
+        }
+        let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
+        let has_problems = !skipped.is_empty() || rejected > 0;
+        if has_problems {
+            let (files, rows, directory) = (skipped.len(), grouped(rejected), directory.display());
+            eprintln!(
+                "{} skipped, {} rejected; run `overlay-ingest {directory}` for details",
+                plural(files, "file"),
+                plural(&rows, "row")
+            );
+        }
+        has_problems
+    }
+}
+
+fn cached(dataset: &Dataset, folder: &Path) -> Result<Cache, Error> {
+    let (range, layout) = (DateRange::ALL, Layout::default());
+    ingest(dataset, &RunOptions { cache: folder.to_owned(), range, layout, force: false }, &Bar::new())?;
+    Cache::open(folder)
+}
+
+fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, flag: &str) {
+    let summary = &outcome.summary;
+    let (days, rows) = (summary.days, grouped(summary.rows));
+    let [inserted, updated, unchanged, removed] =
+        [summary.written.inserted, summary.written.updated, summary.written.unchanged, summary.rows_removed()]
+            .map(grouped);
+    let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
+    println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
+    if summary.is_unchanged() {
+        println!(
+            "{name} has all of it already: {}, {}, version {}",
+            plural(days, "day"),
+            plural(&rows, "row"),
+            summary.version
+        );
+        return;
+    }
+    println!("{name} is at version {}: {}, {}", summary.version, plural(days, "day"), plural(&rows, "row"));
+    if outcome.nodes_told == 1 && outcome.copies > 0 {
+        eprintln!("no other node has heard of it yet; look with `overlay{flag} status`");
+    }
+    println!(
+        "sent {}, {}, in {:.1} s; each day is on {}, {} {} of it",
+        plural(sent.partitions.load(Ordering::Relaxed), "day"),
+        bytes(sent.bytes.load(Ordering::Relaxed)),
+        took.as_secs_f64(),
+        plural(outcome.copies, "node"),
+        plural(outcome.nodes_told, "node"),
+        agree(outcome.nodes_told, "knows", "know")
+    );
+    if summary.rows_before == 0 {
+        eprintln!("ask it: overlay{flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\"");
+    }
+}

@@ -1,0 +1,110 @@
+//! Builds the commands suggested at the end of the demo, in the form in which the user started the program.
+
+use std::env;
+use std::path::Path;
+
+use overlay_core::NodeId;
+
+use super::sandbox::CONFIG;
+
+/// Longer commands are continued with a backslash, except on Windows.
+const LINE_CHARS_MAX: usize = 76;
+
+/// The command that starts this program, such as `overlay` or `cargo run --`.
+pub struct Invocation {
+    program: String,
+}
+
+impl Invocation {
+    /// Detects the command. Call this before changing the working directory.
+    pub fn current() -> Invocation {
+        let exe = env::current_exe().unwrap_or_default();
+        let argv0 = env::args().next().unwrap_or_else(|| "overlay".to_owned());
+        // `cargo run` sets both variables and runs the executable in the directory of the build profile.
+        let by_cargo = env::var_os("CARGO").is_some() && env::var_os("CARGO_MANIFEST_DIR").is_some();
+        let profile = exe.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+        Invocation { program: program(by_cargo, profile, &argv0) }
+    }
+
+    /// Formats a command of this program on one line.
+    pub fn line(&self, arguments: &[&str]) -> String {
+        [&[self.program.as_str()][..], arguments].concat().join(" ")
+    }
+
+    /// Returns commands to try on a kept cluster, each with a comment. `route` is one that served `query`.
+    pub fn suggestions(&self, directory: &Path, query: &str, route: &[NodeId]) -> Vec<(String, String)> {
+        let config = quoted(&directory.join(CONFIG).display().to_string());
+        let entry = |note: &str, command: &str| (note.to_owned(), self.wrapped(&["--config", &config], &[command]));
+        let mut commands = vec![
+            entry("Run a range query:", query),
+            entry("Run a SQL query:", "sql \"SELECT count(*) AS readings FROM observations\""),
+            entry("Show the nodes:", "status"),
+        ];
+        if let [.., previous, node] = route {
+            let note = format!(
+                "{node} served the range query through {previous}. Cut that link and repeat the query. `heal` restores \
+                 it. Also try `pause {node}`, `slow {node} 200ms` or `kill {node}`."
+            );
+            commands.push(entry(&note, &format!("cut {previous}-{node}")));
+        }
+        commands.push(entry("Stop the cluster:", "down"));
+        commands
+            .push(("Remove its files:".to_owned(), format!("rm -r {}\n", quoted(&directory.display().to_string()))));
+        commands
+    }
+
+    fn wrapped(&self, common: &[&str], command: &[&str]) -> String {
+        let line = self.line(&[common, command].concat());
+        if line.chars().count() <= LINE_CHARS_MAX || cfg!(windows) {
+            return format!("{line}\n");
+        }
+        format!("{} \\\n  {}\n", self.line(common), command.join(" "))
+    }
+}
+
+fn program(by_cargo: bool, profile: Option<&str>, argv0: &str) -> String {
+    match (by_cargo, profile) {
+        (true, Some("release")) => "cargo run --release --".to_owned(),
+        (true, Some("debug")) => "cargo run --".to_owned(),
+        _ => quoted(argv0),
+    }
+}
+
+/// Quotes a string so that a shell reads it as one word.
+fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:\\".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_program_as_it_was_started() {
+        for (by_cargo, profile, argv0, program_line) in [
+            (true, "release", "target/release/overlay", "cargo run --release --"),
+            (true, "debug", "target/debug/overlay", "cargo run --"),
+            (true, "dist", "target/dist/overlay", "target/dist/overlay"),
+            (false, "release", "overlay", "overlay"),
+            (false, "bin", "/my programs/overlay", "'/my programs/overlay'"),
+        ] {
+            assert_eq!(program(by_cargo, Some(profile), argv0), program_line);
+        }
+    }
+
+    #[test]
+    fn continues_long_commands_with_a_backslash() {
+        let invocation = Invocation { program: "overlay".to_owned() };
+        let directory = Path::new("/tmp/overlay-demo-x");
+        let commands = invocation.suggestions(directory, "query CO", &["A".into(), "E".into()]);
+        assert_eq!(commands[0].1, "overlay --config /tmp/overlay-demo-x/overlay.json query CO\n");
+        let wrapped = "overlay --config /tmp/overlay-demo-x/overlay.json \\\n  sql \"SELECT count(*) AS readings FROM observations\"\n";
+        assert_eq!(commands[1].1, wrapped);
+        assert_eq!(commands[5].1, "rm -r /tmp/overlay-demo-x\n");
+    }
+}

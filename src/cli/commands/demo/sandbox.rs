@@ -1,0 +1,379 @@
+//! Manages the demo's node processes and the temporary directory with their data, configuration, state and logs.
+//!
+//! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use overlay_client::Client;
+use overlay_cluster::routing;
+use overlay_core::api::status::{NodeStatus, PartitionStatus};
+use overlay_core::{Date, DateRange, NodeId};
+use overlay_ingest::airnow::generate::{GenerateOptions, Generated, generate};
+use overlay_ingest::progress::Silent;
+use overlay_ingest::run::{RunOptions, run};
+use overlay_ingest::{Dataset, Layout};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::cli::arguments::{Common, OverrideArgs};
+use crate::cli::commands::status::not_ready;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::spawn::{self, Lifetime, NodeProcess};
+use crate::cli::target::Target;
+use crate::node::runtime::os;
+
+/// The demo's configuration, except for its ports and paths.
+const SHIPPED: &str = include_str!("../../../../configs/one_host.json");
+const DATASET: &str = "demo";
+pub const CONFIG: &str = "overlay.json";
+/// The first date of the second team in the shipped configuration.
+const SECOND_TEAM: (u16, u8, u8) = (2020, 8, 21);
+const FIRST_TEAM_DAYS_MAX: u32 = 11;
+const SITES: u32 = 60;
+/// Longest wait for the cluster to start or repair itself. Starting takes about a second.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The demo's directory and node processes.
+pub struct Sandbox {
+    /// Whether the nodes may outlive the demo.
+    lifetime: Lifetime,
+    processes: DemoProcesses,
+    /// The configuration, once it is written.
+    cluster: Option<(Common, Target)>,
+    directory: Option<TempDir>,
+    /// The working directory at startup.
+    original_directory: Option<PathBuf>,
+}
+
+/// The nodes that the demo has started and not killed. Dropping this kills them.
+#[derive(Default)]
+struct DemoProcesses(Vec<NodeProcess>);
+
+impl Drop for DemoProcesses {
+    fn drop(&mut self) {
+        for process in &mut self.0 {
+            // An error means that the process has already exited.
+            let _ = process.child.kill();
+            let _ = process.child.wait();
+        }
+    }
+}
+
+/// Statistics of the generated and ingested dataset.
+pub struct DemoData {
+    pub generated: Generated,
+    pub dates: Vec<Date>,
+    pub parquet_bytes: u64,
+    pub rows_rejected: u64,
+}
+
+impl Sandbox {
+    /// Returns an empty sandbox whose nodes will have the given lifetime.
+    pub fn new(lifetime: Lifetime) -> Sandbox {
+        Sandbox {
+            lifetime,
+            processes: DemoProcesses::default(),
+            cluster: None,
+            directory: None,
+            original_directory: None,
+        }
+    }
+
+    /// Creates the directory, the configuration, the dataset and its Parquet cache.
+    pub async fn create(&mut self, days: u32, seed: u64) -> Result<DemoData, CliError> {
+        let failed = |message: &'static str| move |error: io::Error| CliError::caused(Exit::FAILED, message, &error);
+        let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
+        let directory = directory.map_err(failed("cannot create a temporary directory"))?;
+        let path = fs::canonicalize(directory.path()).map_err(failed("cannot resolve the temporary directory"))?;
+        self.directory = Some(directory);
+        // Nodes inherit the working directory and write their logs there.
+        self.original_directory = env::current_dir().ok();
+        env::set_current_dir(&path).map_err(failed("cannot enter the temporary directory"))?;
+        let config = path.join(CONFIG);
+        fs::write(&config, config_text(&path)).map_err(failed("cannot write the configuration"))?;
+        let common = Common { config, leader: Vec::new() };
+        let target = Target::read(&common, &OverrideArgs::default())?;
+        self.cluster = Some((common, target));
+        let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
+        data.map_err(|error| CliError::caused(Exit::FAILED, "data generation was interrupted", &error))?
+            .map_err(|error| CliError::of(Exit::FAILED, &error))
+    }
+
+    fn cluster(&self) -> Result<&(Common, Target), CliError> {
+        self.cluster.as_ref().ok_or_else(|| CliError::new(Exit::FAILED, "there is no configuration yet"))
+    }
+
+    /// Returns the directory, or an empty path before [`Sandbox::create`].
+    pub fn directory(&self) -> &Path {
+        self.cluster.as_ref().and_then(|(common, _)| common.config.parent()).unwrap_or(Path::new(""))
+    }
+
+    /// Returns the path of the configuration file.
+    pub fn config(&self) -> PathBuf {
+        self.directory().join(CONFIG)
+    }
+
+    /// Returns the configured Leader.
+    pub fn leader(&self) -> Result<NodeId, CliError> {
+        Ok(self.cluster()?.1.config.leader().id.clone())
+    }
+
+    /// Returns a client that follows the current Leader. Call this inside the runtime that will use it.
+    pub fn client(&self) -> Result<Client, CliError> {
+        self.cluster()?.1.client()
+    }
+
+    /// Returns the address of the configured Leader.
+    pub fn leader_address(&self) -> Result<String, CliError> {
+        let (_, target) = self.cluster()?;
+        target.address(&target.config.leader().id)
+    }
+
+    /// Returns the process id of a running node.
+    pub fn pid(&self, id: &NodeId) -> Option<u32> {
+        self.processes.0.iter().find(|process| process.id == *id).map(|process| process.child.id())
+    }
+
+    /// Starts every configured node and waits until all replicas are loaded.
+    pub async fn start(&mut self) -> Result<NodeStatus, CliError> {
+        let ids: Vec<NodeId> = self.cluster()?.1.config.processes.keys().cloned().collect();
+        for id in &ids {
+            self.spawn(id)?;
+        }
+        self.wait_for_replicas().await
+    }
+
+    /// Restarts killed nodes and waits until the Leader reports them as ready.
+    pub async fn restart(&mut self, ids: &[NodeId]) -> Result<(), CliError> {
+        for id in ids {
+            self.spawn(id)?;
+        }
+        // The Leader may still list the killed processes, so compare incarnation numbers.
+        let mut incarnations = Vec::new();
+        for id in ids {
+            let pid = self.pid(id);
+            let address = |place: &Sandbox| place.cluster().and_then(|(_, target)| target.address(id));
+            let is_new = |status: &NodeStatus| Some(status.pid) == pid && status.state == "ready";
+            let missing = |status: &NodeStatus| (!is_new(status)).then(|| format!("{id} is not ready"));
+            incarnations.push((id, self.wait_for_status(id.as_str(), address, missing).await?.incarnation));
+        }
+        let missing = |status: &NodeStatus| {
+            let is_old = |(id, incarnation): &&(&NodeId, u64)| {
+                !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
+            };
+            let absent = incarnations.iter().find(is_old).map(|(id, _)| format!("node {id} has not rejoined"));
+            absent.or_else(|| not_ready(status))
+        };
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
+    }
+
+    fn spawn(&mut self, id: &NodeId) -> Result<(), CliError> {
+        let (common, target) = self.cluster()?;
+        let started = spawn::start(common, &OverrideArgs::default(), target, id, self.lifetime)?;
+        self.processes.0.push(started);
+        Ok(())
+    }
+
+    /// Waits until every partition has a replica outside the `killed` nodes.
+    pub async fn wait_for_repair(&mut self, killed: &[NodeId]) -> Result<(), CliError> {
+        let missing = |status: &NodeStatus| {
+            let is_lost = |partition: &&PartitionStatus| partition.holders.iter().all(|holder| killed.contains(holder));
+            let lost = status.partitions.iter().find(is_lost);
+            lost.map(|partition| format!("partition {} has no live replica", partition.date))
+        };
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
+    }
+
+    async fn wait_for_replicas(&mut self) -> Result<NodeStatus, CliError> {
+        let missing = |status: &NodeStatus| {
+            let is_held =
+                |partition: &&PartitionStatus| partition.placed.iter().all(|node| partition.holders.contains(node));
+            let lacking = status.partitions.iter().find(|partition| !is_held(partition));
+            not_ready(status).or_else(|| lacking.map(|partition| format!("a replica of {} is missing", partition.date)))
+        };
+        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await
+    }
+
+    /// Polls a node's status until `missing`, which describes an unmet condition, returns `None`.
+    async fn wait_for_status(
+        &mut self,
+        node: &str,
+        address: impl Fn(&Sandbox) -> Result<String, CliError>,
+        missing: impl Fn(&NodeStatus) -> Option<String>,
+    ) -> Result<NodeStatus, CliError> {
+        let start = Instant::now();
+        loop {
+            self.check_alive()?;
+            let mut reason = format!("{node} has no address yet");
+            if let Ok(address) = address(self) {
+                match Client::new(&address).status(STATUS_TIMEOUT).await {
+                    Ok(status) => match missing(&status) {
+                        None => return Ok(status),
+                        Some(missing) => reason = missing,
+                    },
+                    Err(failure) => reason = failure.message,
+                }
+            }
+            if start.elapsed() > WAIT_MAX {
+                let message = format!("the cluster is not ready after {} s: {reason}", WAIT_MAX.as_secs());
+                return Err(CliError::new(Exit::FAILED, message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Kills a node without a graceful shutdown and returns its process id.
+    pub fn kill(&mut self, id: &NodeId) -> Result<u32, CliError> {
+        let index = self.processes.0.iter().position(|process| process.id == *id);
+        let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("node {id} is not running")))?;
+        let mut process = self.processes.0.remove(index);
+        let killed = process.child.kill().and_then(|()| process.child.wait());
+        killed.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
+        Ok(process.child.id())
+    }
+
+    /// Pauses or resumes a node. Does nothing on platforms that cannot pause a process.
+    pub fn set_paused(&self, id: &NodeId, is_paused: bool) -> Result<(), CliError> {
+        let Some(pid) = self.pid(id) else {
+            return Err(CliError::new(Exit::FAILED, format!("node {id} is not running")));
+        };
+        match os::pause(pid, is_paused) {
+            Err(error) if error.kind() != ErrorKind::Unsupported => {
+                Err(CliError::caused(Exit::FAILED, format!("cannot pause node {id}"), &error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails with the last log lines of the first node that exited unexpectedly.
+    pub fn check_alive(&mut self) -> Result<(), CliError> {
+        let exited =
+            |process: &mut NodeProcess| process.child.try_wait().ok().flatten().map(|code| (process.id.clone(), code));
+        let Some((id, code)) = self.processes.0.iter_mut().find_map(exited) else { return Ok(()) };
+        let log = spawn::last_words(&id);
+        Err(CliError::new(Exit::FAILED, format!("node {id} exited unexpectedly ({code})\n  {log}").trim_end()))
+    }
+
+    /// Stops all nodes gracefully and returns their names.
+    pub async fn stop(&mut self) -> Result<String, CliError> {
+        let (_, target) = self.cluster()?;
+        let ids: Vec<NodeId> = self.processes.0.iter().map(|process| process.id.clone()).collect();
+        let outcomes = spawn::end(target, &ids).await;
+        let failures: Vec<String> = outcomes
+            .iter()
+            .filter(|(_, outcome)| *outcome != "ended")
+            .map(|(id, outcome)| format!("{id} {outcome}"))
+            .collect();
+        // Kill any node that did not respond to the shutdown request.
+        drop(std::mem::take(&mut self.processes));
+        match failures.as_slice() {
+            [] => {
+                let mut ids = ids;
+                ids.sort();
+                Ok(overlay_core::ids::names(&ids, " "))
+            }
+            failures => Err(CliError::new(Exit::FAILED, failures.join("; "))),
+        }
+    }
+
+    /// Removes the directory. The nodes must have exited.
+    pub fn remove(&mut self) -> io::Result<()> {
+        self.leave_directory();
+        self.directory.take().map_or(Ok(()), TempDir::close)
+    }
+
+    /// Leaves the nodes running and the directory in place.
+    pub fn keep(mut self) {
+        std::mem::take(&mut self.processes.0);
+        if let Some(directory) = self.directory.take() {
+            let _path = directory.keep();
+        }
+    }
+
+    /// Restores the working directory, because some platforms cannot remove a directory that is in use.
+    fn leave_directory(&mut self) {
+        if let Some(original_directory) = self.original_directory.take() {
+            // The original directory may have been removed or become inaccessible.
+            let _ = env::set_current_dir(original_directory).or_else(|_| env::set_current_dir(env::temp_dir()));
+        }
+    }
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        // Stop the writers and leave the directory before dropping its field removes it.
+        drop(std::mem::take(&mut self.processes));
+        self.leave_directory();
+    }
+}
+
+fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_ingest::Error> {
+    let root = directory.join(DATASET);
+    let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
+    let generated = generate(&root, &options)?;
+    let dataset = Dataset::open(&root)?;
+    let cache = directory.join("cache");
+    let options = RunOptions { cache, range: DateRange::ALL, layout: Layout::default(), force: false };
+    let manifest = run(&dataset, &options, &Silent)?.manifest;
+    Ok(DemoData {
+        generated,
+        dates: manifest.partitions.iter().map(|entry| entry.id.date).collect(),
+        parquet_bytes: manifest.partitions.iter().map(|entry| entry.file_bytes).sum(),
+        rows_rejected: manifest.partitions.iter().filter_map(|entry| entry.rejects).map(|span| span.rows).sum(),
+    })
+}
+
+/// Returns the start date that gives the first team a third of the days, up to its maximum.
+fn first_day(days: u32) -> Date {
+    const DAY_SECONDS: i64 = 86_400;
+    let (year, month, day) = SECOND_TEAM;
+    let second = Date::new(year, month, day).expect("SECOND_TEAM is a valid date");
+    let before = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
+    Date::of_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("the date is in 2020")
+}
+
+fn config_text(directory: &Path) -> String {
+    let mut config: Value = serde_json::from_str(SHIPPED).expect("the shipped configuration is valid JSON");
+    let path = |name: &str| json!(directory.join(name).display().to_string());
+    config["dataset"]["name"] = json!(DATASET);
+    config["dataset"]["root"] = path(DATASET);
+    config["dataset"]["cache"] = path("cache");
+    config["state_dir"] = path("state");
+    // Long enough to show the missing partitions before repair restores them.
+    config["repair_after_s"] = json!(2);
+    config["lessons"] = json!(true);
+    for process in config["processes"].as_object_mut().into_iter().flat_map(|processes| processes.values_mut()) {
+        process["port"] = json!(0);
+    }
+    format!("{config:#}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn configuration_uses_own_directory_and_covers_all_dates() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(CONFIG);
+        fs::write(&path, config_text(directory.path())).unwrap();
+        let config = Config::load(&path).unwrap();
+        let teams: Vec<DateRange> = config.teams.values().filter_map(|team| team.range).collect();
+        assert!(config.processes.values().all(|process| process.port == 0));
+        assert!(config.state_dir.starts_with(directory.path()) && config.dataset().root.starts_with(directory.path()));
+        // For any number of days, both teams have data and every date belongs to a team.
+        for days in [6, 7, 24, 46] {
+            let first = first_day(days);
+            let mut dates = vec![first];
+            (1..days).for_each(|_| dates.push(dates[dates.len() - 1].next()));
+            assert!(dates.iter().all(|date| teams.iter().any(|team| team.contains(*date))), "{days}");
+            assert!(teams.iter().all(|team| dates.iter().filter(|date| team.contains(**date)).count() >= 2), "{days}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Whether links are live in both directions. Each end dials the other, so each direction can fail on its own: a
+//! firewall, or a wrong address in one host's file.
+
+use std::collections::BTreeSet;
+
+use overlay_core::NodeId;
+use overlay_core::api::status::MemberStatus;
+use overlay_core::ids::names;
+
+use super::finding::Finding;
+use super::nodes::hears;
+use super::probe::{Probe, elsewhere};
+use crate::config::Config;
+
+/// Whether each link is live in both directions: each end dials the other.
+pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let (mut both, mut unknown) = (Vec::new(), Vec::new());
+    for link in config.links().links() {
+        let (a, b) = link.ends();
+        match (reaches(probes, a, b), reaches(probes, b, a)) {
+            (Some(true), Some(true)) => both.push(format!("{a}–{b}")),
+            (Some(true), Some(false)) => findings.push(one_way(config, probes, a, b)),
+            (Some(false), Some(true)) => findings.push(one_way(config, probes, b, a)),
+            (Some(false), Some(false)) => {
+                let text = format!("{a} and {b} both run, and neither reaches the other");
+                findings.push(Finding::problem(text, format!("see `overlay logs {a}` and `overlay logs {b}`")));
+            }
+            _ => unknown.push(format!("{a}–{b}")),
+        }
+    }
+    if !both.is_empty() {
+        findings.insert(0, Finding::ok(format!("live both ways: {}", both.join(" "))));
+    }
+    if !unknown.is_empty() && unknown.len() < config.links().links().count() {
+        // What does not run has its own finding.
+        findings.push(Finding::ok(format!("not to be seen, an end does not run: {}", unknown.join(" "))));
+    }
+    findings
+}
+
+/// Members that links lead to, and that have been suspected for longer than it takes to refute that.
+pub fn unprobed(config: &Config, probes: &[Probe]) -> Option<Finding> {
+    let is_unprobed = |member: &&MemberStatus| {
+        member.state == "ready"
+            && member.liveness == "suspect"
+            && member.liveness_ms > 2 * config.membership.down_after_ms
+    };
+    let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
+    let ids: BTreeSet<&NodeId> = members.filter(is_unprobed).map(|member| &member.process_id).collect();
+    let hint = "open their ports for UDP as for TCP; until then a node that is only busy may be taken for dead";
+    (!ids.is_empty()).then(|| Finding::warning(format!("probes do not get through to {}", names(ids, " ")), hint))
+}
+
+fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {
+    // Both ends know their own file only.
+    let of = |id: &NodeId| probes.iter().find(|probe| probe.id == *id);
+    let dialled =
+        of(to).and_then(Probe::status).and_then(|status| status.members.iter().find(|one| one.process_id == *from));
+    if let Some(dialled) =
+        dialled.filter(|one| !one.announced_address.is_empty() && one.announced_address != one.address)
+    {
+        let (before, now) = (&dialled.address, &dialled.announced_address);
+        let text = format!("one way only: {to} looks for {from} at {before}, and it is at {now}");
+        return Finding::problem(text, format!("give the host of {to} the same configuration file, then restart {to}"));
+    }
+    let text = format!("one way only: {from} reaches {to}, but {to} does not reach {from}");
+    let at = config.process(from).map(|process| format!("TCP port {} on {}", process.port, process.host));
+    let hint = format!("let {to} in at {}; why it fails: overlay logs {to}", at.unwrap_or_default());
+    Finding::problem(text, hint)
+}
+
+/// Returns whether `from` has a link to `to`, by its own status or else by its announcement; `None` if it is down.
+fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
+    let probe = probes.iter().find(|probe| probe.id == *from);
+    if let Some(own) = probe.and_then(Probe::status) {
+        return Some(own.links.contains(to));
+    }
+    // The last announcement of a node outlives it by a few seconds.
+    if probe.is_some_and(|probe| probe.is_gone() && elsewhere(probes, probe).is_none()) {
+        return None;
+    }
+    let others = probes.iter().filter_map(Probe::status).filter(|status| hears(status, from));
+    let said = others.flat_map(|status| &status.members).find(|member| member.process_id == *from);
+    said.map(|member| member.links.contains(to))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use overlay_core::Role;
+    use overlay_core::api::status::NodeStatus;
+
+    use super::super::probe::{ClockOffset, ProbeAnswer};
+    use super::*;
+
+    /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
+    fn probe_of_a() -> Probe {
+        let e = MemberStatus {
+            process_id: "E".into(),
+            role: Role::Worker,
+            team: "pink".into(),
+            address: String::new(),
+            announced_address: String::new(),
+            state: "ready".to_owned(),
+            rows: 0,
+            partitions: 0,
+            links: vec!["A".into()],
+            socket_links: Vec::new(),
+            neighbors: Vec::new(),
+            liveness: "alive".to_owned(),
+            liveness_reason: String::new(),
+            liveness_ms: 0,
+            incarnation: 1,
+            announcements: 1,
+            cores: 1,
+            disk_bytes_free: 0,
+        };
+        let status = NodeStatus {
+            process_id: "A".into(),
+            role: Role::Leader,
+            team: "green".into(),
+            state: "ready".to_owned(),
+            waiting_for: String::new(),
+            rows: 0,
+            pid: 1,
+            incarnation: 1,
+            fingerprint: String::new(),
+            version: String::new(),
+            fingerprint_keys: Default::default(),
+            unix_us: 0,
+            data_source: String::new(),
+            disk: String::new(),
+            links: Vec::new(),
+            leader: "A".into(),
+            unheard: Vec::new(),
+            members: vec![e],
+            partitions: Vec::new(),
+            left_out: Vec::new(),
+        };
+        let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
+        probe("A", ProbeAnswer::Answers { status: Box::new(status), clock })
+    }
+
+    fn probe(id: &str, seen: ProbeAnswer) -> Probe {
+        Probe { id: id.into(), host: String::new(), address: None, local: false, seen }
+    }
+
+    #[test]
+    fn announcement_of_a_stopped_node_is_no_evidence_of_a_link() {
+        let e_reaches_a = |seen| reaches(&[probe_of_a(), probe("E", seen)], &"E".into(), &"A".into());
+        assert_eq!(e_reaches_a(ProbeAnswer::Refused), None);
+        assert_eq!(e_reaches_a(ProbeAnswer::Silent("a firewall".to_owned())), Some(true));
+    }
+}

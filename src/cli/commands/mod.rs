@@ -1,0 +1,339 @@
+//! What can be typed: every command.
+
+pub(crate) mod bench;
+pub(crate) mod check;
+pub(crate) mod config_check;
+pub(crate) mod control;
+pub(crate) mod dataset;
+pub(crate) mod demo;
+pub(crate) mod doctor;
+pub(crate) mod get;
+pub(crate) mod host_cache;
+pub(crate) mod lessons;
+pub(crate) mod logs;
+pub(crate) mod manual;
+pub(crate) mod members;
+pub(crate) mod metrics;
+pub(crate) mod metrics_table;
+pub(crate) mod node;
+pub(crate) mod partitions;
+pub(crate) mod peers;
+pub(crate) mod query;
+pub(crate) mod status;
+pub(crate) mod system_test;
+pub(crate) mod trace;
+pub(crate) mod up;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::arguments::{
+    Common, DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
+    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, delay, fairness_help, sql_help,
+};
+use super::commands::bench::BenchArgs;
+use super::commands::system_test::TestArgs;
+
+const SQL_EXAMPLES: &str = r#"Examples:
+  overlay sql "SELECT parameter, count(*) FROM observations GROUP BY parameter"
+  overlay sql -f report.sql -o report.csv
+  echo "SELECT 1" | overlay sql -"#;
+
+/// A small distributed SQL engine for time-series and air-quality data
+///
+/// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 partial result, 4 no node reachable, 5 rejected
+/// by admission control, 124 timeout, 130 interrupted.
+#[derive(Debug, Parser)]
+#[command(after_help = r#"Examples:
+  overlay demo                    # a tour with generated data
+  overlay up --detach             # start a node in this directory
+  overlay dataset add fire DIR    # load hourly CSV files
+  overlay query PM2.5 5 35
+  overlay sql "SELECT count(*) FROM fire"
+  overlay query --help            # all options of a command"#)]
+#[command(version, max_term_width = 110)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub common: Common,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a tour on a temporary six-node cluster with generated data
+    Demo(DemoArgs),
+    /// Run one node in the foreground, or join a cluster
+    ///
+    /// With a configuration file, --id selects the node. Without one, the node starts a new cluster, resumes the one in
+    /// this directory, or joins the cluster given by --join.
+    #[command(after_help = "Examples:
+  overlay node --id B
+  overlay node
+  overlay node --join 192.168.1.2:60051#TOKEN")]
+    Node(NodeArgs),
+    /// Print a token that lets one node join within an hour
+    JoinToken {
+        /// Revoke all unused tokens
+        #[arg(long)]
+        revoke: bool,
+    },
+    /// Remove a node after moving its partitions to other nodes
+    Leave {
+        /// Node id, as shown by `overlay status`
+        id: String,
+        /// Remove a dead node at once, even if it has the only replica of some partitions
+        #[arg(long)]
+        force: bool,
+    },
+    /// Manage the key that authenticates nodes and changes
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Start this machine's nodes, or one node without a configuration
+    ///
+    /// Uses the nearest overlay.json or configs/one_host.json in this directory or its parents. If there is none,
+    /// starts a single node that listens on loopback and stores its data in ./.overlay.
+    #[command(after_help = "Examples:
+  overlay up
+  overlay up --detach
+  overlay up --config cluster.json --only A,B")]
+    Up(UpArgs),
+    /// Stop the nodes on this machine
+    #[command(after_help = "Examples:
+  overlay down
+  overlay down --only C")]
+    Down(DownArgs),
+    /// Show the state, rows and links of every node
+    #[command(after_help = "Examples:
+  overlay status
+  overlay status --wait 30 --format json")]
+    Status(StatusArgs),
+    /// Find observations by parameter, value, date and area
+    #[command(after_help = "Examples:
+  overlay query PM2.5 5 35
+  overlay query no2 -5 0 --from 20200901 --columns utc,site_name,concentration")]
+    Query(RangeArgs),
+    /// Fetch observations by site id or prefix, or fetch all of them
+    #[command(after_help = "Examples:
+  overlay get --key 840060670010 840410390060
+  overlay get --prefix 84006 -o california.parquet")]
+    Get(GetArgs),
+    /// Run a read-only SQL statement
+    #[command(after_help = SQL_EXAMPLES, after_long_help = format!("{SQL_EXAMPLES}\n\n{}", sql_help()))]
+    Sql(SqlArgs),
+    /// Show a node's metrics
+    #[command(after_help = "Examples:
+  overlay metrics B
+  overlay metrics --all --format prometheus")]
+    Metrics(MetricsArgs),
+    /// Show the route and round-trip time to every node
+    Trace(TraceArgs),
+    /// Show the Leader's admission queue, with statistics per team
+    Check(ListArgs),
+    /// Change a setting of the running cluster
+    #[command(subcommand)]
+    Control(ControlCommand),
+    /// Add, list, tag, export and remove datasets
+    #[command(after_help = r#"Examples:
+  overlay dataset add fire_2021 datasets/2021-fire --tag smoke
+  overlay dataset list --tag smoke
+  overlay sql "SELECT count(*) FROM fire_2021""#)]
+    #[command(subcommand)]
+    Dataset(DatasetCommand),
+    /// Show the liveness of every node and the state of every link
+    Peers(ListArgs),
+    /// Show the end of a node's log, from any host
+    ///
+    /// Exit codes: 0 success, or the node stopped during --follow; 4 node unreachable; 130 interrupted.
+    #[command(after_help = "Examples:
+  overlay logs N1
+  overlay logs B --follow -n 100")]
+    Logs(LogsArgs),
+    /// Check the configuration, ports, peers, clocks, data and disks
+    ///
+    /// Each warning or problem comes with a remedy. Exit codes: 0 no problem, 1 at least one problem.
+    Doctor(DoctorArgs),
+    /// List partitions with their dates, row counts and replicas
+    Partitions(ListArgs),
+    /// Show or clear this host's shared cache of results and scans
+    #[command(args_conflicts_with_subcommands = true)]
+    HostCache {
+        #[command(subcommand)]
+        command: Option<HostCacheCommand>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Put a load on the Leader and measure it: latency, throughput, refusals
+    ///
+    /// Examples:
+    ///   overlay bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
+    ///   overlay bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
+    ///   overlay bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
+    ///   overlay bench compare logs/bench-1.json logs/bench-2.json
+    ///
+    /// Every answer is read to its last chunk, and its rows are counted. Exit 1 if an answer was wrong or failed;
+    /// refusals are counted apart. Ctrl-C ends it with a report of what was sent until then.
+    #[command(verbatim_doc_comment)]
+    Bench(Box<BenchArgs>),
+    /// Run end-to-end checks against a running Leader
+    Test(TestArgs),
+    /// Validate a configuration file
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    #[command(flatten)]
+    Lesson(Lesson),
+    /// Print a shell completion script
+    #[command(after_help = "Examples:
+  overlay completions bash > ~/.local/share/bash-completion/completions/overlay")]
+    Completions { shell: Shell },
+    /// Print the manual, or write its pages to a directory
+    #[command(after_help = "Examples:
+  overlay man ~/.local/share/man/man1 && man overlay-query")]
+    Man { folder: Option<PathBuf> },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum HostCacheCommand {
+    /// Remove all entries
+    Clear,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Replace the cluster key on all nodes, which locks out holders of the old key
+    ///
+    /// Exit code 3: some nodes were unreachable and still have the old key. The output lists them.
+    Rotate,
+}
+
+/// What breaks an overlay on purpose. Only where its configuration says `"lessons": true`.
+#[derive(Debug, Subcommand)]
+pub enum Lesson {
+    /// Kill a node, as a power failure would (needs "lessons": true)
+    Kill {
+        /// Node id
+        id: String,
+    },
+    /// Suspend a node, so that it stops responding
+    Pause {
+        /// Node id
+        id: String,
+    },
+    /// Resume a suspended node
+    Resume {
+        /// Node id
+        id: String,
+    },
+    /// Restart a running or dead node with the current configuration
+    Restart {
+        /// Node id
+        id: String,
+    },
+    /// Delay a node's messages to and from other nodes
+    Slow {
+        /// Node id
+        id: String,
+        /// Delay of up to a minute, such as 200ms; 0s removes it
+        #[arg(value_parser = delay, allow_hyphen_values = true)]
+        delay: Duration,
+    },
+    /// Cut the link between two nodes
+    Cut {
+        /// The two node ids, such as A-B
+        link: String,
+    },
+    /// Restore all links and resume all suspended nodes
+    Heal,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ControlCommand {
+    /// Switch the fairness strategy until the Leader restarts; no query is dropped
+    Fairness {
+        #[arg(help = fairness_help())]
+        name: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum DatasetCommand {
+    /// Create a dataset from a directory, or merge the directory's rows into one
+    ///
+    /// Rows are matched by parameter, site and time: new rows are inserted, and existing rows are updated. No row is
+    /// removed without --replace. The write is atomic, and it is safe to repeat after a failure.
+    #[command(after_help = "Examples:
+  overlay dataset add fire datasets/2020-fire
+  overlay dataset add live incoming --watch")]
+    Add(DatasetAddArgs),
+    /// List the added datasets
+    List {
+        /// List only datasets with this tag; repeat to require several
+        #[arg(long = "tag", value_name = "TAG")]
+        tags: Vec<String>,
+        /// Output format
+        #[arg(long, value_enum)]
+        format: Option<ListFormat>,
+    },
+    /// Show a dataset and its retained versions
+    Show {
+        name: String,
+        /// Output format: table or json
+        #[arg(long, value_enum)]
+        format: Option<ListFormat>,
+    },
+    /// Copy a dataset's Parquet files, unchanged, to a directory
+    Export {
+        name: String,
+        /// A new or empty directory
+        #[arg(short, long, value_name = "DIR")]
+        output: PathBuf,
+        /// Write hourly CSV files instead, as DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
+        #[arg(long)]
+        csv: bool,
+    },
+    /// Remove a dataset and all its versions
+    Remove { name: String },
+    /// Rename a dataset
+    Rename { name: String, to: String },
+    /// Add tags to a dataset
+    Tag {
+        name: String,
+        #[arg(required = true, value_name = "TAG")]
+        tags: Vec<String>,
+    },
+    /// Remove tags from a dataset
+    Untag {
+        name: String,
+        #[arg(required = true, value_name = "TAG")]
+        tags: Vec<String>,
+    },
+    /// List datasets that were changed on both sides of a network split
+    Conflicts {
+        /// Output format
+        #[arg(long, value_enum)]
+        format: Option<ListFormat>,
+    },
+    /// Resolve a conflict by merging the rows of all sides
+    Resolve {
+        name: String,
+        /// The side whose values win where a row differs, as `conflicts` shows it after the @
+        #[arg(long, value_name = "NODE")]
+        keep: Option<String>,
+        /// Keep only that side, and discard the rows of the others
+        #[arg(long, requires = "keep")]
+        replace: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Report all errors in a configuration file
+    Check {
+        /// The file to check [default: the configuration in use]
+        file: Option<PathBuf>,
+    },
+}

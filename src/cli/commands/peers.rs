@@ -1,0 +1,148 @@
+//! `overlay peers`: how every member stands and why; every link of the overlay, in the configuration or adopted,
+//! and which of its ends hear the other.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use overlay_cluster::routing;
+use overlay_core::api::status::{MemberStatus, NodeStatus};
+use overlay_core::plural::{agree, plural};
+use overlay_core::{Link, NodeId};
+use serde::Serialize;
+
+use super::lessons;
+use crate::cli::arguments::{Common, ListArgs, ListFormat, OverrideArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::TextTable;
+use crate::cli::target::{self, Target};
+
+/// One link as the Leader sees it.
+#[derive(Debug, PartialEq, Serialize)]
+struct LinkRow {
+    a: NodeId,
+    b: NodeId,
+    /// configured or adopted
+    kind: &'static str,
+    /// up, down, or `one way` when only one end hears the other: then it is not used
+    state: &'static str,
+    /// The ends that hear the other one.
+    heard_by: Vec<NodeId>,
+    /// See [`transport`]; empty unless it is up.
+    over: &'static str,
+}
+
+/// Shows them as the Leader sees them.
+pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
+    let runtime = target::runtime()?;
+    let client = target::leader(common, &runtime)?;
+    let status = runtime
+        .block_on(client.status(Duration::from_secs(5)))
+        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let rows = rows(&status);
+    match arguments.format.unwrap_or(ListFormat::Table) {
+        ListFormat::Json => {
+            let json = serde_json::to_string_pretty(&rows)
+                .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
+            println!("{json}");
+        }
+        ListFormat::Csv => {
+            println!("a,b,kind,state,heard_by,over");
+            for row in &rows {
+                println!(
+                    "{},{},{},{},{},{}",
+                    row.a,
+                    row.b,
+                    row.kind,
+                    row.state,
+                    overlay_core::ids::names(&row.heard_by, " "),
+                    row.over
+                );
+            }
+        }
+        ListFormat::Table => {
+            println!("{}", members(&status));
+            let mut table = TextTable::new(&["link", "kind", "state", "heard by", "over"]);
+            for row in &rows {
+                let link = format!("{} - {}", row.a, row.b);
+                table.row(vec![
+                    link,
+                    row.kind.into(),
+                    row.state.into(),
+                    overlay_core::ids::names(&row.heard_by, " "),
+                    row.over.into(),
+                ]);
+            }
+            print!("{}", table.render());
+            print!("{}", summary(&rows));
+            let target = Target::read(common, &OverrideArgs::default());
+            let flag = target::config_flag(common);
+            if let Some(remark) = target.ok().and_then(|target| lessons::remark(&target.config, &flag)) {
+                println!("{remark}");
+            }
+        }
+    }
+    Ok(Exit::OK)
+}
+
+fn members(status: &NodeStatus) -> String {
+    let mut table = TextTable::new(&["member", "state", ">for", "why"]);
+    for member in &status.members {
+        let (id, since) = (member.process_id.to_string(), format!("{} s", member.liveness_ms / 1000));
+        table.row(vec![id, member.liveness.clone(), since, member.liveness_reason.clone()]);
+    }
+    table.render()
+}
+
+/// Every link that is configured or that somebody alive hears.
+fn rows(status: &NodeStatus) -> Vec<LinkRow> {
+    let of = |pick: fn(&MemberStatus) -> &Vec<NodeId>| -> BTreeSet<Link> {
+        let members = status.members.iter();
+        members.flat_map(|m| pick(m).iter().map(|peer| Link::between(&m.process_id, peer))).collect()
+    };
+    let configured = of(|member| &member.neighbors);
+    let heard = of(|member| &member.links);
+    let row = |link: &Link| {
+        let hears = |from: &NodeId, to: &NodeId| {
+            status.members.iter().any(|member| member.process_id == *from && member.links.contains(to))
+        };
+        let (a, b) = link.ends();
+        let ends = [(a, b), (b, a)];
+        let heard_by: Vec<NodeId> =
+            ends.into_iter().filter(|(from, to)| hears(from, to)).map(|(from, _)| from.clone()).collect();
+        LinkRow {
+            a: a.clone(),
+            b: b.clone(),
+            kind: if configured.contains(link) { "configured" } else { "adopted" },
+            state: ["down", "one way", "up"][heard_by.len()],
+            heard_by,
+            over: transport(status, link).unwrap_or_default(),
+        }
+    };
+    configured.union(&heard).map(row).collect()
+}
+
+/// What a link that is up goes over, and if that is TCP, why.
+pub fn transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
+    let end = |id: &NodeId, peer: &NodeId| {
+        let member = status.members.iter().find(|member| member.process_id == *id && member.links.contains(peer))?;
+        Some((member.socket_links.contains(peer), member.announced_address.rsplit_once(':').map(|(host, _)| host)))
+    };
+    let (a, b) = link.ends();
+    Some(match (end(a, b)?, end(b, a)?) {
+        ((true, _), (true, _)) => "Unix socket",
+        ((true, _), _) | (_, (true, _)) => "Unix socket one way and TCP the other",
+        ((_, here), (_, there)) if here != there => "TCP: two hosts",
+        _ => "TCP: no socket in a common state_dir",
+    })
+}
+
+fn summary(rows: &[LinkRow]) -> String {
+    let count = |is_meant: fn(&LinkRow) -> bool| rows.iter().filter(|row| is_meant(row)).count();
+    let up = count(|row| row.state == "up");
+    let mut text = format!("{up} of {} {} up", plural(rows.len(), "link"), agree(up, "is", "are"));
+    match count(|row| row.kind == "adopted") {
+        0 => {}
+        adopted => text.push_str(&format!("; {adopted} adopted by nodes that were cut off from the leader")),
+    }
+    text + "\n"
+}

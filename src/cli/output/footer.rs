@@ -1,0 +1,200 @@
+//! The last lines about an answer, on stderr.
+
+use std::time::Duration;
+
+use console::Term;
+use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState};
+use overlay_core::plural::plural;
+use overlay_core::{Link, NodeId};
+
+use super::table::{TextTable, bytes, grouped, terminal_width};
+use super::unassigned_days;
+
+/// A few lines: rows, time, what was scanned and by whom, coverage, the query's id.
+pub fn render(footer: &Footer, local: bool) -> String {
+    let coverage = &footer.coverage;
+    let source = match footer.is_cached {
+        true => "cached".to_owned(),
+        false => {
+            format!("scanned {}, {}", plural(grouped(footer.rows_scanned()), "row"), bytes(footer.bytes_scanned()))
+        }
+    };
+    let mut text =
+        format!("{} in {:.3} s; {source}", plural(grouped(footer.rows), "row"), footer.elapsed.as_secs_f64());
+    if footer.queued.as_millis() >= 1 {
+        text.push_str(&format!("; queued {:.3} s", footer.queued.as_secs_f64()));
+    }
+    text.push('\n');
+    if !local {
+        let mut routes: Vec<String> = footer.work.iter().map(|work| route(footer, &work.route)).collect();
+        routes.sort();
+        routes.dedup();
+        if !routes.is_empty() {
+            let key = if footer.adopted.is_empty() { "" } else { "   (⇢ an adopted link)" };
+            text.push_str(&format!("routes: {}{key}\n", routes.join(", ")));
+        }
+    }
+    text.push_str(&format!("coverage: {}", coverage_counts(coverage)));
+    // What no Leader was asked for has none.
+    if footer.id.0 != 0 {
+        text.push_str(&format!("; query {}", footer.id));
+    }
+    text.push('\n');
+    for line in
+        gaps(footer).into_iter().chain(unassigned_days::lines(&coverage.left_out).into_iter().map(|(_, line)| line))
+    {
+        text.push_str(&line);
+        text.push('\n');
+    }
+    if footer.state == QueryState::Partial {
+        text.push_str("PARTIAL: rows of the missing partitions are not in this answer\n");
+    }
+    text
+}
+
+/// Formats the number of partitions and each outcome that occurred: `24 partitions: 22 answered, 2 pruned`.
+pub fn coverage_counts(coverage: &CoverageSummary) -> String {
+    let counts = [
+        (coverage.answered, "answered"),
+        (coverage.pruned, "pruned"),
+        (coverage.not_needed, "not needed"),
+        (coverage.gaps.len() as u64, "MISSING"),
+    ];
+    let parts: Vec<String> =
+        counts.iter().filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
+    let separator = if parts.is_empty() { "" } else { ": " };
+    format!("{}{separator}{}", plural(coverage.partitions, "partition"), parts.join(", "))
+}
+
+/// How an answer came to this client, from asking on: connecting, receiving and printing included.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Reading {
+    /// Until the first rows were here.
+    pub first: Option<Duration>,
+    /// Until the last were printed.
+    pub all: Duration,
+}
+
+/// Where the time went: by stage, each drawn where it lies in the whole, then by node.
+pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
+    let width = terminal_width(&Term::stderr());
+    let planned = footer.queued + footer.planned;
+    let mut stages = vec![
+        ("queued", Duration::ZERO, footer.queued),
+        ("planned", footer.queued, planned),
+        ("scanned and collected", planned, footer.elapsed),
+    ];
+    if let Some(reading) = reading {
+        let first = reading.first.unwrap_or(reading.all);
+        stages
+            .extend([("here: to the first rows", Duration::ZERO, first), ("here: the other rows", first, reading.all)]);
+    }
+    let whole = stages.iter().map(|(_, _, end)| *end).max().unwrap_or_default();
+    let mut table = TextTable::new(&["stage", ">time", ""]);
+    for (name, start, end) in stages {
+        table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, whole)]);
+    }
+    let mut text = table.render_within(width);
+    let mut work: Vec<&NodeWork> = footer.work.iter().collect();
+    work.sort_by(|a, b| a.route.cmp(&b.route));
+    let cpu_max = work.iter().map(|work| work.cpu).max().unwrap_or_default();
+    let mut table = TextTable::new(&["node", "route", ">rows scanned", ">bytes scanned", ">bytes sent", ">cpu", ""]);
+    for work in &work {
+        table.row(vec![
+            work.node.to_string(),
+            route(footer, &work.route),
+            grouped(work.rows_scanned),
+            bytes(work.bytes_scanned),
+            bytes(work.bytes_sent),
+            millis(work.cpu),
+            // Half the usual length, so that the table fits 80 columns.
+            bar(Duration::ZERO, work.cpu, cpu_max.saturating_mul(2)),
+        ]);
+    }
+    if work.len() > 1 {
+        let cpu: Duration = work.iter().map(|work| work.cpu).sum();
+        table.row(vec![
+            "all".to_owned(),
+            String::new(),
+            grouped(footer.rows_scanned()),
+            bytes(footer.bytes_scanned()),
+            bytes(work.iter().map(|work| work.bytes_sent).sum()),
+            millis(cpu),
+            String::new(),
+        ]);
+    }
+    if !work.is_empty() {
+        text.push('\n');
+        text.push_str(&table.render_within(width));
+    }
+    text
+}
+
+fn millis(time: Duration) -> String {
+    format!("{:.2} ms", time.as_secs_f64() * 1e3)
+}
+
+/// Cells of a bar that goes from end to end.
+const BAR_CELLS: f64 = 24.0;
+
+/// From where to where in the whole; what is too short for a cell has a thin one.
+fn bar(start: Duration, end: Duration, whole: Duration) -> String {
+    if whole.is_zero() {
+        return String::new();
+    }
+    let cell = |time: Duration| (time.as_secs_f64() / whole.as_secs_f64() * BAR_CELLS).round() as usize;
+    let (first, last) = (cell(start), cell(end));
+    let marks = if last > first { "█".repeat(last - first) } else { "▏".to_owned() };
+    format!("{}{marks}", " ".repeat(first))
+}
+
+/// One line for each cause, with its dates.
+fn gaps(footer: &Footer) -> Vec<String> {
+    let mut causes: Vec<(String, Vec<&str>)> = Vec::new();
+    for gap in &footer.coverage.gaps {
+        let node = gap.node.as_ref().map_or("nobody", NodeId::as_str);
+        let cause = format!("missing: {node} ({}): {} {}", route(footer, &gap.route), gap.code, gap.message);
+        match causes.iter_mut().find(|(known, _)| *known == cause) {
+            Some((_, dates)) => dates.push(&gap.date),
+            None => causes.push((cause, vec![&gap.date])),
+        }
+    }
+    let mut lines: Vec<String> =
+        causes.into_iter().map(|(cause, dates)| format!("{cause}: {}", dates.join(" "))).collect();
+    for node in &footer.coverage.unheard {
+        lines.push(format!("missing: {node} has never announced: its dates are not known"));
+    }
+    lines
+}
+
+/// `A → E → F`; a link that is not in the configuration is drawn `⇢`.
+pub fn route(footer: &Footer, route: &[NodeId]) -> String {
+    let mut text = String::new();
+    for (i, node) in route.iter().enumerate() {
+        if i > 0 {
+            let is_adopted = footer.adopted.contains(&Link::between(&route[i - 1], node));
+            text.push_str(if is_adopted { " ⇢ " } else { " → " });
+        }
+        text.push_str(node.as_str());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bar_lies_where_its_time_does() {
+        let check = |start: u64, end: u64, whole: u64, before: usize, marks: &str| {
+            let drawn = bar(Duration::from_millis(start), Duration::from_millis(end), Duration::from_millis(whole));
+            assert_eq!(drawn, format!("{}{marks}", " ".repeat(before)), "{start} {end} {whole}");
+        };
+        check(0, 24, 24, 0, &"█".repeat(24));
+        check(6, 12, 24, 6, &"█".repeat(6));
+        check(12, 12, 24, 12, "▏");
+        check(0, 1, 1000, 0, "▏");
+        check(1000, 1000, 1000, 24, "▏");
+        check(0, 0, 0, 0, "");
+    }
+}

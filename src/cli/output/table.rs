@@ -1,0 +1,252 @@
+//! Aligned text tables without borders, and number formats.
+//!
+//! A table printed to a terminal is fitted to its width: long strings are shortened first, then columns are omitted
+//! from the right. Both are marked with `…` and explained below the table. Numbers are never shortened, and output to
+//! a pipe or file is always complete.
+
+use comfy_table::presets::NOTHING;
+use comfy_table::{CellAlignment, Table};
+use console::{Term, measure_text_width, truncate_str};
+use indicatif::HumanCount;
+use overlay_core::plural::plural;
+use unit_prefix::NumberPrefix;
+
+/// Spaces between two columns.
+const GAP: u16 = 2;
+const ELLIPSIS: &str = "…";
+/// Strings are not shortened below this width, at which most names are still recognisable.
+const STRING_WIDTH_MIN: usize = 12;
+/// Column names are not shortened below this width, which fits every column of `observations`.
+const NAME_WIDTH_MIN: usize = 20;
+/// Strings that start with a digit are not shortened below this width, which fits timestamps and addresses.
+const DIGITS_WIDTH_MIN: usize = 40;
+/// Omitted columns that are listed by name.
+const OMITTED_NAMES_MAX: usize = 10;
+
+/// A table with a header.
+pub struct TextTable {
+    /// The header, then the rows.
+    rows: Vec<Vec<String>>,
+    right: Vec<bool>,
+    /// Tells the user how to get the complete table.
+    remedy: &'static str,
+}
+
+impl TextTable {
+    /// Creates a table. A column whose name starts with `>` is numeric and right-aligned.
+    pub fn new(header: &[&str]) -> TextTable {
+        let columns = header.iter().map(|name| match name.strip_prefix('>') {
+            Some(name) => (name.to_owned(), true),
+            None => ((*name).to_owned(), false),
+        });
+        TextTable::of_columns(columns, "widen the terminal or add `| cat` to see everything")
+    }
+
+    /// Creates a table from `(name, is_numeric)` pairs. `remedy` is printed if the table does not fit.
+    pub fn of_columns(columns: impl Iterator<Item = (String, bool)>, remedy: &'static str) -> TextTable {
+        let (header, right) = columns.unzip();
+        TextTable { rows: vec![header], right, remedy }
+    }
+
+    /// Adds a row with one cell per column.
+    pub fn row(&mut self, cells: Vec<String>) {
+        debug_assert_eq!(cells.len(), self.right.len());
+        self.rows.push(cells);
+    }
+
+    /// Renders the table for stdout.
+    pub fn render(self) -> String {
+        self.render_within(terminal_width(&Term::stdout()))
+    }
+
+    /// Renders the table in at most `width` terminal columns, or completely if `width` is `None`.
+    pub fn render_within(mut self, width: Option<usize>) -> String {
+        let notes = width.map(|width| self.fit(width)).unwrap_or_default();
+        let mut rows = self.rows.into_iter();
+        let mut table = Table::new();
+        table.load_preset(NOTHING).set_header(rows.next().unwrap_or_default()).add_rows(rows);
+        for (column, right) in table.column_iter_mut().zip(&self.right) {
+            column.set_padding((0, GAP));
+            column.set_cell_alignment(if *right { CellAlignment::Right } else { CellAlignment::Left });
+        }
+        table.trim_fmt() + "\n" + &notes
+    }
+
+    /// Shortens strings and omits columns until the table fits. Returns the lines that explain the changes.
+    fn fit(&mut self, width: usize) -> String {
+        let total = |widths: &[usize]| widths.iter().sum::<usize>() + widths.len().saturating_sub(1) * usize::from(GAP);
+        let columns = self.right.len();
+        let (mut widths, minimums): (Vec<usize>, Vec<usize>) = (0..columns).map(|index| self.widths(index)).unzip();
+        // The column of ellipses that replaces the omitted ones needs space too.
+        let available = |kept| if kept < columns { width.saturating_sub(usize::from(GAP) + 1) } else { width };
+        let kept = (2..=columns).rfind(|&kept| total(&minimums[..kept]) <= available(kept)).unwrap_or(columns.min(1));
+        widths.truncate(kept);
+        let limit = |cap: usize| widths.iter().zip(&minimums).map(|(full, min)| cap.min(*full).max(*min)).collect();
+        let fitted = (0..=width).rev().map(limit).find(|widths: &Vec<usize>| total(widths) <= available(kept));
+        let fitted = fitted.unwrap_or_else(|| limit(0));
+
+        let mut notes = Vec::new();
+        if kept < columns {
+            let omitted = &self.rows[0][kept..];
+            let names = omitted.iter().take(OMITTED_NAMES_MAX).filter(|name| !name.is_empty());
+            let mut names: Vec<_> = names.map(|name| truncate_str(name, NAME_WIDTH_MIN, ELLIPSIS)).collect();
+            names.extend((omitted.len() > OMITTED_NAMES_MAX).then_some(ELLIPSIS.into()));
+            let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
+            notes.push(format!("{} not shown{names}", plural(omitted.len(), "column")));
+        }
+        let mut is_shortened = false;
+        for row in &mut self.rows {
+            row.truncate(kept);
+            for (cell, width) in row.iter_mut().zip(&fitted) {
+                is_shortened |= fit_cell(cell, *width);
+            }
+            row.extend((kept < columns).then(|| ELLIPSIS.to_owned()));
+        }
+        notes.extend(is_shortened.then(|| "long text shortened".to_owned()));
+        if notes.is_empty() {
+            return String::new();
+        }
+        wrap(&format!("{ELLIPSIS} {}; {}", notes.join("; "), self.remedy), width).join("\n") + "\n"
+    }
+
+    /// Returns the full width of a column and the minimum width to which it may be shortened.
+    fn widths(&self, column: usize) -> (usize, usize) {
+        self.rows.iter().enumerate().fold((1, 1), |(full, minimum), (index, row)| {
+            let cell = &row[column];
+            let width = cell.lines().map(measure_text_width).max().unwrap_or(0);
+            let protected = match index {
+                0 => NAME_WIDTH_MIN,
+                _ if self.right[column] => width,
+                _ if cell.starts_with(|first: char| first.is_ascii_digit()) => DIGITS_WIDTH_MIN,
+                _ => STRING_WIDTH_MIN,
+            };
+            (full.max(width), minimum.max(width.min(protected)))
+        })
+    }
+}
+
+/// Fits a cell into `width` and returns whether text was lost. A multi-line cell, such as a query plan, is wrapped.
+fn fit_cell(cell: &mut String, width: usize) -> bool {
+    let mut lines = Vec::new();
+    for line in cell.lines() {
+        if !cell.contains('\n') || measure_text_width(line) <= width {
+            lines.push(line.to_owned());
+            continue;
+        }
+        let text = line.trim_start();
+        let indent = (line.len() - text.len()).min(width / 2);
+        for (index, part) in wrap(text, width.saturating_sub(indent + 4)).iter().enumerate() {
+            lines.push(" ".repeat(if index == 0 { indent } else { indent + 4 }) + part);
+        }
+    }
+    let mut is_shortened = false;
+    for line in lines.iter_mut().filter(|line| measure_text_width(line) > width) {
+        *line = truncate_str(line, width, ELLIPSIS).into_owned();
+        is_shortened = true;
+    }
+    *cell = lines.join("\n");
+    is_shortened
+}
+
+/// Returns the width of a terminal, or `None` if the stream is not a terminal. `COLUMNS` overrides the detected width.
+pub fn terminal_width(stream: &Term) -> Option<usize> {
+    let columns = std::env::var("COLUMNS").ok().and_then(|value| value.parse::<u16>().ok()).filter(|width| *width > 0);
+    stream.is_term().then(|| columns.unwrap_or_else(|| stream.size().1).into())
+}
+
+/// A whole number with commas between its thousands.
+pub fn grouped(number: u64) -> String {
+    HumanCount(number).to_string()
+}
+
+/// Bytes in the unit that gives the shortest number.
+pub fn bytes(count: u64) -> String {
+    match NumberPrefix::binary(count as f64) {
+        NumberPrefix::Standalone(_) => format!("{count} B"),
+        NumberPrefix::Prefixed(unit, number) => format!("{number:.1} {unit}B"),
+    }
+}
+
+/// Breaks a text at its spaces into lines of at most so many columns; a longer word has a line of its own. A line that
+/// fits stays as it is, with all its spaces.
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    if text.chars().count() <= width {
+        return vec![text.to_owned()];
+    }
+    let mut lines = vec![String::new()];
+    for word in text.split(' ') {
+        let last = lines.len() - 1;
+        let line = &mut lines[last];
+        if line.is_empty() {
+            line.push_str(word);
+        } else if line.chars().count() + 1 + word.chars().count() <= width {
+            line.push(' ');
+            line.push_str(word);
+        } else {
+            lines.push(word.to_owned());
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_line_up() {
+        let mut table = TextTable::new(&["id", ">rows"]);
+        table.row(vec!["A".into(), "7".into()]);
+        table.row(vec!["BB".into(), "1,234".into()]);
+        assert_eq!(table.render_within(None), "id   rows\nA       7\nBB  1,234\n");
+        let mut table = TextTable::new(&["plan", "text"]);
+        table.row(vec!["a".into(), "Sort\n  Scan".into()]);
+        assert_eq!(table.render_within(None), "plan  text\na     Sort\n        Scan\n");
+    }
+
+    fn fitted(header: &[&str], row: &[&str], width: usize) -> String {
+        let mut table = TextTable::new(header);
+        table.remedy = "see all";
+        table.row(row.iter().map(|cell| (*cell).to_owned()).collect());
+        table.render_within(Some(width))
+    }
+
+    #[test]
+    fn shortens_text_before_omitting_columns_and_never_shortens_numbers() {
+        let (header, row) = (["site", ">rows", "team"], ["Crescent City Airport", "1234567890123456", "green"]);
+        assert_eq!(fitted(&header, &row, 46).lines().last(), Some("Crescent City Airport  1234567890123456  green"));
+        let shortened = "\nCrescent City …  1234567890123456  green\n… long text shortened; see all\n";
+        assert!(fitted(&header, &row, 40).ends_with(shortened));
+        let omitted = "\nCrescent City …  1234567890123456  …\n… 1 column not shown (team); long\n";
+        assert!(fitted(&header, &row, 36).contains(omitted));
+        assert_eq!(fitted(&[">n"], &["1234567890123456"], 5), "               n\n1234567890123456\n");
+    }
+
+    #[test]
+    fn wraps_multi_line_cells() {
+        let plan = fitted(&["plan"], &["Sort\n  Scan: leaf=0, columns=[utc]\n"], 20);
+        assert_eq!(plan, "plan\nSort\n  Scan: leaf=0,\n      columns=[utc]\n");
+    }
+
+    #[test]
+    fn texts_are_broken_at_spaces() {
+        for (text, width, lines) in [
+            ("", 5, vec![""]),
+            ("a  b", 5, vec!["a  b"]),
+            ("one two three", 7, vec!["one two", "three"]),
+            ("extraordinary one", 5, vec!["extraordinary", "one"]),
+            ("A → B → C", 5, vec!["A → B", "→ C"]),
+        ] {
+            assert_eq!(wrap(text, width), lines);
+        }
+    }
+
+    #[test]
+    fn numbers_are_grouped() {
+        for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_167_525, "1,167,525")] {
+            assert_eq!(grouped(number), text);
+        }
+        assert_eq!(bytes(512), "512 B");
+        assert_eq!(bytes(1536), "1.5 KiB");
+    }
+}

@@ -1,0 +1,149 @@
+//! The environment variables by which an earlier system was set, which count in the place of the file's keys. So its
+//! compose files and service units go on working. `NODE_ID` and `ADVERTISE_ADDR` are about one node, not the cluster:
+//! `overlay node` reads them where its flags are missing.
+
+use std::ffi::OsString;
+
+use super::error::{ConfigFault, Problems};
+use super::json::Tree;
+use super::validate::{check_membership, check_replicas_min};
+use super::value::{gossip_fanout, interval_ms, repair_interval_s, replicas_min};
+use super::{Config, ConfigError};
+
+impl Config {
+    /// Applies all variables that are set, or none of them and tells every problem. Gives for each what it came to, to be
+    /// said at the start. An empty one is none.
+    ///
+    /// Times are seconds, `5` or `0.5`, or have their unit: `5s`, `500ms`.
+    pub fn apply_variables(&mut self, value_of: impl Fn(&str) -> Option<OsString>) -> Result<Vec<String>, ConfigError> {
+        let problems = Problems::default();
+        let mut changed = self.clone();
+        let mut told = Vec::new();
+        let mut apply = |name: &str, key: &str, set: &mut dyn FnMut(&str) -> Result<String, ConfigFault>| {
+            let Some(value) = value_of(name).filter(|value| !value.is_empty()) else { return };
+            if let Some(became) = problems.note(name, set(&value.to_string_lossy())) {
+                told.push(format!("{name} is set: {key} is {became}"));
+            }
+        };
+        let membership = &mut changed.membership;
+        for (name, key, setting) in [
+            ("GOSSIP_INTERVAL", "membership.gossip_interval_ms", &mut membership.gossip_interval_ms),
+            ("ANTI_ENTROPY_INTERVAL", "membership.anti_entropy_interval_ms", &mut membership.anti_entropy_interval_ms),
+            ("HEARTBEAT_TIMEOUT", "membership.down_after_ms", &mut membership.down_after_ms),
+        ] {
+            apply(name, key, &mut |text| {
+                *setting = interval_ms(&milliseconds(text)?)?;
+                Ok(setting.to_string())
+            });
+        }
+        apply("GOSSIP_FANOUT", "membership.gossip_fanout", &mut |text| {
+            membership.gossip_fanout = gossip_fanout(&number(text))?;
+            Ok(membership.gossip_fanout.to_string())
+        });
+        apply("REPAIR_INTERVAL", "repair_interval_s", &mut |text| {
+            let seconds = match milliseconds(text)? {
+                Tree::Whole(milliseconds) if milliseconds % 1000 == 0 => Tree::Whole(milliseconds / 1000),
+                _ => Tree::Text(text.to_owned()),
+            };
+            changed.repair_interval_s = repair_interval_s(&seconds)?;
+            Ok(changed.repair_interval_s.to_string())
+        });
+        apply("MIN_CHUNK_REPLICAS", "replicas_min", &mut |text| {
+            let least = replicas_min(&number(text))?;
+            changed.replicas_min = Some(least);
+            Ok(least.to_string())
+        });
+        let problems = match problems.into_vec() {
+            none if none.is_empty() => {
+                // What each is alone may not fit to the others.
+                let problems = Problems::default();
+                check_replicas_min(changed.replicas, changed.replicas_min, "MIN_CHUNK_REPLICAS", &problems);
+                check_membership(&changed.membership, "HEARTBEAT_TIMEOUT", &problems);
+                problems.into_vec()
+            }
+            some => some,
+        };
+        if problems.is_empty() {
+            *self = changed;
+            Ok(told)
+        } else {
+            Err(ConfigError::Problems { name: "environment".into(), problems })
+        }
+    }
+}
+
+/// As the file would have it.
+fn number(text: &str) -> Tree {
+    text.trim().parse().map_or_else(|_| Tree::Text(text.to_owned()), Tree::Whole)
+}
+
+fn milliseconds(text: &str) -> Result<Tree, ConfigFault> {
+    let of = |digits: &str, unit: f64| digits.trim().parse::<f64>().ok().map(|number| number * unit);
+    let milliseconds = match (text.trim().strip_suffix("ms"), text.trim().strip_suffix('s')) {
+        (Some(digits), _) => of(digits, 1.0),
+        (None, Some(digits)) => of(digits, 1000.0),
+        (None, None) => of(text, 1000.0),
+    };
+    match milliseconds.filter(|number| (0.0..1e12).contains(number)) {
+        Some(number) => Ok(Tree::Whole(number.round() as i128)),
+        None => {
+            Err(ConfigFault::new(format!("must be a time (is {text:?})")).hint("write seconds, 5 or 0.5, or 500ms"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::load;
+    use super::*;
+
+    fn apply(config: &mut Config, set: &[(&str, &str)]) -> Result<Vec<String>, ConfigError> {
+        config.apply_variables(|name| {
+            let found = set.iter().find(|(known, _)| *known == name);
+            found.map(|(_, value)| (*value).into())
+        })
+    }
+
+    #[test]
+    fn variables_of_an_earlier_system_take_the_place_of_keys() {
+        let mut config = load("one_host.json");
+        let before = config.clone();
+        assert_eq!(apply(&mut config, &[("GOSSIP_INTERVAL", ""), ("PATH", "/bin")]).unwrap(), Vec::<String>::new());
+        assert_eq!(config, before);
+        let set = [
+            ("GOSSIP_INTERVAL", "2.5"),
+            ("GOSSIP_FANOUT", "3"),
+            ("ANTI_ENTROPY_INTERVAL", "1m"),
+            ("HEARTBEAT_TIMEOUT", "1"),
+            ("MIN_CHUNK_REPLICAS", "0"),
+        ];
+        let error = apply(&mut config, &set).unwrap_err();
+        let wrong: Vec<&str> = error.problems().iter().map(|problem| problem.path.as_str()).collect();
+        assert_eq!(wrong, ["ANTI_ENTROPY_INTERVAL", "MIN_CHUNK_REPLICAS"]);
+        assert_eq!(config, before, "all or nothing");
+        for (name, value, words) in [
+            ("HEARTBEAT_TIMEOUT", "1", "more than 3 × probe_interval_ms"),
+            ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
+            ("REPAIR_INTERVAL", "500ms", "from 1 to 86400"),
+            ("GOSSIP_FANOUT", "-2", "from 1 to 1000"),
+        ] {
+            let error = apply(&mut config, &[(name, value)]).unwrap_err().to_string();
+            assert!(error.contains(name) && error.contains(words), "{error}");
+        }
+        let set = [
+            ("GOSSIP_INTERVAL", "2.5"),
+            ("GOSSIP_FANOUT", "3"),
+            ("ANTI_ENTROPY_INTERVAL", "60s"),
+            ("HEARTBEAT_TIMEOUT", "30"),
+            ("REPAIR_INTERVAL", "60"),
+            ("MIN_CHUNK_REPLICAS", "1"),
+        ];
+        let told = apply(&mut config, &set).unwrap();
+        assert_eq!(told.len(), set.len());
+        assert_eq!(told[0], "GOSSIP_INTERVAL is set: membership.gossip_interval_ms is 2500");
+        let membership = &config.membership;
+        assert_eq!((membership.gossip_interval_ms, membership.gossip_fanout), (2_500, 3));
+        assert_eq!((membership.anti_entropy_interval_ms, membership.down_after_ms), (60_000, 30_000));
+        assert_eq!((config.repair_interval_s, config.replicas_min), (60, Some(1)));
+    }
+}

@@ -1,0 +1,198 @@
+//! What a node that joins is told of the configuration: all that its members agree on, and no paths of this host.
+
+use std::path::{Path, PathBuf};
+
+use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
+use overlay_core::{NodeId, Role};
+use serde_json::{Map, Value, json};
+
+use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
+
+/// Below the state folder, for the data sets that a host does not have.
+const NO_DATA: &str = "no-data";
+/// The key under which the member table travels with the configuration.
+const MEMBERS: &str = "members";
+
+/// A node that joins: its place in the overlay, and on its host.
+#[derive(Debug, Clone, Copy)]
+pub struct Newcomer<'a> {
+    pub process: &'a ProcessConfig,
+    pub state_dir: &'a Path,
+    /// The folder of the first data set, if its files are on this host.
+    pub data: Option<&'a Path>,
+}
+
+impl Config {
+    /// As a configuration file, with the addresses at which processes listen now, and the member table.
+    pub fn agreed(&self, members: &JoinedNodes, address_of: impl Fn(&NodeId) -> Option<(String, u16)>) -> String {
+        let process = |(id, process): (&NodeId, &ProcessConfig)| {
+            let (host, port) = address_of(id).unwrap_or_else(|| (process.host.clone(), process.port));
+            let neighbors: Vec<&str> = process.neighbors.iter().map(NodeId::as_str).collect();
+            let (id, role, team) = (id.as_str(), process.role.to_string(), process.team.as_str());
+            let mut text = json!({ "id": id, "role": role, "team": team, "host": host, "port": port,
+                "neighbors": neighbors, "holds_data": process.holds_data });
+            if let Some((listens_at, bound)) = &process.listens_at {
+                text["advertise"] = json!(join_host_port(&host, port));
+                text["host"] = json!(listens_at);
+                text["port"] = json!(bound);
+            }
+            (id.to_owned(), text)
+        };
+        let team = |(name, team): (&overlay_core::Team, &super::TeamConfig)| {
+            let mut text = json!({ "weight": team.weight });
+            if let Some(range) = team.range {
+                text["from"] = json!(range.from.to_string());
+                text["to"] = json!(range.to.to_string());
+            }
+            (name.to_string(), text)
+        };
+        let datasets = self.datasets.iter().map(|of| json!({ "name": of.name, "root": NO_DATA, "table": of.table }));
+        let strategies = &self.strategies;
+        let MembershipConfig {
+            probe_interval_ms,
+            down_after_ms,
+            gossip_interval_ms,
+            gossip_fanout,
+            anti_entropy_interval_ms,
+        } = &self.membership;
+        let succession: Vec<&str> = self.succession.iter().map(NodeId::as_str).collect();
+        let mut text = json!({
+            "datasets": datasets.collect::<Vec<_>>(),
+            "teams": self.teams.iter().map(team).collect::<Map<String, Value>>(),
+            "strategies": {
+                "forwarding_strategy": strategies.forwarding_strategy,
+                "async_forwarding": strategies.async_forwarding,
+                "chunking_strategy": strategies.chunking_strategy,
+                "fairness_strategy": strategies.fairness_strategy,
+                "chunk_size": strategies.chunk_size,
+            },
+            "versions_kept": self.versions_kept,
+            "repair_after_s": self.repair_after_s,
+            "repair_interval_s": self.repair_interval_s,
+            "membership": {
+                "probe_interval_ms": probe_interval_ms,
+                "down_after_ms": down_after_ms,
+                "gossip_interval_ms": gossip_interval_ms,
+                "gossip_fanout": gossip_fanout,
+                "anti_entropy_interval_ms": anti_entropy_interval_ms,
+            },
+            "adopt_links": self.adopt_links,
+            "succession": succession,
+            "clients_insecure": self.clients_insecure,
+            "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
+        });
+        text[MEMBERS] = json!(members);
+        if !self.is_replicas_default {
+            text["replicas"] = match self.replicas {
+                Replicas::Count(count) => json!(count),
+                Replicas::All => json!("all"),
+            };
+        }
+        if let Some(least) = self.replicas_min {
+            text["replicas_min"] = json!(least);
+        }
+        text.to_string()
+    }
+
+    /// The configuration of a node that joined, from what it was told.
+    pub fn of_newcomer(agreed: &str, newcomer: Newcomer) -> Result<Config, ConfigError> {
+        let mut text: Value = serde_json::from_str(agreed).unwrap_or_default();
+        let members = text.as_object_mut().and_then(|text| text.remove(MEMBERS));
+        let mut config = Config::parse(text.to_string(), "what the overlay said")?;
+        let Newcomer { process, state_dir, data } = newcomer;
+        for (place, dataset) in config.datasets.iter_mut().enumerate() {
+            // Of further data sets it is given copies.
+            dataset.root = match data {
+                Some(data) if place == 0 => data.to_owned(),
+                _ => Config::no_data(state_dir, &dataset.name),
+            };
+            dataset.cache = dataset.root.join(super::CACHE_DIR);
+        }
+        config.state_dir = state_dir.to_owned();
+        // Version 0.1.0 sent no table. Number 0 makes the entry yield to the one that the node has stored.
+        config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
+        let ProcessConfig { id, team, host, port, neighbors, .. } = process.clone();
+        let own = JoinedNode { admitted_ms: 0, number: 0, state: JoinState::Member, team, host, port, neighbors };
+        config.members.merge(id.clone(), own);
+        // Its links follow the member table, which changes while it runs.
+        config.processes.insert(id, ProcessConfig { neighbors: Vec::new(), ..process.clone() });
+        config.joined = Some(process.id.clone());
+        Ok(config)
+    }
+
+    /// The folder of a data set that has no files on this host, and need not have any.
+    pub fn no_data(state_dir: &Path, dataset: &str) -> PathBuf {
+        state_dir.join(NO_DATA).join(dataset)
+    }
+
+    /// Whether this host should have files of the data set.
+    pub fn has_files(&self, dataset: &DatasetConfig) -> bool {
+        dataset.root != Config::no_data(&self.state_dir, &dataset.name)
+    }
+
+    /// Returns whether the only dataset is the empty one that a cluster without a configuration file starts with.
+    pub fn has_placeholder(&self) -> bool {
+        matches!(self.datasets.as_slice(), [only] if only.name == DEFAULT_TABLE && !self.has_files(only))
+    }
+
+    /// Whether the process is one of the file that all members share.
+    pub(super) fn is_shared(&self, id: &NodeId) -> bool {
+        self.joined.as_ref() != Some(id)
+    }
+
+    /// Returns whether `leave` can remove a member: one that joined, or the only process of the configuration.
+    pub fn is_removable(&self, id: &NodeId) -> bool {
+        let mut configured = self.processes.keys().filter(|id| self.is_shared(id));
+        !configured.clone().any(|other| other == id) || configured.nth(1).is_none()
+    }
+
+    /// Returns the number of replicas in force. Without a setting it is two while the cluster has joined members, so
+    /// that any one node can die.
+    pub fn replicas_with(&self, joined: &JoinedNodes) -> Replicas {
+        if self.is_replicas_default && joined.members().next().is_some() { Replicas::Count(2) } else { self.replicas }
+    }
+
+    /// The team leader whom a node of this team has its link to, else the Leader.
+    pub fn host_of(&self, team: &overlay_core::Team) -> &ProcessConfig {
+        let leads = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
+        self.processes.values().find(leads).unwrap_or_else(|| self.leader())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::load;
+    use super::*;
+    use crate::config::{Fingerprint, HttpPort};
+
+    #[test]
+    fn who_joins_agrees_with_all_others() {
+        for file in ["one_host.json", "two_hosts.json", "five_process.json"] {
+            let config = load(file);
+            let process = ProcessConfig {
+                id: "N1".into(),
+                role: Role::Worker,
+                team: config.leader().team.clone(),
+                host: "127.0.0.1".into(),
+                port: 7,
+                listens_at: None,
+                http_port: HttpPort::Default,
+                gossip_port: None,
+                neighbors: vec!["B".into()],
+                holds_data: true,
+            };
+            let state_dir = PathBuf::from("/state");
+            let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
+            let agreed =
+                config.agreed(&JoinedNodes::default(), |id| (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99)));
+            let joined = Config::of_newcomer(&agreed, newcomer).unwrap_or_else(|error| panic!("{error}"));
+            let of = |config: &Config| Fingerprint::of(config, 1, 1, "s");
+            assert_eq!(of(&config).differences(&of(&joined)), Vec::<String>::new(), "{file}");
+            assert_eq!((joined.leader().host.as_str(), joined.leader().port), ("10.0.0.9", 99));
+            assert!(joined.members.within(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
+            assert!(joined.dataset().root.starts_with("/state"));
+            // It may lead one day, and let others in.
+            assert!(!joined.agreed(&JoinedNodes::default(), |_| None).contains("N1"));
+        }
+    }
+}

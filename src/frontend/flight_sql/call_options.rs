@@ -1,0 +1,170 @@
+//! How an answer is wanted, as headers of a call say: Flight SQL has no place of its own for it. ADBC sends them with
+//! options that begin with `adbc.flight.sql.rpc.call_header.`, JDBC takes them as properties of the connection.
+
+use std::fmt::Display;
+use std::num::NonZeroU64;
+use std::str::FromStr;
+use std::time::Duration;
+
+use overlay_columnar::encoding::row_block;
+use overlay_core::Team;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::time_zone::TimeZone;
+use overlay_transport::cluster_key;
+use overlay_transport::connector::Caller;
+use tonic::Request;
+use tonic::metadata::KeyRef;
+
+const PREFIX: &str = "overlay-";
+
+/// Every header there is.
+const NAMES: [&str; 8] = [
+    "overlay-team",
+    "overlay-client",
+    "overlay-tz",
+    "overlay-timeout",
+    "overlay-allow-partial",
+    "overlay-dictionaries",
+    "overlay-from-chunk",
+    "overlay-max-endpoints",
+];
+
+/// What a call may say beside its message.
+#[derive(Debug, Default, PartialEq)]
+pub struct CallOptions {
+    /// The team that is billed.
+    pub team: Option<Team>,
+    /// As the client calls itself, or else its address.
+    pub client: String,
+    /// The session time zone; `None` if the call has no such header.
+    pub time_zone: Option<TimeZone>,
+    pub time_left: Option<Duration>,
+    /// What is missing is told with the last rows, in their `app_metadata`.
+    pub allow_partial: bool,
+    /// Texts as dictionaries, which not every client reads.
+    pub dictionaries: bool,
+    /// Of `DoGet`: the ticket's rows from this chunk on, for a reader who comes again if its connection breaks.
+    pub from_chunk: Option<u64>,
+    /// How many endpoints the client reads; one by default, because some drivers ignore all but the first.
+    pub endpoints_max: Option<NonZeroU64>,
+}
+
+impl CallOptions {
+    /// Reads the headers of a call.
+    ///
+    /// # Errors
+    /// For a value that means nothing, and for a name that there is not: who misspells one is to hear of it.
+    pub fn of<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
+        let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
+        let client = caller.map(|host| host.to_string()).unwrap_or_default();
+        let mut options = CallOptions { client, ..CallOptions::default() };
+        for name in request.metadata().keys() {
+            let KeyRef::Ascii(key) = name else { continue };
+            let name = key.as_str();
+            // The access layer has checked the key, and no error may repeat it.
+            if !name.starts_with(PREFIX) || name == cluster_key::HEADER {
+                continue;
+            }
+            let mut values = request.metadata().get_all(key).into_iter().map(|value| value.to_str().ok());
+            let value = values.next().flatten().ok_or_else(|| invalid(name, "", &"the value must be ASCII"))?;
+            if values.any(|other| other != Some(value)) {
+                return Err(invalid(name, value, &"the header is repeated with another value; send it once"));
+            }
+            match name {
+                "overlay-team" => options.team = Some(Team::from(value)),
+                "overlay-client" => options.client = value.to_owned(),
+                "overlay-tz" => options.time_zone = Some(value_of(name, value)?),
+                "overlay-timeout" => options.time_left = Some(seconds(name, value)?),
+                "overlay-allow-partial" => options.allow_partial = value_of(name, value)?,
+                "overlay-dictionaries" => options.dictionaries = value_of(name, value)?,
+                "overlay-from-chunk" => options.from_chunk = Some(value_of(name, value)?),
+                "overlay-max-endpoints" => options.endpoints_max = Some(value_of(name, value)?),
+                other => return Err(invalid(other, value, &format!("there are {}", NAMES.join(", ")))),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Builds the query that runs a statement with these options.
+    pub fn query(&self, statement: String) -> QuerySpec {
+        QuerySpec {
+            time_zone: self.time_zone.unwrap_or_default(),
+            encoding: row_block::NAME,
+            // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
+            cancel_on_disconnect: false,
+            in_parts: true,
+            team: self.team.clone(),
+            time_left: self.time_left,
+            allow_partial: self.allow_partial,
+            ..QuerySpec::of(Ask::Sql(statement))
+        }
+    }
+}
+
+fn value_of<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
+    value.trim().parse().map_err(|error| invalid(name, value, &error))
+}
+
+fn seconds(name: &str, value: &str) -> Result<Duration, Failure> {
+    let time = Duration::try_from_secs_f64(value_of(name, value)?).ok().filter(|time| !time.is_zero());
+    time.ok_or_else(|| invalid(name, value, &"write a number of seconds above 0"))
+}
+
+fn invalid(name: &str, value: &str, why: &dyn Display) -> Failure {
+    let shown = |text: &str| text.chars().take(64).collect::<String>();
+    Failure::new(Reason::Query, format!("header {}: {}: {why}", shown(name), shown(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::metadata::MetadataValue;
+
+    use super::*;
+
+    fn read(headers: &[(&'static str, &str)]) -> Result<CallOptions, Failure> {
+        let mut request = Request::new(());
+        for (name, value) in headers {
+            request.metadata_mut().append(*name, MetadataValue::try_from(*value).expect("a value"));
+        }
+        CallOptions::of(&request)
+    }
+
+    #[test]
+    fn headers_say_how_an_answer_is_wanted() {
+        let read_all = read(&[
+            ("user-agent", "adbc"),
+            ("overlay-team", "blue"),
+            ("overlay-client", "notebook"),
+            ("overlay-tz", "Asia/Tokyo"),
+            ("overlay-timeout", "2.5"),
+            ("overlay-dictionaries", "true"),
+            ("overlay-from-chunk", "7"),
+            ("overlay-max-endpoints", "4"),
+            ("overlay-team", "blue"),
+        ]);
+        let expected = CallOptions {
+            team: Some(Team::from("blue")),
+            client: "notebook".to_owned(),
+            time_zone: "Asia/Tokyo".parse().ok(),
+            time_left: Some(Duration::from_millis(2500)),
+            allow_partial: false,
+            dictionaries: true,
+            from_chunk: Some(7),
+            endpoints_max: NonZeroU64::new(4),
+        };
+        assert_eq!(read_all.expect("read"), expected);
+        for (name, value, part) in [
+            ("overlay-tz", "Tokyo", "did you mean Asia/Tokyo?"),
+            ("overlay-timeout", "0", "above 0"),
+            ("overlay-allow-partial", "perhaps", "overlay-allow-partial: perhaps"),
+            ("overlay-taem", "blue", "there are overlay-team"),
+        ] {
+            let failure = read(&[(name, value)]).expect_err(name);
+            assert!(failure.message.contains(part), "{failure}");
+        }
+        let repeated = read(&[("overlay-team", "blue"), ("overlay-team", "green")]);
+        assert_eq!(repeated.expect_err("two teams").reason, Some(Reason::Query));
+    }
+}

@@ -1,0 +1,456 @@
+//! Arrow Flight SQL, on the port that speaks gRPC: what ADBC and JDBC drivers ask, and with them pandas, Polars and
+//! tools for SQL.
+//!
+//! A statement starts with `GetFlightInfo`, which answers when its first rows are there: so the columns that it
+//! promises are those of the plan that runs, and what goes wrong until then is said at once. It returns one ticket, or
+//! on request several, each for a part of the result. A ticket names a stored result, so every `DoGet` of it returns
+//! the same rows until it expires. Nothing is kept here between two calls: the handle of a prepared statement is the
+//! statement.
+//!
+//! The protocol: <https://arrow.apache.org/docs/format/FlightSql.html>.
+
+mod call_options;
+mod do_get;
+mod metadata;
+mod prepared;
+mod row_message;
+mod rows;
+mod status;
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::ipc::writer::IpcWriteOptions;
+use arrow_flight::flight_service_server::{FlightService, FlightServiceServer};
+use arrow_flight::sql::{
+    ActionCancelQueryRequest, ActionCancelQueryResult, ActionClosePreparedStatementRequest,
+    ActionCreatePreparedStatementRequest, ActionCreatePreparedStatementResult, Any, Command,
+    DoPutPreparedStatementResult, ProstMessageExt,
+};
+use arrow_flight::{
+    Action, ActionType, CancelFlightInfoRequest, CancelFlightInfoResult, CancelStatus, Criteria, Empty, FlightData,
+    FlightDescriptor, FlightEndpoint, FlightInfo, HandshakeRequest, HandshakeResponse, IpcMessage, PollInfo, PutResult,
+    SchemaAsIpc, SchemaResult, Ticket,
+};
+use async_trait::async_trait;
+use axum::Router;
+use axum::routing::post;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::QuerySpec;
+use overlay_core::api::response::AnswerHead;
+use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use prost::Message;
+use tonic::metadata::MetadataValue;
+use tonic::server::NamedService;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::Service;
+use super::result_rows::broken;
+use call_options::CallOptions;
+use prepared::PreparedStatement;
+use rows::QueryTicket;
+use status::to_status;
+
+/// How long `PollFlightInfo` waits before it says that the query still runs.
+const POLL_TIME: Duration = Duration::from_secs(1);
+
+const CANCEL_QUERY: &str = "CancelQuery";
+const CANCEL_FLIGHT_INFO: &str = "CancelFlightInfo";
+const CREATE_PREPARED: &str = "CreatePreparedStatement";
+const CLOSE_PREPARED: &str = "ClosePreparedStatement";
+
+/// The actions that there are, and what each does.
+const ACTIONS: [(&str, &str); 4] = [
+    (CREATE_PREPARED, "takes a statement with parameters and gives its handle"),
+    (CLOSE_PREPARED, "forgets a handle"),
+    (CANCEL_FLIGHT_INFO, "ends the query of a FlightInfo"),
+    (CANCEL_QUERY, "the same, as older clients ask"),
+];
+
+/// An answer that is there to its end is handed out in parts of so many rows at the least, which clients may read at the
+/// same time.
+const PART_ROWS: u64 = 50_000;
+/// And in so many parts at the most: more than a client has cores gain nothing.
+const PARTS_MAX: u64 = 8;
+
+/// The service's routes.
+pub fn routes(service: Service) -> Router {
+    let flight = FlightSql(service);
+    let rows = post(do_get::do_get).with_state(flight.clone());
+    let others = FlightServiceServer::new(flight)
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let name = FlightServiceServer::<FlightSql>::NAME;
+    Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), others)
+}
+
+/// Formats an access failure, if `path` is a method of this service.
+pub(super) fn rejection(path: &str, failure: &Failure) -> Option<axum::response::Response> {
+    let is_flight = path.split('/').nth(1) == Some(FlightServiceServer::<FlightSql>::NAME);
+    is_flight.then(|| to_status(failure.clone()).into_http())
+}
+
+#[derive(Clone)]
+struct FlightSql(Service);
+
+type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
+
+/// What a command asks for.
+enum Question {
+    Statement(Box<QuerySpec>),
+    /// What there is, rather than what is in it.
+    Metadata(RecordBatch),
+}
+
+impl FlightSql {
+    fn asked(&self, command: &[u8], options: &CallOptions) -> Result<Question, Status> {
+        match read_command(command)? {
+            Command::CommandStatementQuery(asked) => {
+                without_transaction(asked.transaction_id.as_deref())?;
+                Ok(Question::Statement(Box::new(options.query(asked.query))))
+            }
+            Command::CommandPreparedStatementQuery(asked) => {
+                let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
+                let time_zone =
+                    options.time_zone.or(prepared.default_time_zone().map_err(to_status)?).unwrap_or_default();
+                let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
+                Ok(Question::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
+            }
+            other => {
+                let rows = metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(broken(&error)))?;
+                rows.map(Question::Metadata).ok_or_else(|| unknown(other.type_url()))
+            }
+        }
+    }
+
+    /// What is known of an answer once its first rows are there, with its columns as the client gets them.
+    async fn head(&self, ticket: &QueryTicket) -> Result<AnswerHead, Failure> {
+        let head = self.0.head(ticket.id).await?;
+        Ok(AnswerHead { schema: ticket.schema(&head.schema), ..head })
+    }
+
+    /// Starts a query and waits for its first rows. It ends if nobody waits any more.
+    async fn start(&self, query: QuerySpec, options: &CallOptions) -> Result<(QueryTicket, AnswerHead), Failure> {
+        let id = self.0.submit(query, &options.client).await?.id;
+        let mut unwanted = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
+        let ticket = QueryTicket { id, chunks: None, dictionaries: options.dictionaries };
+        let head = self.head(&ticket).await?;
+        unwanted.is_armed = false;
+        Ok((ticket, head))
+    }
+
+    /// The columns of a statement's answer, of which no row is computed.
+    async fn described(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
+        let (ticket, head) = self.start(QuerySpec { limit: Some(0), in_parts: false, ..query }, options).await?;
+        // It may be over already.
+        let _ = self.0.cancel(ticket.id).await;
+        Ok(head.schema)
+    }
+
+    async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
+        match self.asked(&descriptor.cmd, options)? {
+            Question::Statement(query) => {
+                let (ticket, head) = self.start(*query, options).await.map_err(to_status)?;
+                info_of_answer(&ticket, &head, descriptor, options)
+            }
+            // They are cheap, and made again when they are read.
+            Question::Metadata(rows) => {
+                let ticket = descriptor.cmd.clone();
+                info_of(&rows.schema(), [ticket], descriptor)
+            }
+        }
+    }
+
+    /// Returns a column for each parameter of a statement. A parameter whose type cannot be inferred is a string.
+    ///
+    /// Inference plans the statement, so it runs as a query: with admission, a deadline and billing.
+    async fn parameters(&self, statement: &str, options: &CallOptions) -> Result<Schema, Failure> {
+        let (numbered, count) = self.0.number_parameters(statement)?;
+        if count == 0 {
+            return Ok(Schema::empty());
+        }
+        let inferred =
+            match self.described(QuerySpec { parameters_only: true, ..options.query(numbered) }, options).await {
+                Ok(inferred) => inferred,
+                // Some statements can be planned only with values. An invalid one fails when it is executed.
+                Err(failure) if failure.kind.is_of_query() || failure.reason == Some(Reason::Plan) => {
+                    Arc::new(Schema::empty())
+                }
+                Err(failure) => return Err(failure),
+            };
+        let field = |name: String| {
+            inferred.field_with_name(&name).cloned().unwrap_or_else(|_| Field::new(name, DataType::Utf8, true))
+        };
+        Ok(Schema::new((1..=count).map(|number| field(format!("${number}"))).collect::<Vec<_>>()))
+    }
+
+    async fn prepare(
+        &self,
+        asked: ActionCreatePreparedStatementRequest,
+        options: &CallOptions,
+    ) -> Result<Bytes, Status> {
+        without_transaction(asked.transaction_id.as_deref())?;
+        let parameters = self.parameters(&asked.query, options).await.map_err(to_status)?;
+        let prepared = PreparedStatement::new(asked.query, options.time_zone);
+        let statement = prepared.example(&*self.0, &parameters).map_err(to_status)?;
+        let columns = match self.described(options.query(statement), options).await {
+            Ok(columns) => columns,
+            // It may well be answered with other values, and what is wrong otherwise is said then. A query without
+            // columns would be taken for an update.
+            Err(failure) if !parameters.fields().is_empty() && failure.kind.is_of_query() => {
+                Arc::new(Schema::new(vec![Field::new("?", DataType::Null, true)]))
+            }
+            Err(failure) => return Err(to_status(failure)),
+        };
+        let result = ActionCreatePreparedStatementResult {
+            prepared_statement_handle: prepared.handle(),
+            dataset_schema: as_ipc(&columns)?,
+            parameter_schema: as_ipc(&parameters)?,
+        };
+        Ok(result.as_any().encode_to_vec().into())
+    }
+
+    /// What a ticket is for.
+    async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<Bytes>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        let ticket = &request.into_inner().ticket;
+        match read_command(ticket)? {
+            Command::TicketStatementQuery(_) => {
+                rows::of_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
+            }
+            _ => match self.asked(ticket, &options)? {
+                Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
+                // A statement starts when its info is asked for.
+                Question::Statement(_) => Err(malformed(&"a statement is no ticket; ask for its FlightInfo")),
+            },
+        }
+    }
+
+    /// Ends the query that the info tells of.
+    async fn cancel(&self, info: &FlightInfo) -> Result<CancelStatus, Status> {
+        let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
+        let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
+        let before = self.0.cancel(QueryTicket::read(&ticket.ticket)?.id).await.map_err(to_status)?;
+        Ok(if before.has_ended() { CancelStatus::NotCancellable } else { CancelStatus::Cancelled })
+    }
+}
+
+/// Ends a query that its client never heard of.
+struct StartGuard {
+    service: Service,
+    id: QueryId,
+    is_armed: bool,
+}
+
+impl Drop for StartGuard {
+    fn drop(&mut self) {
+        if self.is_armed {
+            self.service.abandon(self.id);
+        }
+    }
+}
+
+fn malformed(error: &dyn Display) -> Status {
+    to_status(Failure::new(Reason::Malformed, format!("no message of Flight SQL: {error}")))
+}
+
+fn unknown(what: &str) -> Status {
+    Status::unimplemented(format!("only queries are answered, not {}", what.rsplit('.').next().unwrap_or(what)))
+}
+
+fn read_command(bytes: &[u8]) -> Result<Command, Status> {
+    let any = Any::decode(bytes).map_err(|error| malformed(&error))?;
+    Command::try_from(any).map_err(|error| malformed(&error))
+}
+
+/// The message of an action.
+fn unpack<M: ProstMessageExt>(body: &[u8]) -> Result<M, Status> {
+    let any = Any::decode(body).map_err(|error| malformed(&error))?;
+    let message = any.unpack().map_err(|error| malformed(&error))?;
+    message.ok_or_else(|| malformed(&format!("{} is no {}", any.type_url, M::type_url())))
+}
+
+fn without_transaction(id: Option<&[u8]>) -> Result<(), Status> {
+    match id.unwrap_or_default() {
+        [] => Ok(()),
+        _ => Err(unknown("a transaction")),
+    }
+}
+
+fn as_ipc(schema: &Schema) -> Result<Bytes, Status> {
+    let message: Result<IpcMessage, ArrowError> = SchemaAsIpc::new(schema, &IpcWriteOptions::default()).try_into();
+    message.map(|message| message.0).map_err(|error| to_status(broken(&error)))
+}
+
+/// Lists the endpoints of a result: one, or several if the client accepts them and the result is complete and long.
+fn info_of_answer(
+    ticket: &QueryTicket,
+    head: &AnswerHead,
+    descriptor: FlightDescriptor,
+    options: &CallOptions,
+) -> Result<FlightInfo, Status> {
+    let (chunks, rows) = (head.total_chunks.unwrap_or_default(), head.total_records.unwrap_or_default());
+    let parts = (rows / PART_ROWS).min(PARTS_MAX).min(chunks).min(options.endpoints_max.map_or(1, u64::from));
+    let part = |part: u64| part * chunks / parts.max(1);
+    let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.encoded());
+    let info = match parts {
+        0 | 1 => info_of(&head.schema, [ticket.encoded()], descriptor)?,
+        _ => info_of(&head.schema, tickets, descriptor)?,
+    };
+    // Whoever does not know it says so.
+    Ok(info.with_total_records(head.total_records.and_then(|rows| i64::try_from(rows).ok()).unwrap_or(-1)))
+}
+
+fn info_of(
+    schema: &Schema,
+    tickets: impl IntoIterator<Item = Bytes>,
+    descriptor: FlightDescriptor,
+) -> Result<FlightInfo, Status> {
+    let info = FlightInfo::new().try_with_schema(schema).map_err(|error| to_status(broken(&error)))?;
+    let endpoints = tickets.into_iter().map(|ticket| FlightEndpoint::new().with_ticket(Ticket { ticket }));
+    Ok(endpoints.fold(info, FlightInfo::with_endpoint).with_descriptor(descriptor).with_ordered(true))
+}
+
+fn once<T: Send + 'static>(value: T) -> FlightStream<T> {
+    stream::iter([Ok(value)]).boxed()
+}
+
+#[async_trait]
+impl FlightService for FlightSql {
+    type HandshakeStream = FlightStream<HandshakeResponse>;
+
+    /// Who may connect may ask: a name and a password are accepted, and looked at by nobody. Clients that have them
+    /// want a token.
+    async fn handshake(
+        &self,
+        _: Request<Streaming<HandshakeRequest>>,
+    ) -> Result<Response<Self::HandshakeStream>, Status> {
+        let mut response = Response::new(once(HandshakeResponse::default()));
+        response.metadata_mut().insert("authorization", MetadataValue::from_static("Bearer anybody"));
+        Ok(response)
+    }
+
+    type ListFlightsStream = FlightStream<FlightInfo>;
+
+    async fn list_flights(&self, _: Request<Criteria>) -> Result<Response<Self::ListFlightsStream>, Status> {
+        Err(unknown("ListFlights; ask for the tables"))
+    }
+
+    async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        self.info(request.into_inner(), &options).await.map(Response::new)
+    }
+
+    /// For queries that take long: as long as there are no rows, the reply has a descriptor to come again with.
+    async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<PollInfo>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        let descriptor = request.into_inner();
+        let ticket = match QueryTicket::read(&descriptor.cmd) {
+            Ok(ticket) => ticket,
+            Err(_) => match self.asked(&descriptor.cmd, &options)? {
+                Question::Statement(query) => {
+                    let id = self.0.submit(*query, &options.client).await.map_err(to_status)?.id;
+                    QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
+                }
+                Question::Metadata(_) => {
+                    let info = self.info(descriptor, &options).await?;
+                    return Ok(Response::new(PollInfo::new().with_info(info)));
+                }
+            },
+        };
+        let again = FlightDescriptor::new_cmd(ticket.encoded());
+        Ok(Response::new(match tokio::time::timeout(POLL_TIME, self.head(&ticket)).await {
+            Ok(head) => {
+                PollInfo::new().with_info(info_of_answer(&ticket, &head.map_err(to_status)?, descriptor, &options)?)
+            }
+            Err(_) => PollInfo::new().with_info(FlightInfo::new().with_descriptor(descriptor)).with_descriptor(again),
+        }))
+    }
+
+    async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        let schema = match self.asked(&request.get_ref().cmd, &options)? {
+            Question::Statement(query) => self.described(*query, &options).await.map_err(to_status)?,
+            Question::Metadata(rows) => rows.schema(),
+        };
+        Ok(Response::new(SchemaResult { schema: as_ipc(&schema)? }))
+    }
+
+    type DoGetStream = FlightStream<FlightData>;
+
+    /// Has a route of its own: [`do_get`].
+    async fn do_get(&self, _: Request<Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
+        Err(unknown("DoGet at this place"))
+    }
+
+    type DoPutStream = FlightStream<PutResult>;
+
+    /// Takes the values of a prepared statement's parameters.
+    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
+        let mut messages = request.into_inner();
+        let first = messages.message().await?.ok_or_else(|| malformed(&"nothing was put"))?;
+        let command = first.flight_descriptor.as_ref().map(|descriptor| read_command(&descriptor.cmd)).transpose()?;
+        match command {
+            Some(Command::CommandPreparedStatementQuery(asked)) => {
+                let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
+                let values = prepared::values(first, messages).await?;
+                let bound = prepared.bind(&*self.0, &values).map_err(to_status)?;
+                let result = DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) };
+                Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
+            }
+            Some(other) => Err(unknown(other.type_url())),
+            None => Err(malformed(&"what was put has no descriptor")),
+        }
+    }
+
+    type DoExchangeStream = FlightStream<FlightData>;
+
+    async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoExchangeStream>, Status> {
+        Err(unknown("DoExchange"))
+    }
+
+    type DoActionStream = FlightStream<arrow_flight::Result>;
+
+    async fn do_action(&self, request: Request<Action>) -> Result<Response<Self::DoActionStream>, Status> {
+        let options = CallOptions::of(&request).map_err(to_status)?;
+        let Action { r#type: name, body } = request.into_inner();
+        let result: Bytes = match name.as_str() {
+            CREATE_PREPARED => self.prepare(unpack(&body)?, &options).await?,
+            CLOSE_PREPARED => {
+                unpack::<ActionClosePreparedStatementRequest>(&body)?;
+                return Ok(Response::new(stream::empty().boxed()));
+            }
+            CANCEL_FLIGHT_INFO => {
+                let request = CancelFlightInfoRequest::decode(body).map_err(|error| malformed(&error))?;
+                let status = self.cancel(&request.info.unwrap_or_default()).await? as i32;
+                CancelFlightInfoResult { status }.encode_to_vec().into()
+            }
+            CANCEL_QUERY => {
+                let request: ActionCancelQueryRequest = unpack(&body)?;
+                let info = FlightInfo::decode(request.info).map_err(|error| malformed(&error))?;
+                // The numbers of the results are the same.
+                let result = self.cancel(&info).await? as i32;
+                ActionCancelQueryResult { result }.as_any().encode_to_vec().into()
+            }
+            other => return Err(unknown(other)),
+        };
+        Ok(Response::new(once(arrow_flight::Result { body: result })))
+    }
+
+    type ListActionsStream = FlightStream<ActionType>;
+
+    async fn list_actions(&self, _: Request<Empty>) -> Result<Response<Self::ListActionsStream>, Status> {
+        let actions =
+            ACTIONS.map(|(name, about)| Ok(ActionType { r#type: name.to_owned(), description: about.to_owned() }));
+        Ok(Response::new(stream::iter(actions).boxed()))
+    }
+}

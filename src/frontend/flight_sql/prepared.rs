@@ -1,0 +1,153 @@
+//! Prepared statements. Their handle is the statement itself, and once values were put into it, also the statement with
+//! them: so no node has to remember anything of a client that may never come back.
+
+use std::panic::AssertUnwindSafe;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Schema};
+use arrow::error::ArrowError;
+use arrow::ipc::root_as_message;
+use arrow_flight::FlightData;
+use arrow_flight::decode::FlightRecordBatchStream;
+use arrow_flight::error::FlightError;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::plural;
+use overlay_core::time_zone::TimeZone;
+use overlay_transport::REQUEST_BYTES_MAX;
+use overlay_transport::services::ClientService;
+use prost::Message;
+use tonic::{Status, Streaming};
+
+use super::malformed;
+use crate::frontend::result_rows::broken;
+
+/// What a handle holds.
+#[derive(Clone, PartialEq, Message)]
+pub struct PreparedStatement {
+    /// With its parameters.
+    #[prost(string, tag = "1")]
+    statement: String,
+    /// With values in their places.
+    #[prost(string, optional, tag = "2")]
+    with_values: Option<String>,
+    /// The session time zone of the call that prepared it.
+    #[prost(string, optional, tag = "3")]
+    time_zone: Option<String>,
+}
+
+impl PreparedStatement {
+    pub fn new(statement: String, time_zone: Option<TimeZone>) -> PreparedStatement {
+        PreparedStatement { statement, with_values: None, time_zone: time_zone.map(|zone| zone.to_string()) }
+    }
+
+    pub fn read(handle: &Bytes) -> Result<PreparedStatement, Failure> {
+        let unreadable = |error| Failure::new(Reason::Malformed, format!("no handle of a prepared statement: {error}"));
+        PreparedStatement::decode(handle.clone()).map_err(unreadable)
+    }
+
+    pub fn handle(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    /// Returns the time zone that applies if the call that executes the statement names none.
+    pub fn default_time_zone(&self) -> Result<Option<TimeZone>, Failure> {
+        let zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
+        zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
+    }
+
+    /// The statement with some value for each parameter, to see which columns its answer has.
+    pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
+        // Numbering puts valid constants where not every string would do, as after `AT TIME ZONE`.
+        let (numbered, _) = service.number_parameters(&self.statement)?;
+        let (_, count) = service.number_parameters(&numbered)?;
+        if count == 0 {
+            return Ok(numbered);
+        }
+        let values =
+            parameters.fields().iter().take(count).map(|field| Ok((field.name(), example_value(field.data_type())?)));
+        let row = values.collect::<Result<Vec<_>, _>>().and_then(RecordBatch::try_from_iter);
+        service.bind_parameters(&numbered, &row.map_err(|error| broken(&error))?)
+    }
+
+    /// The same with the values of this row.
+    pub fn bind(self, service: &dyn ClientService, values: &RecordBatch) -> Result<PreparedStatement, Failure> {
+        let with_values = Some(service.bind_parameters(&self.statement, values)?);
+        Ok(PreparedStatement { with_values, ..self })
+    }
+
+    /// What is to be carried out. One that has parameters must have got their values.
+    pub fn into_statement(self, service: &dyn ClientService) -> Result<String, Failure> {
+        match self.with_values {
+            Some(statement) => Ok(statement),
+            None => match service.number_parameters(&self.statement)?.1 {
+                0 => Ok(self.statement),
+                count => {
+                    let message = format!("the statement has {}, and no values were given", plural(count, "parameter"));
+                    Err(Failure::new(Reason::Query, message))
+                }
+            },
+        }
+    }
+}
+
+/// Returns one value of a type that is valid in most places.
+fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    match data_type {
+        DataType::Interval(_) => cast(&StringArray::from(vec!["1 hour"]), data_type),
+        _ => cast(&Int64Array::from(vec![1]), data_type),
+    }
+}
+
+/// The one row of values that a client puts.
+pub async fn values(first: FlightData, rest: Streaming<FlightData>) -> Result<RecordBatch, Status> {
+    let mut bytes = 0;
+    let messages = stream::iter([Ok(first)]).chain(rest).map(move |message| {
+        let message = message?;
+        bytes += message.data_header.len() + message.data_body.len();
+        if bytes > REQUEST_BYTES_MAX {
+            return Err(malformed(&format!("the values have more than {REQUEST_BYTES_MAX} bytes")));
+        }
+        check_lengths(&message)?;
+        Ok(message)
+    });
+    let messages = messages.map_err(|status: Status| FlightError::Tonic(Box::new(status)));
+    let batches = FlightRecordBatchStream::new_from_flight_data(messages).try_collect::<Vec<_>>();
+    // Arrow's reader panics over some of what cannot be.
+    let batches =
+        AssertUnwindSafe(batches).catch_unwind().await.map_err(|_| malformed(&"the values cannot be read"))?;
+    let batches = batches.map_err(|error| match error {
+        FlightError::Tonic(status) => *status,
+        other => malformed(&other),
+    })?;
+    let mut rows = batches.into_iter().filter(|batch| batch.num_rows() > 0);
+    match (rows.next(), rows.next()) {
+        (Some(row), None) if row.num_rows() == 1 => Ok(row),
+        (None, _) => Err(malformed(&"there are no values")),
+        _ => Err(malformed(&"there are several rows of values; ask once for each")),
+    }
+}
+
+/// Whether a message has what its header says. What is compressed may be of any size once it is read.
+fn check_lengths(message: &FlightData) -> Result<(), Status> {
+    let header = root_as_message(&message.data_header).map_err(|error| malformed(&error))?;
+    let dictionary = header.header_as_dictionary_batch().and_then(|dictionary| dictionary.data());
+    let Some(batch) = header.header_as_record_batch().or(dictionary) else { return Ok(()) };
+    if batch.compression().is_some() {
+        return Err(malformed(&"the values are compressed"));
+    }
+    let length = message.data_body.len() as i64;
+    let is_within = |offset: i64, bytes: i64| offset >= 0 && bytes >= 0 && offset.saturating_add(bytes) <= length;
+    let has_room =
+        batch.buffers().is_none_or(|all| all.iter().all(|buffer| is_within(buffer.offset(), buffer.length())));
+    let is_short = |rows: i64| (0..=length.max(1)).contains(&rows);
+    let has_rows =
+        batch.nodes().is_none_or(|all| all.iter().all(|node| is_short(node.length()) && is_short(node.null_count())));
+    match has_room && has_rows && is_short(batch.length()) {
+        true => Ok(()),
+        false => Err(malformed(&"the values have not as many bytes as their header says")),
+    }
+}

@@ -1,0 +1,280 @@
+//! Decides whether a byte range can be served exactly, that is, from the result whose other bytes the client has.
+//!
+//! A validator (`If-Range`, `If-Match`) settles that. Polars, DuckDB and wget send none, so [`RangeReaders`] records
+//! which result each client *opened*: with HEAD, or with a range at the start or end of the result. Any other range
+//! continues a read, and is served only while the current result has the same bytes as the opened one.
+//!
+//! Two concurrent reads by one client (same host, `User-Agent` and request) share a record. If the data changes and the
+//! second read opens the new result, the first is recognised by its offsets: see [`FileLayout::is_aligned`].
+
+use std::collections::VecDeque;
+use std::mem::{Discriminant, discriminant};
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, header};
+use bytes::Bytes;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use parking_lot::Mutex;
+use parquet::file::metadata::ParquetMetaDataReader;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::formats::AnswerFormat;
+
+/// Clients that are remembered. A forgotten client has to open the result again.
+const READERS_MAX: usize = 1024;
+/// Earlier results that are remembered for each client.
+const SUPERSEDED_MAX: usize = 4;
+/// Column chunks that are remembered for a Parquet result: 2.5 million rows of all columns, in 4 KiB.
+const COLUMN_CHUNKS_MAX: usize = 256;
+/// How long after its last request a read counts as in progress.
+const ACTIVE_TIME: Duration = Duration::from_secs(60);
+
+/// The bytes of a result that a request selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ByteSelection {
+    All,
+    /// A HEAD request.
+    Length,
+    /// `end` is exclusive; `None` is the end of the result.
+    Part {
+        first: usize,
+        end: Option<usize>,
+    },
+    /// This many bytes at the end.
+    Last(usize),
+}
+
+impl ByteSelection {
+    /// Reads the method and the `Range` header. POST is treated like GET, because `wget -c --post-data` sends a range.
+    ///
+    /// # Errors
+    /// `BYTE_RANGE` for anything but one valid range, and for `bytes=N-` without a validator.
+    pub fn of(request: &Parts) -> Result<ByteSelection, Failure> {
+        if request.method == Method::HEAD {
+            return Ok(ByteSelection::Length);
+        }
+        let mut ranges = request.headers.get_all(header::RANGE).iter();
+        let Some(range) = ranges.next() else { return Ok(ByteSelection::All) };
+        let wanted = range.to_str().ok().filter(|_| ranges.next().is_none()).and_then(ByteSelection::of_range);
+        match wanted {
+            Some(wanted) if has_validator(&request.headers) => Ok(wanted),
+            Some(ByteSelection::Part { first: 0, end: None }) => Ok(ByteSelection::All),
+            // The client has the start of a stream, whose rows were in no fixed order. The status must be neither 200
+            // nor 416: wget takes both for success.
+            Some(ByteSelection::Part { first, end: None }) => Err(inexact(&format!(
+                "a download cannot be resumed at byte {first} without If-Range; delete the partial file and start again"
+            ))),
+            Some(wanted) => Ok(wanted),
+            None => {
+                let shown: String = String::from_utf8_lossy(range.as_bytes()).chars().take(64).collect();
+                Err(inexact(&format!("Range {shown:?} is not supported; send one range, such as bytes=0-1023")))
+            }
+        }
+    }
+
+    fn of_range(range: &str) -> Option<ByteSelection> {
+        let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
+        Some(match (first.trim(), last.trim()) {
+            ("", last) => ByteSelection::Last(last.parse().ok()?),
+            (first, "") => ByteSelection::Part { first: first.parse().ok()?, end: None },
+            (first, last) => {
+                let (first, last) = (first.parse().ok()?, last.parse::<usize>().ok()?);
+                (first <= last).then_some(ByteSelection::Part { first, end: Some(last.saturating_add(1)) })?
+            }
+        })
+    }
+
+    /// Returns the selected range of a result of this length, which may be empty; `None` if no range was requested.
+    pub fn within(self, length: usize) -> Option<Range<usize>> {
+        match self {
+            ByteSelection::All | ByteSelection::Length => None,
+            ByteSelection::Part { first, end } => Some(first..end.unwrap_or(length).min(length)),
+            ByteSelection::Last(bytes) => Some(length.saturating_sub(bytes)..length),
+        }
+    }
+
+    /// Returns whether a range was requested.
+    pub fn is_range(self) -> bool {
+        matches!(self, ByteSelection::Part { .. } | ByteSelection::Last(_))
+    }
+}
+
+/// Returns whether `If-Match` names a particular result.
+pub fn has_if_match(headers: &HeaderMap) -> bool {
+    headers.get(header::IF_MATCH).is_some_and(|tags| tags != "*")
+}
+
+fn has_validator(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::IF_RANGE) || has_if_match(headers)
+}
+
+/// Builds the error for a range that cannot be served exactly.
+pub fn inexact(why: &str) -> Failure {
+    Failure::new(Reason::ByteRange, why)
+}
+
+/// Identifies an encoded result after its bytes have been evicted.
+pub struct FileLayout {
+    /// The digest of the bytes.
+    pub tag: u64,
+    length: usize,
+    /// Empty unless the format is Parquet.
+    column_chunks: Vec<Range<u64>>,
+}
+
+impl FileLayout {
+    pub fn new(tag: u64, format: AnswerFormat, body: &Bytes) -> FileLayout {
+        let footer = (format == AnswerFormat::Parquet).then(|| ParquetMetaDataReader::new().parse_and_finish(body));
+        let footer = footer.and_then(Result::ok);
+        let chunks = footer.iter().flat_map(|footer| footer.row_groups()).flat_map(|group| group.columns());
+        let chunks = chunks.map(|chunk| chunk.byte_range()).map(|(start, length)| start..start + length);
+        FileLayout { tag, length: body.len(), column_chunks: chunks.take(COLUMN_CHUNKS_MAX).collect() }
+    }
+
+    /// Returns whether a reader of this result would request the range: it ends with the result, or consists of whole
+    /// column chunks. A reader of another result does so only by coincidence.
+    fn is_aligned(&self, wanted: ByteSelection) -> bool {
+        let ByteSelection::Part { first, end: Some(end) } = wanted else { return false };
+        let chunks = || self.column_chunks.iter();
+        end == self.length
+            || (chunks().any(|chunk| chunk.start == first as u64) && chunks().any(|chunk| chunk.end == end as u64))
+    }
+}
+
+/// Identifies one client's reads of one request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ReaderKey(u128);
+
+impl ReaderKey {
+    pub fn new(host: Option<IpAddr>, headers: &HeaderMap, question: &str) -> ReaderKey {
+        ReaderKey(xxh3_128(format!("{host:?} {:?} {question}", headers.get(header::USER_AGENT)).as_bytes()))
+    }
+}
+
+/// The result that each client opened last, least recently used first.
+#[derive(Default)]
+pub struct RangeReaders(Mutex<VecDeque<RangeReader>>);
+
+struct RangeReader {
+    key: ReaderKey,
+    /// The kind of request with which this client starts a read.
+    opener: Discriminant<ByteSelection>,
+    active_at: Instant,
+    /// `None` after the client was sent a stream, whose bytes cannot be reproduced.
+    opened: Option<Arc<FileLayout>>,
+    /// Results that it opened earlier, newest first.
+    superseded: Vec<Arc<FileLayout>>,
+}
+
+impl RangeReaders {
+    /// Returns whether the client has a read in progress.
+    pub fn is_active(&self, key: ReaderKey) -> bool {
+        self.active_opener(key).is_some()
+    }
+
+    fn active_opener(&self, key: ReaderKey) -> Option<Discriminant<ByteSelection>> {
+        let readers = self.0.lock();
+        let reader = readers.iter().find(|reader| reader.key == key)?;
+        (reader.opened.is_some() && reader.active_at.elapsed() < ACTIVE_TIME).then_some(reader.opener)
+    }
+
+    /// Returns whether the request starts a read. After a HEAD, a range at the start or end continues that read.
+    pub fn opens(&self, key: ReaderKey, wanted: ByteSelection, headers: &HeaderMap) -> bool {
+        match wanted {
+            ByteSelection::Length => true,
+            ByteSelection::Part { first: 0, .. } | ByteSelection::Last(_) if !has_validator(headers) => {
+                self.active_opener(key).is_none_or(|opener| opener == discriminant(&wanted))
+            }
+            _ => false,
+        }
+    }
+
+    /// Records that the client opened this result.
+    pub fn open(&self, key: ReaderKey, wanted: ByteSelection, result: &Arc<FileLayout>) {
+        let mut readers = self.0.lock();
+        let before = readers.iter().position(|reader| reader.key == key).and_then(|place| readers.remove(place));
+        let superseded = before.into_iter().flat_map(|before| before.opened.into_iter().chain(before.superseded));
+        let superseded = superseded.filter(|earlier| earlier.tag != result.tag).take(SUPERSEDED_MAX).collect();
+        if readers.len() == READERS_MAX {
+            readers.pop_front();
+        }
+        let (opener, opened) = (discriminant(&wanted), Some(Arc::clone(result)));
+        readers.push_back(RangeReader { key, opener, active_at: Instant::now(), opened, superseded });
+    }
+
+    /// Records that the client gets a stream, which no range can continue.
+    pub fn close(&self, key: ReaderKey) {
+        if let Some(reader) = self.0.lock().iter_mut().find(|reader| reader.key == key) {
+            reader.opened = None;
+        }
+    }
+
+    /// Checks that the selected bytes of the current result fit those that the client already has.
+    ///
+    /// # Errors
+    /// `BYTE_RANGE` if the client opened no result here, `RESULT_CHANGED` if it opened another one.
+    pub fn check(
+        &self,
+        key: ReaderKey,
+        wanted: ByteSelection,
+        headers: &HeaderMap,
+        current: &FileLayout,
+    ) -> Result<(), Failure> {
+        if has_validator(headers) || wanted.within(current.length).is_none_or(|range| range == (0..current.length)) {
+            return Ok(());
+        }
+        let mut readers = self.0.lock();
+        let Some(place) = readers.iter().position(|reader| reader.key == key && reader.opened.is_some()) else {
+            return Err(inexact("the result that this range continues is unknown; send HEAD first, or If-Range"));
+        };
+        let reader = &mut readers[place];
+        let is_of_earlier_result =
+            !current.is_aligned(wanted) && reader.superseded.iter().any(|earlier| earlier.is_aligned(wanted));
+        if is_of_earlier_result || reader.opened.as_ref().is_some_and(|opened| opened.tag != current.tag) {
+            let message = "the result has changed since this read began; read it again, starting with HEAD";
+            return Err(Failure::new(Reason::ResultChanged, message));
+        }
+        reader.active_at = Instant::now();
+        let used = readers.remove(place);
+        readers.extend(used);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_exactly_one_valid_range() {
+        let part = |first, end| Some(ByteSelection::Part { first, end });
+        for (range, expected) in [
+            ("bytes=0-0", part(0, Some(1))),
+            ("bytes=2-", part(2, None)),
+            ("bytes=-4", Some(ByteSelection::Last(4))),
+            ("bytes=4-3", None),
+            ("bytes=0-1,3-4", None),
+            ("rows=0-1", None),
+        ] {
+            assert_eq!(ByteSelection::of_range(range), expected, "{range}");
+        }
+    }
+
+    #[tokio::test]
+    async fn rejects_ranges_of_a_client_that_was_evicted() {
+        let (readers, headers) = (RangeReaders::default(), HeaderMap::new());
+        let result = Arc::new(FileLayout::new(1, AnswerFormat::Csv, &Bytes::from_static(b"n\n1\n")));
+        for client in 0..=READERS_MAX {
+            readers.open(ReaderKey(client as u128), ByteSelection::Length, &result);
+        }
+        let check = |client| readers.check(ReaderKey(client), ByteSelection::Last(1), &headers, &result);
+        assert_eq!(check(0).map_err(|failure| failure.reason), Err(Some(Reason::ByteRange)));
+        assert!(check(1).is_ok());
+    }
+}

@@ -1,0 +1,247 @@
+//! What stands in a request: a statement or a range, and how the answer is wanted. The names are those of the command
+//! line.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::time::Duration;
+
+use overlay_columnar::encoding::row_block;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::time_zone::TimeZone;
+use overlay_core::{Date, DateRange, Team};
+
+use super::formats::AnswerFormat;
+
+/// Every name there is.
+const NAMES: [&str; 20] = [
+    "sql",
+    "table",
+    "parameter",
+    "min",
+    "max",
+    "from",
+    "to",
+    "bbox",
+    "agency",
+    "site_contains",
+    "hour",
+    "aqi_min",
+    "columns",
+    "limit",
+    "tz",
+    "as",
+    "client",
+    "timeout",
+    "allow_partial",
+    "format",
+];
+
+/// Those that say what is asked for, where no statement does.
+const RANGE_NAMES: [&str; 12] =
+    ["table", "parameter", "min", "max", "from", "to", "bbox", "agency", "site_contains", "hour", "aqi_min", "columns"];
+
+/// A request, read.
+#[derive(Debug)]
+pub struct Parameters {
+    pub spec: QuerySpec,
+    /// As the client calls itself.
+    pub client: Option<String>,
+    pub format: Option<AnswerFormat>,
+}
+
+impl Parameters {
+    /// Reads the query string and the body, which is a form with the same names or else a SQL statement. Many clients
+    /// label every body as a form, so a body counts as one only if it starts with a known name.
+    ///
+    /// # Errors
+    /// `QUERY` for anything that would otherwise be ignored or altered: a parameter that is unknown, repeated, empty or
+    /// wrongly encoded, and a JSON or multipart body.
+    pub fn read(query: &str, content_type: Option<&str>, body: &[u8]) -> Result<Parameters, Failure> {
+        let body = body_text(content_type, body)?;
+        let is_form = NAMES.iter().any(|name| body.strip_prefix(name).is_some_and(|rest| rest.starts_with('=')));
+        let (form, statement) = if is_form { (body, "") } else { ("", body) };
+        let statement = (!statement.is_empty()).then(|| Ok(("sql".to_owned(), statement.to_owned())));
+        let pairs = query.split('&').chain(form.split('&')).filter(|pair| !pair.is_empty()).map(decode_pair);
+        let (mut filter, mut sql) = (RangeFilter::default(), None);
+        let (mut from, mut to) = (None, None);
+        let mut read = Parameters { spec: QuerySpec::of(Ask::Sql(String::new())), client: None, format: None };
+        let (mut is_range, mut seen) = (false, BTreeSet::new());
+        for pair in pairs.chain(statement) {
+            let (name, value) = pair?;
+            if !seen.insert(name.clone()) {
+                return Err(invalid(&name, &value, &"the parameter is given twice, in the URL or body; give it once"));
+            }
+            if value.is_empty() && NAMES.contains(&&*name) {
+                return Err(invalid(&name, "", &"the value is empty; give a value or omit the parameter"));
+            }
+            is_range |= RANGE_NAMES.contains(&&*name);
+            match &*name {
+                "sql" => sql = Some(value),
+                "table" => filter.table = Some(value),
+                "parameter" => filter.parameter = Some(value),
+                "min" => filter.min = Some(value_of("min", &value)?),
+                "max" => filter.max = Some(value_of("max", &value)?),
+                "from" => from = Some(value_of::<Date>("from", &value)?),
+                "to" => to = Some(value_of::<Date>("to", &value)?),
+                "bbox" => filter.bbox = Some(value_of("bbox", &value)?),
+                "agency" => filter.agency = Some(value),
+                "site_contains" => filter.site_contains = Some(value),
+                "hour" => filter.hour = Some(hour(&value)?),
+                "aqi_min" => filter.aqi_min = Some(value_of("aqi_min", &value)?),
+                "columns" => filter.columns = value.split(',').map(str::to_owned).collect(),
+                "limit" => read.spec.limit = Some(value_of("limit", &value)?),
+                "tz" => read.spec.time_zone = time_zone(&value)?,
+                "as" => read.spec.team = Some(Team::from(&*value)),
+                "client" => read.client = Some(value),
+                "timeout" => read.spec.time_left = Some(seconds(&value)?),
+                "allow_partial" => read.spec.allow_partial = value_of("allow_partial", &value)?,
+                "format" => read.format = Some(value_of("format", &value)?),
+                other => {
+                    let shown: String = other.chars().take(64).collect();
+                    return Err(Failure::new(
+                        Reason::Query,
+                        format!("there is no {shown:?}; there are {}", NAMES.join(", ")),
+                    ));
+                }
+            }
+        }
+        if from.is_some() || to.is_some() {
+            filter.dates =
+                Some(DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
+        }
+        let ask = match sql {
+            Some(_) if is_range => {
+                return Err(Failure::new(Reason::Query, "sql says all that is asked: leave out the names of a range"));
+            }
+            Some(sql) => Ask::Sql(sql),
+            None => Ask::Range(filter),
+        };
+        read.spec.ask = ask;
+        read.spec.encoding = row_block::NAME;
+        // Who goes away does not come back for the rest.
+        read.spec.cancel_on_disconnect = true;
+        Ok(read)
+    }
+}
+
+/// Returns the body as text, unless it has a type that would be misread as SQL.
+fn body_text<'a>(content_type: Option<&str>, body: &'a [u8]) -> Result<&'a str, Failure> {
+    let is_multipart = content_type.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/"));
+    // JSON is recognised by its content: some clients send a statement as application/json, or JSON as a form.
+    let is_json = matches!(body.trim_ascii_start(), [b'{' | b'[' | b'"', ..]);
+    if is_json || (is_multipart && !body.is_empty()) {
+        let message =
+            "JSON and multipart bodies are not supported; send the SQL statement itself or a URL-encoded form";
+        return Err(Failure::new(Reason::Query, message));
+    }
+    std::str::from_utf8(body).map_err(|error| Failure::new(Reason::Query, format!("the body is not UTF-8: {error}")))
+}
+
+/// Decodes `name=value` of `application/x-www-form-urlencoded`. Unlike the WHATWG parser, it repairs nothing.
+fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
+    let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    // An encoder never leaves a space, so this is raw text, as from `curl -d`: `a + b` would silently become `a b`.
+    if value.contains(' ') && value.contains('+') {
+        let why = "`+` means a space in a form; write %2B for a plus sign, or use curl --data-urlencode";
+        return Err(invalid(name, value, &why));
+    }
+    let why = "invalid percent-encoding; escapes must be UTF-8, and a percent sign is written %25";
+    percent_decode(name).zip(percent_decode(value)).ok_or_else(|| invalid(name, value, &why))
+}
+
+fn percent_decode(text: &str) -> Option<String> {
+    let digit = |byte: Option<u8>| u8::try_from(char::from(byte?).to_digit(16)?).ok();
+    let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
+    while let Some(byte) = bytes.next() {
+        decoded.push(match byte {
+            b'+' => b' ',
+            b'%' => digit(bytes.next())? * 16 + digit(bytes.next())?,
+            other => other,
+        });
+    }
+    String::from_utf8(decoded).ok()
+}
+
+fn value_of<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
+    value.trim().parse().map_err(|error| invalid(name, value, &error))
+}
+
+fn hour(value: &str) -> Result<u8, Failure> {
+    let hour: u8 = value_of("hour", value)?;
+    Some(hour).filter(|hour| *hour < 24).ok_or_else(|| invalid("hour", value, &"write an hour from 0 to 23"))
+}
+
+fn time_zone(value: &str) -> Result<TimeZone, Failure> {
+    value_of("tz", value).map_err(|failure| match value.replace(' ', "+").parse::<TimeZone>() {
+        Ok(_) => invalid("tz", value, &"`+` means a space in a URL; write %2B for a plus sign"),
+        Err(_) => failure,
+    })
+}
+
+fn seconds(value: &str) -> Result<Duration, Failure> {
+    let seconds: f64 = value_of("timeout", value)?;
+    let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| !time.is_zero());
+    time.ok_or_else(|| invalid("timeout", value, &"write a number of seconds above 0"))
+}
+
+fn invalid(name: &str, value: &str, why: &dyn Display) -> Failure {
+    let shown = |text: &str| text.chars().take(64).collect::<String>();
+    Failure::new(Reason::Query, format!("{}={}: {why}", shown(name), shown(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_and_a_statement_are_read_from_every_place() {
+        let range = Parameters::read(
+            "table=other&parameter=PM2.5&min=5&max=35&from=2020-08-15&bbox=30,-125,50,-110",
+            None,
+            b"",
+        );
+        let Ask::Range(filter) = range.expect("read").spec.ask else { panic!("a range") };
+        assert_eq!(filter.table.as_deref(), Some("other"));
+        assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("PM2.5"), Some(5.0), Some(35.0)));
+        assert_eq!(filter.dates.map(|dates| dates.from.to_string()).as_deref(), Some("20200815"));
+        assert_eq!(RANGE_NAMES, NAMES[1..=RANGE_NAMES.len()]);
+        let sql = "SELECT 1 + 1";
+        for (query, body) in [("sql=SELECT%201+%2B+1", ""), ("", "sql=SELECT+1+%2B+1"), ("format=csv", sql)] {
+            let read = Parameters::read(query, None, body.as_bytes()).expect("read");
+            assert_eq!(read.spec.ask, Ask::Sql(sql.to_owned()), "{query} {body}");
+        }
+    }
+
+    #[test]
+    fn the_description_for_programs_has_every_name() {
+        let described: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).expect("JSON");
+        let parameters = described["paths"]["/api/v1/query"]["get"]["parameters"].as_array().expect("parameters");
+        let names: Vec<&str> = parameters.iter().filter_map(|parameter| parameter["name"].as_str()).collect();
+        assert_eq!(names, NAMES);
+    }
+
+    #[test]
+    fn what_cannot_be_meant_is_named() {
+        for (query, part) in [
+            ("min=x", "min=x"),
+            ("minimum=5", "there is no \"minimum\""),
+            ("from=2020-8-15", "from=2020-8-15"),
+            ("tz=Europe/Berlim", "did you mean Europe/Berlin?"),
+            ("tz=Etc/GMT+8", "write %2B"),
+            ("timeout=0", "above 0"),
+            ("hour=24", "from 0 to 23"),
+            ("sql=SELECT 1&aqi_min=5", "leave out"),
+            ("format=xml", "csv, json, jsonl, arrow, parquet"),
+            ("sql=SELECT 1&min=5", "leave out"),
+            ("bbox=1,2,3", "south,west,north,east"),
+        ] {
+            let failure = Parameters::read(query, None, b"").expect_err(query);
+            assert!(failure.kind == overlay_core::api::reason::FailureKind::InvalidArgument, "{query}");
+            assert!(failure.message.contains(part), "{query}: {failure}");
+        }
+        assert!(Parameters::read("", None, &[0xff]).is_err(), "bytes are no statement");
+    }
+}

@@ -1,0 +1,192 @@
+//! The verdict on an answer: every partition of the pinned manifest must have ended, in every leaf, in a way that the
+//! plan allows. What is not accounted for is a violation, never an answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_cluster::routing::DatasetId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
+use overlay_core::{NodeId, PartitionId};
+use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
+use overlay_engine::exchange::leaf_reader::PinnedTable;
+
+/// Judges a query that ended well. `tables` are what it was pinned to, by data set, `unheard` the members whose
+/// partitions nobody knows. Those of data sets that no leaf reads are not counted.
+pub fn judge(
+    sink: &CoverageSink,
+    tables: &[PinnedTable],
+    manifest_version: u128,
+    unheard: Vec<NodeId>,
+) -> Result<(CoverageSummary, Vec<NodeWork>), Failure> {
+    let leaves = sink.leaves();
+    // A partition counts where it fared worst: missing, then answered, not needed, pruned.
+    let mut worst: BTreeMap<PartitionId, PartitionOutcome> = BTreeMap::new();
+    let mut work: Vec<NodeWork> = Vec::new();
+    let mut read = BTreeSet::new();
+    for (leaf, report) in &leaves {
+        read.insert(report.dataset);
+        for id in ids(report.dataset, tables) {
+            let outcome = outcome(*leaf, report, &id)?;
+            let known = worst.entry(id).or_insert_with(|| outcome.clone());
+            if rank(&outcome) > rank(known) {
+                *known = outcome;
+            }
+        }
+        for done in &report.work {
+            match work.iter_mut().find(|known| known.node == done.node && known.route == done.route) {
+                Some(known) => {
+                    known.cpu = known.cpu.saturating_add(done.cpu);
+                    known.rows_scanned = known.rows_scanned.saturating_add(done.rows_scanned);
+                    known.bytes_scanned = known.bytes_scanned.saturating_add(done.bytes_scanned);
+                    known.bytes_sent = known.bytes_sent.saturating_add(done.bytes_sent);
+                }
+                None => work.push(done.clone()),
+            }
+        }
+    }
+    // A plan without a leaf reads nothing: what it does not need is the first data set.
+    if read.is_empty() {
+        read.insert(DatasetId::default());
+    }
+    let mut summary =
+        CoverageSummary { manifest_version: format!("{manifest_version:032x}"), unheard, ..CoverageSummary::default() };
+    for id in read.into_iter().flat_map(|dataset| ids(dataset, tables)) {
+        summary.partitions += 1;
+        match worst.get(&id) {
+            Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
+            Some(PartitionOutcome::Pruned) => summary.pruned += 1,
+            Some(PartitionOutcome::Missing(gap)) => summary.gaps.push(missing(&id, gap)),
+            Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
+        }
+    }
+    Ok((summary, work))
+}
+
+/// The partitions of a data set that the query was pinned to.
+fn ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
+    dataset.of(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
+}
+
+/// A gap in the words of an answer.
+pub fn missing(id: &PartitionId, gap: &Gap) -> MissingPartition {
+    MissingPartition {
+        date: id.date.to_string(),
+        partition: id.to_string(),
+        node: gap.node.clone(),
+        route: gap.route.clone(),
+        code: gap.code.name().to_owned(),
+        message: gap.message.clone(),
+    }
+}
+
+fn outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<PartitionOutcome, Failure> {
+    if let Some(outcome) = report.outcomes.get(id)
+        && (report.may_stop || !matches!(outcome, PartitionOutcome::NotNeeded | PartitionOutcome::PartlyRead))
+    {
+        return Ok(outcome.clone());
+    }
+    if report.may_stop {
+        return Ok(PartitionOutcome::NotNeeded);
+    }
+    let how = match report.end {
+        LeafEnd::NotExecuted => "was never executed",
+        LeafEnd::Dropped => "was dropped before its end",
+        LeafEnd::Ended => "ended without it",
+    };
+    let message = format!("COVERAGE_VIOLATION: leaf {leaf} {how}: partition {id} is not accounted for");
+    Err(Failure::new(Reason::CoverageViolation, message))
+}
+
+fn rank(outcome: &PartitionOutcome) -> u8 {
+    match outcome {
+        PartitionOutcome::Pruned => 0,
+        PartitionOutcome::NotNeeded => 1,
+        PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead => 2,
+        PartitionOutcome::Missing(_) => 3,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::Date;
+    use overlay_core::api::reason::FailureKind;
+    use overlay_engine::exchange::leaf_reader::PinnedPartition;
+    use overlay_engine::message::How;
+
+    use super::*;
+
+    fn id(day: u8) -> PartitionId {
+        PartitionId { date: Date::new(2020, 8, day).unwrap(), digest: 0 }
+    }
+
+    const OTHER: DatasetId = DatasetId(1);
+
+    fn table(days: &[u8]) -> PinnedTable {
+        PinnedTable::new(
+            "observations",
+            days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
+            [],
+        )
+    }
+
+    fn answered(rows: u64) -> PartitionOutcome {
+        PartitionOutcome::Answered { rows, how: How::Scanned }
+    }
+
+    fn check(
+        may_stop: bool,
+        end: Option<LeafEnd>,
+        outcomes: &[(u8, PartitionOutcome)],
+        expected: Result<(u64, u64, u64), &str>,
+    ) {
+        let sink = CoverageSink::default();
+        sink.planned(0, OTHER, may_stop, &[id(3)]);
+        if let Some(end) = end {
+            let outcomes = outcomes.iter().map(|(day, outcome)| (id(*day), outcome.clone())).collect();
+            sink.ended(0, end, outcomes, Vec::new());
+        }
+        // What is not read is not counted.
+        let judged = judge(&sink, &[table(&[4]), table(&[1, 2, 3])], 7, Vec::new());
+        match (judged, expected) {
+            (Ok((summary, _)), Ok((answered, pruned, not_needed))) => {
+                assert_eq!((summary.answered, summary.pruned, summary.not_needed), (answered, pruned, not_needed));
+            }
+            (Err(failure), Err(words)) => assert!(failure.message.contains(words), "{failure}"),
+            (judged, expected) => panic!("{judged:?}, expected {expected:?}"),
+        }
+    }
+
+    #[test]
+    fn every_partition_must_have_ended_in_a_way_the_plan_allows() {
+        let both = [(1, answered(5)), (2, answered(6))];
+        check(false, Some(LeafEnd::Ended), &both, Ok((2, 1, 0)));
+        check(false, None, &[], Err("was never executed"));
+        let partly = [(1, PartitionOutcome::PartlyRead)];
+        check(true, Some(LeafEnd::Dropped), &partly, Ok((1, 1, 1)));
+        check(false, Some(LeafEnd::Dropped), &partly, Err("was dropped before its end: partition 20200801"));
+        check(true, None, &[], Ok((0, 1, 2)));
+        check(false, Some(LeafEnd::Dropped), &both[..1], Err("was dropped before its end: partition 20200802"));
+        check(true, Some(LeafEnd::Dropped), &both[..1], Ok((1, 1, 1)));
+        check(false, Some(LeafEnd::Ended), &both[..1], Err("ended without it"));
+        check(
+            false,
+            Some(LeafEnd::Ended),
+            &[(1, answered(5)), (2, PartitionOutcome::NotNeeded)],
+            Err("ended without it"),
+        );
+    }
+
+    #[test]
+    fn a_gap_in_one_leaf_is_a_gap_of_the_answer() {
+        let gap = Gap { node: None, route: Vec::new(), code: FailureKind::Unavailable, message: "gone".into() };
+        let sink = CoverageSink::default();
+        for (leaf, outcome) in [(0, answered(1)), (1, PartitionOutcome::Missing(gap)), (2, answered(1))] {
+            sink.planned(leaf, OTHER, false, &[]);
+            sink.ended(leaf, LeafEnd::Ended, BTreeMap::from([(id(1), outcome)]), Vec::new());
+        }
+        let (summary, _) = judge(&sink, &[table(&[]), table(&[1])], 7, Vec::new()).unwrap();
+        assert_eq!(summary.gaps.len(), 1);
+        assert!(!summary.is_complete());
+    }
+}

@@ -1,0 +1,450 @@
+//! Executes dataset writes on the Leader, one at a time.
+//!
+//! A write takes these steps; `docs/consistency.md` explains why.
+//!
+//! 1. Wait until the reachable members agree on the catalog. If it has a receipt for the change id, return that.
+//! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones by row key.
+//! 3. Place the resulting partitions and wait until their holders have stored them.
+//! 4. Propose the change. It is committed once all reachable members have the proposal.
+//! 5. Acknowledge it once all reachable members have the commit.
+//!
+//! A failure before step 4 changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use overlay_cluster::datasets::writes::partitions_to_merge;
+use overlay_cluster::datasets::{
+    Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetFault, DatasetPartition, Proposal,
+};
+use overlay_cluster::routing::KnownPartition;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::in_32_bits;
+use overlay_core::plural::{agree, plural};
+use overlay_core::row_counts::RowCounts;
+use overlay_core::{NodeId, PartitionId};
+use overlay_engine::planning::sql_policy;
+use overlay_ingest::merge::{Merged, merge};
+use overlay_ingest::observations;
+use overlay_transport::services::{
+    AddOutcome, CopyStream, DatasetAddition, DatasetEdit, DatasetService, UploadedPiece,
+};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::replicas::CopyExchange;
+use super::uploads;
+use crate::config::is_table_name;
+use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
+use crate::node::query::billing::Billing;
+use crate::node::runtime::context::NodeContext;
+
+/// How long nodes may fetch without one more partition being held.
+const HELD_MAX: Duration = Duration::from_secs(30);
+/// How long the others may take to hear of a change. Who is away hears of it later.
+const TOLD_MAX: Duration = Duration::from_secs(5);
+/// How long an upload that belongs to no dataset is retained, so that an interrupted `add` can resume.
+const UPLOAD_RETENTION: Duration = Duration::from_secs(3600);
+const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Serves the dataset calls of clients.
+pub struct DatasetKeeper {
+    pub node: Arc<NodeContext>,
+    pub copies: Arc<CopyExchange>,
+    /// Schedules and bills the CPU time of writes together with that of queries.
+    pub billing: Arc<Billing>,
+    /// Serialises writes: each is planned against the result of the previous one.
+    pub writing: Mutex<()>,
+}
+
+/// A proposal, and the partitions that must be stored before it is made.
+type Plan = (Proposal, BTreeSet<PartitionId>);
+
+/// Keeps partitions placed that are not in the catalog yet, until it is dropped.
+struct Preparation<'a>(&'a Membership);
+
+impl<'a> Preparation<'a> {
+    fn begin(membership: &'a Membership, next: DatasetCatalog) -> Preparation<'a> {
+        membership.prepare_datasets(Some(next));
+        Preparation(membership)
+    }
+}
+
+impl Drop for Preparation<'_> {
+    fn drop(&mut self) {
+        self.0.prepare_datasets(None);
+    }
+}
+
+#[async_trait]
+impl DatasetService for DatasetKeeper {
+    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        self.node.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
+        let datasets = self.node.membership.datasets();
+        Ok(datasets.present().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
+    }
+
+    async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+        self.node.until_leading(WRITES).await?;
+        let missing = partitions.into_iter().filter(|id| self.known(id).is_none());
+        Ok(missing.map(|id| (id, self.copies.uploads.received(&id))).collect())
+    }
+
+    async fn upload(&self, piece: UploadedPiece) -> Result<u64, Failure> {
+        self.node.check_leads(WRITES)?;
+        if self.copies.uploads.entry(&piece.partition).is_none() && self.known(&piece.partition).is_some() {
+            return Ok(u64::MAX);
+        }
+        let taken = self.copies.uploads.take(piece, self.copies.threads, &self.billing).await;
+        taken.map_err(|failure| failure.at(self.node.me()))
+    }
+
+    async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure> {
+        self.node.check_leads(WRITES)?;
+        self.check_name(&addition.name)?;
+        let membership = &self.node.membership;
+        let teams = membership.config().team_ranges();
+        if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
+            return Err(self.node.fail(Reason::Query, format!("no team {team:?} holds data")));
+        }
+        if addition.partitions.is_empty() {
+            return Err(self.node.fail(Reason::Dataset, "a data set has at least one day"));
+        }
+        let _turn = self.writing.lock().await;
+        if let Some((catalog, by)) = self.begin(addition.change).await? {
+            self.commit(&catalog, self.plan_addition(&catalog, &addition, &by).await?).await?;
+        }
+        let (summary, nodes_told) = self.acknowledge(addition.change).await?;
+
+        let catalog = membership.datasets();
+        let referenced = catalog.referenced_partitions();
+        // These were merged into other partitions.
+        for id in addition.partitions.iter().filter(|id| !referenced.contains(id)) {
+            self.copies.uploads.remove(id);
+        }
+        let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
+        let written = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
+        let copies = written.map(|partition| self.placed_holders(&partition.known.id)).min().unwrap_or(0);
+        tracing::info!(dataset = addition.name, version = summary.version, rows = summary.rows, "added");
+        Ok(AddOutcome { summary, copies: in_32_bits(copies), nodes_told })
+    }
+
+    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
+        self.node.check_leads(WRITES)?;
+        if let DatasetEdit::Rename(to) = &edit {
+            self.check_name(to)?;
+        }
+        let _turn = self.writing.lock().await;
+        if let Some((catalog, by)) = self.begin(change).await? {
+            let without_partitions = |proposed: Result<Proposal, DatasetFault>| {
+                proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|fault| self.rejected(&fault))
+            };
+            let plan = match &edit {
+                DatasetEdit::Remove => without_partitions(catalog.remove(name, &by)),
+                DatasetEdit::Rename(to) => without_partitions(catalog.rename(name, to, &by)),
+                DatasetEdit::Tag { added, removed } => without_partitions(catalog.tag(name, added, removed, &by)),
+                DatasetEdit::Resolve { keep, replace } => {
+                    self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &by).await
+                }
+            };
+            self.commit(&catalog, plan?).await?;
+        }
+        let (_, nodes_told) = self.acknowledge(change).await?;
+        tracing::info!(dataset = name, ?edit, "changed");
+        Ok(nodes_told)
+    }
+
+    async fn download(&self, partition: PartitionId) -> Result<CopyStream, Failure> {
+        self.copies.hand_out(partition).await
+    }
+}
+
+/// Completes "... by the Leader" in the error of a node that does not lead.
+const WRITES: &str = "datasets are changed";
+
+impl DatasetKeeper {
+    /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
+    async fn begin(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
+        self.node.membership.until_agreed().await?;
+        self.node.check_leads(WRITES)?;
+        let (catalog, by) = self.node.membership.begin_change(change);
+        Ok(catalog.receipt(change).is_none().then_some((catalog, by)))
+    }
+
+    /// Replicates the plan's partitions, proposes it, and waits for the commit.
+    async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        // Holders can fetch only what is announced.
+        uploads::tell(&self.copies.uploads, membership, self.copies.data.as_deref());
+        let _preparation = Preparation::begin(membership, catalog.with_committed(&proposal));
+        self.until_held(&partitions).await?;
+        if !membership.propose(proposal) {
+            self.node.check_leads(WRITES)?;
+            let message = "another Leader changed the catalog during the write; nothing was changed";
+            return Err(self.node.fail(Reason::NotSynchronized, message));
+        }
+        membership.until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))
+    }
+
+    /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
+    async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
+        let membership = &self.node.membership;
+        membership.until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
+        let (catalog, (stored, reachable)) = (membership.datasets(), membership.catalog_replicas());
+        let Some(receipt) = catalog.receipt(change).filter(|_| membership.is_leader()) else {
+            return Err(self.unknown_outcome("another node became the Leader"));
+        };
+        if stored < reachable.min(2) {
+            return Err(
+                self.unknown_outcome(&format!("only {stored} of {} could write it to disk", plural(reachable, "node")))
+            );
+        }
+        Ok((receipt.summary.clone(), in_32_bits(stored)))
+    }
+
+    async fn plan_addition(
+        &self,
+        catalog: &DatasetCatalog,
+        request: &DatasetAddition,
+        by: &Author,
+    ) -> Result<Plan, Failure> {
+        let current =
+            catalog.get(&request.name).map_err(|fault| self.rejected(&fault))?.and_then(DatasetEntry::current);
+        let (tags, versions_kept) = (request.tags.clone(), self.node.membership.config().versions_kept);
+        let mut addition = Addition { tags, replace: request.replace, versions_kept, ..Addition::default() };
+        for id in &request.partitions {
+            let known = self.known(id);
+            let known = known.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not sent")))?;
+            let incoming = DatasetPartition { known, team: request.team.clone(), stamp: None };
+            let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
+            let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {
+                None => (incoming, inserted),
+                // Replacing is how a partition without replicas is recovered, so it must not need to read it.
+                Some(existing) if request.replace && self.known(&existing.known.id).is_none() => (incoming, inserted),
+                Some(existing) => self.merge(existing, incoming, request.replace).await?,
+            };
+            addition.partitions.push(partition);
+            addition.written += counts;
+        }
+        let ids = addition.partitions.iter().map(|partition| partition.known.id).collect();
+        Ok((catalog.add(&request.name, addition, by).map_err(|fault| self.rejected(&fault))?, ids))
+    }
+
+    /// Plans the union of all sides of a conflict, or with `replace` the side `keep` alone.
+    async fn plan_resolution(
+        &self,
+        catalog: &DatasetCatalog,
+        name: &str,
+        keep: Option<&str>,
+        replace: bool,
+        by: &Author,
+    ) -> Result<Plan, Failure> {
+        let mut sides = catalog.conflict(name, keep).map_err(|fault| self.rejected(&fault))?;
+        if replace && keep.is_some() {
+            sides.drain(..sides.len() - 1);
+        }
+        let (mut partitions, mut merged, mut differing) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        for (date, candidates) in partitions_to_merge(&sides) {
+            let Some((first, others)) = candidates.split_first() else { continue };
+            let mut partition = DatasetPartition::clone(first);
+            for other in others {
+                let counts;
+                (partition, counts) = self.merge(&partition, DatasetPartition::clone(other), false).await?;
+                if counts.updated > 0 {
+                    *differing.entry(date.to_string()).or_insert(0) += counts.updated;
+                }
+            }
+            merged.extend((!others.is_empty()).then_some(partition.known.id));
+            partitions.push(partition);
+        }
+        if keep.is_none() && !differing.is_empty() {
+            let (rows, dates) = (differing.values().sum::<u64>(), differing.into_keys().collect::<Vec<_>>());
+            let message = format!(
+                "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
+                plural(rows, "row"),
+                dates[0]
+            );
+            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
+        }
+        let tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
+        Ok((catalog.resolve(name, partitions, tags, by), merged))
+    }
+
+    /// Merges two partitions of one day by row key. A new partition is stored with the uploads.
+    async fn merge(
+        &self,
+        existing: &DatasetPartition,
+        incoming: DatasetPartition,
+        replace: bool,
+    ) -> Result<(DatasetPartition, RowCounts), Failure> {
+        let team = incoming.team.clone().or_else(|| existing.team.clone());
+        let (old, new) = (existing.known.id, incoming.known.id);
+        if old == new {
+            let counts = RowCounts { unchanged: incoming.rows(), ..RowCounts::default() };
+            return Ok((DatasetPartition { team, ..incoming }, counts));
+        }
+        let unreadable = |failure: Failure| {
+            let message = format!("nothing was changed: cannot read the existing rows of {}: {failure}", old.date);
+            Failure { dates: vec![old.date.to_string()], ..self.node.fail(Reason::NoCopy, message) }
+        };
+        let old_copy = self.copies.read(old).await.map_err(unreadable)?;
+        let new_copy = self.copies.read(new).await.map_err(unreadable)?;
+        let (uploads, known) = (Arc::clone(&self.copies.uploads), [existing.known.clone(), incoming.known]);
+        let work = self.copies.threads.blocking(move || {
+            let (merged, counts) = merge(&old_copy, &new_copy, replace).map_err(uploads::to_failure)?;
+            let [existing, incoming] = known;
+            Ok::<_, Failure>(match merged {
+                Merged::Existing => (existing, counts),
+                Merged::Incoming => (incoming, counts),
+                Merged::New(copy) => (uploads.insert(&copy)?, counts),
+            })
+        });
+        let merged = self.billing.in_turn_with_queries(&new, team.as_ref(), work).await;
+        let (known, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
+        Ok((DatasetPartition { known, team, stamp: None }, counts))
+    }
+
+    fn rejected(&self, fault: &DatasetFault) -> Failure {
+        let reason = match fault {
+            DatasetFault::Conflict { .. } => Reason::DatasetConflict,
+            DatasetFault::Full(_) => Reason::Datasets,
+            _ => Reason::Dataset,
+        };
+        self.node.fail(reason, fault.to_string())
+    }
+
+    fn unknown_outcome(&self, cause: &str) -> Failure {
+        self.node
+            .fail(Reason::OutcomeUnknown, format!("the change is not confirmed and may still take effect: {cause}"))
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), Failure> {
+        let config = self.node.membership.config();
+        let shown: String = name.chars().take(64).collect();
+        if !is_table_name(name) {
+            let message =
+                format!("{shown:?} is no name of a data set: a lower-case letter, then up to 62 of a-z 0-9 _");
+            return Err(self.node.fail(Reason::Dataset, message));
+        }
+        if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &observations()).is_err() {
+            let message = format!("{shown:?} is a word of SQL, and no table can be called so");
+            return Err(self.node.fail(Reason::Dataset, message));
+        }
+        let catalog = self.node.membership.catalog();
+        let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
+        if config.datasets.iter().any(|dataset| dataset.table == name) && !(config.has_placeholder() && is_empty) {
+            let message = format!("{shown:?} is a data set of the configuration, and is changed there");
+            return Err(self.node.fail(Reason::Dataset, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the metadata of a partition that is uploaded or held in the cluster.
+    fn known(&self, id: &PartitionId) -> Option<KnownPartition> {
+        if let Some(entry) = self.copies.uploads.entry(id) {
+            return Some(uploads::known_of(&entry));
+        }
+        let membership = &self.node.membership;
+        let known = membership.catalog().entry(id)?.known.clone();
+        let is_there = known.stats.is_some() && !membership.holders(id).is_empty();
+        is_there.then_some(KnownPartition { dataset: Default::default(), ..known })
+    }
+
+    /// Counts the nodes that hold a partition and on which it is placed.
+    fn placed_holders(&self, id: &PartitionId) -> usize {
+        let (placement, holders) = (self.node.membership.placement(), self.node.membership.holders(id));
+        let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
+        placed.filter(|node| holders.contains(node)).count()
+    }
+
+    /// Waits until each partition is held by `replicas_min` nodes or, if that is not set, by all live nodes on which it
+    /// is placed.
+    async fn until_held(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let least = membership.config().replicas_min.map(|least| least as usize);
+        let mut changes = membership.changes();
+        let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
+        loop {
+            changes.mark_unchanged();
+            // Another Leader would not place these partitions.
+            self.node.check_leads(WRITES)?;
+            let placement = membership.placement();
+            let is_pending = |id: &&PartitionId| {
+                let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
+                let alive = placed.filter(|node| membership.is_there(node)).count();
+                self.placed_holders(id) < least.unwrap_or(alive).max(1)
+            };
+            let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
+            if pending.is_empty() {
+                return Ok(());
+            }
+            if pending.len() < fewest {
+                (fewest, progressed) = (pending.len(), Instant::now());
+            }
+            if progressed.elapsed() >= HELD_MAX {
+                let wanted = least
+                    .map_or(String::new(), |least| format!(" by {}, as replicas_min wants", plural(least, "node")));
+                let held = ids.len() - pending.len();
+                let message = format!(
+                    "nothing was added: {held} of {} {} held{wanted}",
+                    plural(ids.len(), "day"),
+                    agree(held, "is", "are")
+                );
+                let dates = pending.iter().map(|id| id.date.to_string()).collect();
+                return Err(Failure { dates, ..self.node.fail(Reason::NotHeld, message) });
+            }
+            // It tells of a change every second at least.
+            let _ = tokio::time::timeout(HELD_MAX / 30, changes.changed()).await;
+        }
+    }
+}
+
+/// Waits until the others know of data sets and nodes what this node does, but for one that comes or goes; gives how many
+/// nodes do.
+pub async fn until_told(membership: &Membership, but: Option<&NodeId>) -> u32 {
+    let mut changes = membership.changes();
+    let begun = Instant::now();
+    loop {
+        changes.mark_unchanged();
+        let mut others = membership.who_knows_the_same();
+        others.retain(|(node, _)| Some(node) != but);
+        let told = others.iter().filter(|(_, knows)| *knows).count();
+        if told == others.len() || begun.elapsed() >= TOLD_MAX {
+            return u32::try_from(told + 1).unwrap_or(u32::MAX);
+        }
+        let _ = tokio::time::timeout(TOLD_MAX / 10, changes.changed()).await;
+    }
+}
+
+/// Deletes uploads that their holders have confirmed or that were abandoned, until the node ends.
+pub async fn expire_uploads(exchange: Arc<CopyExchange>) -> Infallible {
+    let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
+    let mut unreferenced_since: BTreeMap<PartitionId, Instant> = BTreeMap::new();
+    let mut checks = tokio::time::interval(UPLOAD_CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        checks.tick().await;
+        uploads.expire_partial();
+        let ids = uploads.ids();
+        let referenced = if ids.is_empty() { BTreeSet::new() } else { membership.datasets().referenced_partitions() };
+        unreferenced_since.retain(|id, _| ids.binary_search(id).is_ok() && !referenced.contains(id));
+        for id in ids {
+            let is_spare = match referenced.contains(&id) {
+                true => exchange.is_confirmed_at_holders(id).await,
+                false => {
+                    let is_placed = membership.placement().is_some_and(|placement| placement.holders.contains_key(&id));
+                    unreferenced_since.entry(id).or_insert_with(Instant::now).elapsed() >= UPLOAD_RETENTION
+                        && !is_placed
+                }
+            };
+            if is_spare {
+                uploads.remove(&id);
+            }
+        }
+        uploads::tell(uploads, membership, exchange.data.as_deref());
+    }
+}

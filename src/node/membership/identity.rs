@@ -1,0 +1,83 @@
+//! Keeps one process per node id, and publishes that process's address in the member table.
+//!
+//! A copied state directory cannot be told from a node that moved, except by asking the previous address. So a node
+//! takes over its entry only if no process with its id runs there. Otherwise it stops with `ID_IN_USE`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::routing::{JoinState, JoinedNode};
+use overlay_core::NodeId;
+use overlay_core::api::reason::Reason;
+use overlay_transport::services::Hello;
+
+use super::link_tasks::Dialer;
+use crate::config::{Config, join_host_port};
+use crate::node::error::NodeError;
+use crate::node::runtime::context::NodeContext;
+use crate::rpc::peer_link::PeerLink;
+
+/// How long a process has to answer. A slower one is found later, when its neighbours refuse the second process.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Greets the other end of `link` as `hello.process_id`; returns whether another process has that id.
+pub async fn is_in_use(link: &PeerLink, hello: Hello) -> bool {
+    link.hello(hello, PROBE_TIMEOUT).await.is_err_and(|failure| failure.reason == Some(Reason::IdInUse))
+}
+
+/// Keeps this node's entry in the member table current. Returns when another process turns out to have its id.
+pub async fn keep_identity(node: Arc<NodeContext>, dialer: Dialer) -> NodeError {
+    let (membership, me) = (&node.membership, node.me());
+    let mut changes = membership.changes();
+    loop {
+        if let Some(evidence) = membership.id_conflict() {
+            return NodeError::IdInUse { id: me.clone(), evidence };
+        }
+        let published = membership.own_entry();
+        if let Some(entry) = current_entry(&node, published.as_ref()).filter(|entry| Some(entry) != published.as_ref())
+        {
+            let before = published.map(|published| join_host_port(&published.host, published.port));
+            if let Some(before) = before.filter(|before| *before != node.address)
+                && is_in_use(&dialer.link_to(before.clone()), dialer.hello_as(me)).await
+            {
+                return NodeError::runs_at(me, &before);
+            }
+            if let Err(failure) = membership.change_joined(me.clone(), entry) {
+                tracing::warn!(%failure, "the address of this node could not be published");
+            }
+            changes.mark_unchanged();
+        }
+        // Changes come at least every second, and their sender lives as long as `node`.
+        let _ = changes.changed().await;
+    }
+}
+
+/// Returns the entry that this node should have; `None` if it needs none.
+fn current_entry(node: &NodeContext, published: Option<&JoinedNode>) -> Option<JoinedNode> {
+    let membership = &node.membership;
+    if !membership.has_joined_nodes() || membership.has_left() {
+        return None;
+    }
+    let (host, port) = node.address.rsplit_once(':')?;
+    let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
+    let state = resting_state(membership.config(), node.me());
+    Some(match published {
+        Some(entry) if entry.state == JoinState::Leaving => JoinedNode { host, port, ..entry.clone() },
+        Some(entry) => JoinedNode { host, port, state, ..entry.clone() },
+        None => {
+            let team = membership.member().team;
+            JoinedNode { admitted_ms: 0, number: 0, state, team, host, port, neighbors: Vec::new() }
+        }
+    })
+}
+
+/// Returns the state of this node's entry while it is not leaving.
+///
+/// A first node without data files is an ordinary member: no query has to wait until it has listed its files.
+fn resting_state(config: &Config, me: &NodeId) -> JoinState {
+    let has_files = config.datasets.iter().any(|dataset| config.has_files(dataset));
+    match config.is_removable(me) && (config.joined.is_some() || !has_files) {
+        true => JoinState::Member,
+        false => JoinState::Configured,
+    }
+}

@@ -1,0 +1,227 @@
+//! Admits nodes to a running cluster. The Leader gives a new node an id, a team, the shared configuration and the member
+//! table. Any node readmits a restarted member, so that a cold start needs no Leader. Removal is in [`super::leave`].
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::{NodeId, Team};
+use overlay_transport::cluster_key::KeyStep;
+use overlay_transport::services::{Hello, JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
+
+use super::adopted_links::AdoptedLinks;
+use super::datasets::unix_ms;
+use super::identity::is_in_use;
+use super::key_file;
+use super::key_rotation::KeyKeeper;
+use super::leave::Departures;
+use super::link_tasks::Dialer;
+use crate::config::is_name;
+use crate::node::data::writes::until_told;
+use crate::node::runtime::context::NodeContext;
+
+/// Nodes that joined, at the same time.
+const MEMBERS_MAX: usize = 500;
+
+/// What the Leader does for nodes that come and go.
+pub struct MemberKeeper {
+    pub node: Arc<NodeContext>,
+    pub key: KeyKeeper,
+    pub departures: Arc<Departures>,
+    pub dialer: Dialer,
+    /// Held from choosing an id until it is in the member table.
+    pub admission: tokio::sync::Mutex<()>,
+}
+
+impl MemberKeeper {
+    /// What a newcomer is to be called that wants to be called something. One that is not there any more may be it again,
+    /// as after the loss of its disk.
+    fn check_name(&self, name: &NodeId) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let shown: String = name.as_str().chars().take(64).collect();
+        let is_same = |id: &&NodeId| id.as_str().eq_ignore_ascii_case(name.as_str());
+        let (topology, config) = (membership.topology(), membership.config());
+        let why = match topology.members.keys().chain(config.processes.keys()).find(is_same) {
+            _ if !is_name(name.as_str()) => "is no id of a node: 1 to 32 of A-Z a-z 0-9 _ -",
+            Some(id) if config.process(id).is_some() && config.joined.as_ref() != Some(id) => {
+                "is a process of the configuration"
+            }
+            Some(id) if id != name || membership.is_there(id) => "is here already, and nodes have different ids",
+            Some(_) | None => return Ok(()),
+        };
+        Err(self.node.fail(Reason::Query, format!("{shown} {why}")))
+    }
+
+    /// The team that holds data and has fewest to do so.
+    fn smallest_team(&self) -> Option<Team> {
+        let members = self.node.membership.topology().data_members();
+        let size = |team: &Team| members.values().filter(|other| *other == team).count();
+        self.node.membership.config().team_ranges().into_keys().min_by_key(|team| (size(team), team.clone()))
+    }
+
+    /// Checks that a restarted node may have its id again.
+    async fn check_return(&self, id: &NodeId, admitted_ms: u64, has_key: bool) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let shown: String = id.as_str().chars().take(64).collect();
+        let has_left = || self.node.fail(Reason::HasLeft, format!("{shown} has left this overlay, or never joined it"));
+        let Some(entry) = membership.joined().get(id).cloned() else {
+            // This node may have missed the admission, or lost its own state since.
+            return if has_key { self.check_name(id) } else { Err(has_left()) };
+        };
+        let hello = Hello { nonce: 0, ..self.dialer.hello_as(id) };
+        let is_replaced = match entry.state {
+            JoinState::Configured => true,
+            JoinState::Left => admitted_ms <= entry.admitted_ms,
+            _ if admitted_ms < entry.admitted_ms => true,
+            _ if !is_in_use(&self.dialer.link(id), hello).await => false,
+            _ if admitted_ms > entry.admitted_ms => true,
+            _ => {
+                let message = format!(
+                    "ID_IN_USE: another process has the id {id}: it runs at {}. If this state directory is a copy, stop \
+                     the original first, or join from an empty directory",
+                    self.node.address_of(id)
+                );
+                return Err(self.node.fail(Reason::IdInUse, message));
+            }
+        };
+        if is_replaced { Err(has_left()) } else { Ok(()) }
+    }
+
+    /// Chooses an id that no Leader on another side of a split can choose.
+    ///
+    /// Only the configured Leader assigns plain numbers, such as `N4`, and only once it has heard every member since it
+    /// started, as its table may come from a backup. In all other cases the id has a random suffix: `N4-7c1e09`.
+    fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
+        let (membership, config) = (&self.node.membership, self.node.membership.config());
+        let ids = || joined.iter().map(|(id, _)| id).chain(config.processes.keys());
+        let is_free = |name: &String| {
+            !ids().any(|id| id.as_str().split('-').next().is_some_and(|stem| stem.eq_ignore_ascii_case(name)))
+        };
+        let name = (1..u32::MAX).map(|n| format!("N{n}")).find(is_free).unwrap_or_default();
+        let uptime_ms = u64::try_from(self.node.now().since_start().as_millis()).unwrap_or(u64::MAX);
+        let started_ms = unix_ms().saturating_sub(uptime_ms);
+        let is_heard = |(id, node): (&NodeId, &JoinedNode)| {
+            node.admitted_ms >= started_ms || membership.newest_incarnation(id) > 0
+        };
+        if config.leader().id == *membership.me() && joined.members().all(is_heard) {
+            return Ok(name.as_str().into());
+        }
+        let suffix = self.node.new_query_id()?.0 & 0xff_ffff;
+        Ok(format!("{name}-{suffix:06x}").as_str().into())
+    }
+}
+
+#[async_trait]
+impl MemberService for MemberKeeper {
+    fn create_token(&self) -> Result<String, Failure> {
+        self.key.tokens.issue()
+    }
+
+    fn revoke_tokens(&self) -> Result<u32, Failure> {
+        self.node.check_leads("nodes are let in and out")?;
+        Ok(u32::try_from(self.key.tokens.revoke()).unwrap_or(u32::MAX))
+    }
+
+    async fn join(&self, offer: JoinOffer) -> Result<Welcome, Failure> {
+        let JoinOffer { id, admitted_ms, name, team, host, port, token } = offer;
+        if id.is_none() || token.is_some() {
+            self.node.until_leading("nodes are let in and out").await?;
+        }
+        // First, because the errors below describe the cluster.
+        if let Some(token) = &token {
+            self.key.tokens.verify(token)?;
+        }
+        let (membership, config) = (&self.node.membership, self.node.membership.config());
+        let admission = self.admission.lock().await;
+        match (&id, &name) {
+            (Some(id), _) => self.check_return(id, admitted_ms, token.is_none()).await?,
+            (None, Some(name)) => self.check_name(name)?,
+            (None, None) => {}
+        }
+        let (joined, is_returning) = (membership.joined(), id.is_some());
+        let id = id.or(name).map_or_else(|| self.new_id(&joined), Ok)?;
+        let admitted_ms = match is_returning {
+            true => admitted_ms,
+            // Later than every other admission, whatever the clocks of earlier Leaders said.
+            false => joined.iter().map(|(_, node)| node.admitted_ms.saturating_add(1)).fold(unix_ms(), u64::max),
+        };
+        let before = joined.member(&id);
+        let ranges = config.team_ranges();
+        let team = match team {
+            Some(team) if !ranges.contains_key(&team) => {
+                let known = ranges.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
+                return Err(self.node.fail(Reason::Query, format!("no team {team:?} holds data; there are {known}")));
+            }
+            Some(team) => Some(team),
+            None => before.map(|before| before.team.clone()).or_else(|| self.smallest_team()),
+        };
+        let Some(team) = team else {
+            return Err(self.node.fail(Reason::Query, "no team holds data"));
+        };
+        if before.is_none() && joined.members().count() >= MEMBERS_MAX {
+            return Err(self.node.fail(Reason::Datasets, format!("{MEMBERS_MAX} nodes have joined, and no more can")));
+        }
+        // Last of what may fail, so that a mistake costs none.
+        if let Some(token) = token {
+            self.key.tokens.redeem(&token)?;
+        }
+        let host_of_team = &config.host_of(&team).id;
+        // Behind its team leader alone it would share that one's fate, and be given no copy which is there for that. One
+        // that is away could not take it in.
+        let mut neighbors = vec![membership.me().clone()];
+        neighbors.extend(
+            (host_of_team != membership.me() && membership.is_there(host_of_team)).then(|| host_of_team.clone()),
+        );
+        // A restart does not cancel a handover.
+        let state = before.filter(|_| is_returning).map_or(JoinState::Member, |before| before.state);
+        let newcomer =
+            JoinedNode { admitted_ms, number: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
+        membership.change_joined(id.clone(), newcomer)?;
+        drop(admission);
+        until_told(membership, Some(&id)).await;
+        let address_of = |id: &NodeId| {
+            let address = membership.dial_address(id)?;
+            let (host, port) = address.rsplit_once(':')?;
+            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+        };
+        let key = key_file::text(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
+        Ok(Welcome { id, team, neighbors, agreed: config.agreed(&membership.joined(), address_of), key })
+    }
+
+    async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
+        self.node.until_leading("nodes are let in and out").await?;
+        self.departures.remove(id, force).await
+    }
+
+    async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
+        // A member that has not been heard yet would be locked out.
+        self.node.until_leading("the cluster's key is changed").await?;
+        self.key.rotate(&self.node).await
+    }
+
+    fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure> {
+        self.key.change(&self.node, step, key)
+    }
+}
+
+/// Keeps links to neighbours that joined, and ends this node once it has left.
+pub async fn keep_joined_links(node: Arc<NodeContext>, links: Arc<AdoptedLinks>) {
+    let membership = &node.membership;
+    let configured = membership.config().topology();
+    let mut topologies = membership.topologies();
+    loop {
+        let topology = Arc::clone(&topologies.borrow_and_update());
+        if membership.has_left() {
+            tracing::info!("this node has left the overlay");
+            node.shutdown.send_replace(Some(true));
+            return;
+        }
+        let is_new = |peer: &&NodeId| !configured.are_neighbors(node.me(), peer);
+        links.keep_joined(topology.links.neighbors(node.me()).filter(is_new).cloned().collect());
+        if topologies.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Removes a member from the cluster, at the Leader.
+//!
+//! A running member is removed only after every partition that it stores or that is placed on it is on the disks of
+//! enough other members: `replicas`, or all that remain in the team if they are fewer. Both sides are asked directly,
+//! because announcements lag and do not list what a node has yet to load.
+//!
+//! Removing a dead member destroys no live replica, so it needs only the replicas that the live members can hold. It is
+//! refused if a partition has no live replica, unless the operator forces it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use overlay_cluster::routing::{self, JoinState, JoinedNode, Replicas};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::in_32_bits;
+use overlay_core::plural::{agree, plural};
+use overlay_core::{NodeId, PartitionId, Team};
+use overlay_transport::services::{Hello, LeaveOutcome};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Membership;
+use super::link_tasks::Dialer;
+use crate::node::data::local_datasets::HostData;
+use crate::node::data::writes::until_told;
+use crate::node::runtime::context::NodeContext;
+
+/// How long a handover may go on without one more partition being confirmed.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a member may take to list its replicas.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a Leader looks for handovers that a previous Leader began.
+const RESUME_INTERVAL: Duration = Duration::from_secs(2);
+/// Dates named in a failure, which travels in a header.
+const DATES_MAX: usize = 50;
+
+type Partitions = BTreeSet<PartitionId>;
+
+/// Runs the handovers of leaving members.
+pub struct Departures {
+    node: Arc<NodeContext>,
+    dialer: Dialer,
+    data: Option<Arc<HostData>>,
+    /// One element for each handover in progress.
+    running: Mutex<Vec<NodeId>>,
+}
+
+impl Departures {
+    pub fn new(node: Arc<NodeContext>, dialer: Dialer, data: Option<Arc<HostData>>) -> Departures {
+        Departures { node, dialer, data, running: Mutex::default() }
+    }
+
+    /// Removes a member. `force` removes a dead member at once, and has no effect on a running one.
+    ///
+    /// # Errors
+    ///
+    /// `LAST_REPLICA` if partitions would be lost, `NOT_HELD` if too few members confirm them. The node stays a member.
+    pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
+        let membership = &*self.node.membership;
+        self.node.check_leads("nodes are let in and out")?;
+        // A client that lost the Leader before the response repeats its request.
+        if membership.joined().is(id, JoinState::Left) {
+            return Ok(LeaveOutcome::default());
+        }
+        self.check_removable(id)?;
+        let handover = Handover::begin(self, id);
+        let mut at_stake = Partitions::new();
+        let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
+        let outcome = loop {
+            let was_leaving = membership.joined().is(id, JoinState::Leaving);
+            let stored = self.replicas_of(id).await;
+            self.node.check_leads("nodes are let in and out")?;
+            at_stake.extend(stored.iter().flatten());
+            at_stake.extend(membership.attributed_to(id));
+            let wanted = self.wanted(&at_stake);
+            let outcome = LeaveOutcome { partitions: in_32_bits(wanted.len()), abandoned: 0 };
+            if membership.joined().is(id, JoinState::Left) {
+                return Ok(outcome);
+            }
+            let is_running = stored.is_some();
+            if !is_running && membership.is_there(id) {
+                // It has just died or is too slow; the failure detector decides which.
+                self.wait(progressed, || format!("{id} is alive but does not list its replicas")).await?;
+                continue;
+            }
+            let lost = self.lost_with(id, is_running, &at_stake);
+            if force && !is_running {
+                let partitions = in_32_bits(wanted.keys().filter(|id| !lost.contains(id)).count());
+                break LeaveOutcome { partitions, abandoned: in_32_bits(lost.len()) };
+            }
+            self.check_nothing_lost(id, is_running, &lost)?;
+            let needed = match is_running {
+                true => self.replicas_needed(id, wanted.values().collect())?,
+                false => BTreeMap::new(),
+            };
+            if !was_leaving {
+                // From here on nothing new is placed on it, so the next list of its replicas is complete.
+                handover.set_state(JoinState::Leaving)?;
+                continue;
+            }
+            if id == self.node.me() {
+                let message = format!("no other member is reachable that could lead in place of {id}");
+                return Err(self.node.fail(Reason::NotHeld, message));
+            }
+            let pending = self.unconfirmed(&wanted, &needed).await;
+            // A member may know of a write that has not reached this Leader.
+            let is_synchronised = membership.who_knows_the_same().iter().all(|(_, is_same)| *is_same)
+                && (!is_running || membership.is_there(id));
+            if pending == 0 && is_synchronised && membership.joined().is(id, JoinState::Leaving) {
+                break outcome;
+            }
+            if pending < fewest {
+                (fewest, progressed) = (pending, Instant::now());
+            }
+            self.wait(progressed, || match pending {
+                0 => "the members have not agreed on the dataset catalog".to_owned(),
+                _ => format!(
+                    "{pending} of the {} of {id} {} not confirmed elsewhere",
+                    plural(wanted.len(), "partition"),
+                    agree(pending, "is", "are")
+                ),
+            })
+            .await?;
+        };
+        self.node.check_leads("nodes are let in and out")?;
+        handover.set_state(JoinState::Left)?;
+        until_told(membership, Some(id)).await;
+        Ok(outcome)
+    }
+
+    /// Resumes the handovers that a previous Leader began, until the node ends.
+    pub async fn resume(self: Arc<Self>) -> Infallible {
+        let membership = &self.node.membership;
+        loop {
+            tokio::time::sleep(RESUME_INTERVAL).await;
+            let joined = membership.joined();
+            let is_orphaned = |id: &&NodeId| joined.is(id, JoinState::Leaving) && !self.running.lock().contains(id);
+            let orphaned = joined.members().map(|(id, _)| id).find(is_orphaned);
+            let Some(id) = orphaned.filter(|_| membership.is_leader()) else { continue };
+            tracing::info!(%id, "resuming the handover of a leaving node");
+            if let Err(failure) = self.remove(id, false).await {
+                tracing::warn!(%id, %failure, "the handover failed");
+            }
+        }
+    }
+
+    fn check_removable(&self, id: &NodeId) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let topology = membership.topology();
+        let problem = if !topology.members.contains_key(id) {
+            "is not a member of this cluster; see `overlay status`"
+        } else if !membership.config().is_removable(id) {
+            "is a process of the configuration. To remove it, delete it from the configuration file on every host and \
+             restart the nodes; first check with `overlay partitions` that other nodes hold its partitions"
+        } else if topology.members.len() == 1 {
+            "is the only member of this cluster"
+        } else {
+            return Ok(());
+        };
+        let shown: String = id.as_str().chars().take(64).collect();
+        Err(self.node.fail(Reason::Query, format!("{shown} {problem}")))
+    }
+
+    /// Asks a member for the replicas on its disk; `None` if it does not answer as that member.
+    async fn replicas_of(&self, id: &NodeId) -> Option<Partitions> {
+        if id == self.node.me() {
+            return Some(self.data.iter().flat_map(|data| data.copies().ids()).collect());
+        }
+        let link = self.dialer.link(id);
+        // Another node may have taken over the address of a dead one.
+        let refusal = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, LIST_TIMEOUT).await.err()?;
+        if refusal.node.as_ref() != Some(id) {
+            return None;
+        }
+        Some(link.list_copies(LIST_TIMEOUT).await.ok()?.into_iter().collect())
+    }
+
+    /// Selects the partitions that belong to a retained version or to a write in progress, each with its team.
+    fn wanted(&self, partitions: &Partitions) -> BTreeMap<PartitionId, Team> {
+        let membership = &self.node.membership;
+        let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
+        let team_of = |id: &PartitionId| {
+            let holder = placement.as_ref().and_then(|placement| placement.holders.get(id)?.first());
+            let placed = holder.and_then(|holder| topology.members.get(holder)).map(|member| member.team.clone());
+            placed.or_else(|| catalog.entry(id).map(|entry| entry.team.clone()))
+        };
+        partitions.iter().filter_map(|id| Some((*id, team_of(id)?))).collect()
+    }
+
+    /// Returns the partitions that no handover can save if the member is removed.
+    fn lost_with(&self, id: &NodeId, is_running: bool, at_stake: &Partitions) -> Partitions {
+        let membership = &self.node.membership;
+        let (catalog, available) = (membership.catalog(), membership.available_without(id));
+        let lost = catalog.entries().filter(|entry| {
+            let partition = &entry.known.id;
+            // A partition of a configured dataset exists only while a member has its source files.
+            let is_configured = entry.known.dataset.of(&membership.config().datasets).is_some();
+            if is_configured && entry.knowers.as_slice() == std::slice::from_ref(id) {
+                return true;
+            }
+            // A node that died while loading had replicas that it never announced.
+            !is_running && !available.contains(partition) && (at_stake.contains(partition) || entry.knowers.is_empty())
+        });
+        lost.map(|entry| entry.known.id).collect()
+    }
+
+    fn check_nothing_lost(&self, id: &NodeId, is_running: bool, lost: &Partitions) -> Result<(), Failure> {
+        let count = lost.len();
+        let message = match is_running {
+            _ if lost.is_empty() => return Ok(()),
+            true => format!(
+                "only {id} has the source files of {}; copy them to another host first",
+                plural(count, "partition")
+            ),
+            false => format!(
+                "{id} is unreachable, and no live member has {count} of its partitions; start it again, or abandon \
+                 them with `overlay leave {id} --force`"
+            ),
+        };
+        let dates = lost.iter().take(DATES_MAX).map(|partition| partition.date.to_string()).collect();
+        Err(Failure { dates, ..self.node.fail(Reason::LastReplica, message) })
+    }
+
+    /// Returns how many replicas each team must confirm. Fails if too few of its members are alive.
+    fn replicas_needed(&self, id: &NodeId, teams: BTreeSet<&Team>) -> Result<BTreeMap<Team, usize>, Failure> {
+        let membership = &self.node.membership;
+        let (joined, members) = (membership.joined(), membership.topology().data_members());
+        let mut needed = BTreeMap::new();
+        for team in teams {
+            let of_team = members.iter().filter(|(_, of)| *of == team).map(|(member, _)| member);
+            let staying = of_team.filter(|member| *member != id && !joined.is(member, JoinState::Leaving));
+            let (alive, absent): (Vec<&NodeId>, Vec<&NodeId>) = staying.partition(|member| membership.is_there(member));
+            let count = match membership.config().replicas_with(&joined) {
+                Replicas::Count(count) => (alive.len() + absent.len()).min(count as usize),
+                Replicas::All => alive.len() + absent.len(),
+            };
+            if count == 0 {
+                let message = format!("{id} is the last member of team {team}; let another node join first");
+                return Err(self.node.fail(Reason::LastReplica, message));
+            }
+            if alive.len() < count {
+                let message = format!(
+                    "the partitions of {id} need {} of team {team}, and {} {} reachable; start or \
+                     remove {} first",
+                    plural(count, "other member"),
+                    alive.len(),
+                    agree(alive.len(), "is", "are"),
+                    overlay_core::ids::names(absent, ", ")
+                );
+                return Err(self.node.fail(Reason::NotHeld, message));
+            }
+            needed.insert(team.clone(), count);
+        }
+        Ok(needed)
+    }
+
+    /// Counts the partitions that are not yet served and stored by all their new holders, or have too few of those.
+    async fn unconfirmed(&self, wanted: &BTreeMap<PartitionId, Team>, needed: &BTreeMap<Team, usize>) -> usize {
+        let membership = &self.node.membership;
+        let (joined, placement) = (membership.joined(), membership.placement());
+        let mut served: Vec<(&PartitionId, &Vec<NodeId>)> = Vec::new();
+        for (id, team) in wanted {
+            let Some(holders) = placement.as_ref().and_then(|placement| placement.holders.get(id)) else { continue };
+            if holders.len() >= needed.get(team).copied().unwrap_or(1)
+                && holders.iter().all(|holder| !joined.is(holder, JoinState::Leaving))
+                && membership.is_held_by_all(id, holders)
+            {
+                served.push((id, holders));
+            }
+        }
+        if served.len() < wanted.len() {
+            return wanted.len() - served.len();
+        }
+        let holders: BTreeSet<&NodeId> = served.iter().flat_map(|(_, holders)| holders.iter()).collect();
+        let lists = join_all(holders.iter().map(|holder| self.replicas_of(holder))).await;
+        let stored: BTreeMap<&NodeId, Partitions> =
+            holders.into_iter().zip(lists.into_iter().map(Option::unwrap_or_default)).collect();
+        served.iter().filter(|(id, holders)| !holders.iter().all(|holder| stored[holder].contains(*id))).count()
+    }
+
+    /// Pauses before the next poll, or fails if there was no progress for too long.
+    async fn wait(&self, progressed: Instant, problem: impl FnOnce() -> String) -> Result<(), Failure> {
+        if progressed.elapsed() >= PROGRESS_TIMEOUT {
+            let message = format!("{} after {} s; it stays a member", problem(), PROGRESS_TIMEOUT.as_secs());
+            return Err(self.node.fail(Reason::NotHeld, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+}
+
+/// A handover in progress. If the last one of a node is dropped unfinished, the node stays a member, unless another
+/// node leads by then and resumes it.
+struct Handover<'a> {
+    departures: &'a Departures,
+    id: &'a NodeId,
+}
+
+impl<'a> Handover<'a> {
+    fn begin(departures: &'a Departures, id: &'a NodeId) -> Handover<'a> {
+        departures.running.lock().push(id.clone());
+        Handover { departures, id }
+    }
+
+    fn membership(&self) -> &Membership {
+        &self.departures.node.membership
+    }
+
+    fn set_state(&self, state: JoinState) -> Result<(), Failure> {
+        let membership = self.membership();
+        // The first node has no entry if it died before it could publish one.
+        let entry = membership.joined().get(self.id).cloned().unwrap_or_else(|| {
+            let first = membership.config().leader();
+            let (team, host, port) = (first.team.clone(), first.host.clone(), first.port);
+            JoinedNode { admitted_ms: 0, number: 0, state, team, host, port, neighbors: Vec::new() }
+        });
+        membership.change_joined(self.id.clone(), JoinedNode { state, ..entry })
+    }
+}
+
+impl Drop for Handover<'_> {
+    fn drop(&mut self) {
+        let is_last = {
+            let mut running = self.departures.running.lock();
+            if let Some(index) = running.iter().position(|id| id == self.id) {
+                running.swap_remove(index);
+            }
+            !running.contains(self.id)
+        };
+        let membership = self.membership();
+        if is_last && membership.is_leader() && membership.joined().is(self.id, JoinState::Leaving) {
+            let is_first = membership.config().leader().id == *self.id;
+            if let Err(error) = self.set_state(if is_first { JoinState::Configured } else { JoinState::Member }) {
+                tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The nodes that joined this overlay, as this one knows them: kept on its disk, changed by Leaders, compared with
+//! neighbours. Whoever is known is heard, placed on, and linked to as the configuration's nodes are.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_cluster::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::{NodeId, PartitionId};
+
+use super::datasets::unix_ms;
+use super::{Membership, MembershipState};
+use crate::config::{Config, join_host_port};
+use crate::node::dial_address;
+use crate::node::runtime::state_dir::{JOINED_FILE, StateDir, StateError};
+
+/// This node's replica of the member table.
+///
+/// Invariant: `digest` is that of `nodes`, and `handed_over` is empty until this process learns of its removal.
+pub(super) struct MemberTable {
+    nodes: JoinedNodes,
+    digest: u64,
+    /// The partitions that other members held when this node learned of its removal.
+    handed_over: BTreeSet<PartitionId>,
+}
+
+impl MemberTable {
+    /// Reads the stored table and merges the one in the configuration into it.
+    pub(super) fn open(state_dir: &StateDir, config: &Config) -> Result<MemberTable, StateError> {
+        let mut nodes: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
+        nodes.merge_all(&config.members);
+        Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new() })
+    }
+
+    pub(super) fn nodes(&self) -> &JoinedNodes {
+        &self.nodes
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    fn handed_over(&self) -> &BTreeSet<PartitionId> {
+        &self.handed_over
+    }
+
+    /// Replaces the table and logs the changes. Calls `held_by_others` if `next` removes this node.
+    fn replace(
+        &mut self,
+        next: JoinedNodes,
+        me: &NodeId,
+        held_by_others: impl FnOnce(&JoinedNodes) -> BTreeSet<PartitionId>,
+    ) {
+        if next.is(me, JoinState::Left) && !self.nodes.is(me, JoinState::Left) {
+            // This cannot be done later: the node's links close, and it would then compute a placement of its own.
+            self.handed_over = held_by_others(&next);
+        }
+        for (id, node) in next.members().filter(|(id, _)| self.nodes.member(id).is_none()) {
+            tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "joined the overlay");
+        }
+        for (id, _) in self.nodes.members().filter(|(id, _)| next.is(id, JoinState::Left)) {
+            tracing::info!(%id, "has left the overlay");
+        }
+        self.digest = next.digest();
+        self.nodes = next;
+    }
+}
+
+impl Membership {
+    /// All of them, those that left included.
+    pub fn joined(&self) -> JoinedNodes {
+        self.lock().members.nodes().clone()
+    }
+
+    /// Returns whether any node has ever joined.
+    pub fn has_joined_nodes(&self) -> bool {
+        !self.lock().members.nodes().is_empty()
+    }
+
+    /// Returns this node's entry in the member table.
+    pub fn own_entry(&self) -> Option<JoinedNode> {
+        self.lock().members.nodes().get(&self.me).cloned()
+    }
+
+    /// Returns where a node can be dialled. A configuration file takes precedence over the member table; the copy of
+    /// it that a joined node was given does not.
+    pub fn dial_address(&self, id: &NodeId) -> Option<String> {
+        let published = || self.lock().members.nodes().get(id).map(|node| join_host_port(&node.host, node.port));
+        match self.config.joined.is_some() || self.config.process(id).is_none() {
+            true => published().or_else(|| dial_address(&self.config, id)),
+            false => dial_address(&self.config, id),
+        }
+    }
+
+    /// Returns whether this node is handing its partitions over, or has been removed.
+    pub fn is_leaving(&self) -> bool {
+        self.own_entry().is_some_and(|entry| matches!(entry.state, JoinState::Leaving | JoinState::Left))
+    }
+
+    /// Returns whether this node was removed from the cluster.
+    pub fn has_left(&self) -> bool {
+        self.config.is_removable(&self.me) && self.lock().members.nodes().is(&self.me, JoinState::Left)
+    }
+
+    /// Returns the partitions that other members held when this node learned of its removal.
+    pub fn handed_over(&self) -> BTreeSet<PartitionId> {
+        self.lock().members.handed_over().clone()
+    }
+
+    /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a
+    /// link of its own: then the member table decides between the two, so that only one of them stops.
+    pub fn id_refused(&self, neighbor: &NodeId) {
+        let now = (self.clock)();
+        let state = &mut *self.lock();
+        if state.neighbors.live_links(&self.me, &state.announcements, now).is_empty() {
+            state.neighbors.record_id_refusal(neighbor);
+        }
+    }
+
+    /// Returns the evidence that another process has this node's id, if there is any.
+    pub fn id_conflict(&self) -> Option<String> {
+        let state = self.lock();
+        let admitted_ms = self.config.members.get(&self.me).map(|own| own.admitted_ms);
+        match state
+            .members
+            .nodes()
+            .member(&self.me)
+            .filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms))
+        {
+            Some(later) => Some(format!(
+                "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
+                join_host_port(&later.host, later.port)
+            )),
+            None => state.neighbors.id_refused_by().map(|neighbor| format!("{neighbor} has a link to it")),
+        }
+    }
+
+    /// Returns the partitions that are placed on a member, or that it had when it was last heard.
+    pub fn attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let placed = state.placer.current().into_iter().flat_map(|placement| placement.holds(id));
+        let announced = state.announcements.last_of(id).into_iter();
+        let announced = announced.flat_map(|said| said.holds.iter().chain(said.copies.iter()));
+        announced.chain(state.inventories.manifest().held_by(id)).copied().chain(placed).collect()
+    }
+
+    /// Returns the partitions that a live member other than `id` can supply.
+    pub fn available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let mut available = BTreeSet::new();
+        for said in state.announcements.iter().filter(|said| said.origin != *id) {
+            available.extend(said.holds.iter().chain(said.copies.iter()).copied());
+            available.extend(said.known.iter().flat_map(|known| known.iter().map(|known| known.id)));
+        }
+        available
+    }
+
+    /// Says something new of a node that joined. When this returns, it is on this node's disk.
+    pub fn change_joined(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
+        {
+            let mut state = self.lock();
+            let mut next = state.members.nodes().clone();
+            next.change(id, unix_ms(), node);
+            let stored = self.state_dir.store_own(JOINED_FILE, &next);
+            stored.map_err(|error| Failure::new(Reason::Storage, error.to_string()).at(&self.me))?;
+            self.set_joined(&mut state, next);
+        }
+        self.announce_self();
+        Ok(())
+    }
+
+    /// Takes in what a neighbour knows of them.
+    pub fn merge_joined(&self, said: JoinedNodes) {
+        {
+            let mut state = self.lock();
+            let mut next = state.members.nodes().clone();
+            if !next.merge_all(&said) {
+                return;
+            }
+            // Others know it; from them it comes again.
+            if let Err(error) = self.state_dir.store_own(JOINED_FILE, &next) {
+                tracing::warn!(%error, "who joined could not be stored");
+            }
+            self.set_joined(&mut state, next);
+        }
+        self.announce_self();
+    }
+
+    fn set_joined(&self, state: &mut MembershipState, next: JoinedNodes) {
+        let topology = topology_of(&self.config, &next, &self.me, self.topology().version + 1);
+        state
+            .members
+            .replace(next, &self.me, |next| held_by_others(state.placer.current(), &state.announcements, next));
+        state.announcements.configure(topology.members.keys().cloned().collect());
+        self.topology.send_replace(Arc::new(topology));
+    }
+
+    /// Follows who is in the overlay.
+    pub fn topologies(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
+        self.topology.subscribe()
+    }
+}
+
+/// Builds the topology. A removed node stays in its own until it has stopped.
+pub(super) fn topology_of(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
+    let configured = config.topology();
+    let mut topology = joined.within(&configured, version);
+    topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
+    topology
+}
+
+/// Returns the partitions that are held by all the members they are placed on, none of which is leaving or removed.
+fn held_by_others(
+    placement: Option<&Arc<Placement>>,
+    announcements: &Announcements,
+    joined: &JoinedNodes,
+) -> BTreeSet<PartitionId> {
+    let is_held = |id: &PartitionId, holder: &NodeId| {
+        let stays = !joined.is(holder, JoinState::Leaving) && !joined.is(holder, JoinState::Left);
+        stays && announcements.get(holder).is_some_and(|said| said.holds.binary_search(id).is_ok())
+    };
+    let placed = placement.into_iter().flat_map(|placement| &placement.holders);
+    let held = placed.filter(|(id, holders)| !holders.is_empty() && holders.iter().all(|holder| is_held(id, holder)));
+    held.map(|(id, _)| *id).collect()
+}
+
+/// Those that others shall take the place of.
+pub(super) fn leaving(joined: &JoinedNodes) -> impl Iterator<Item = &NodeId> {
+    joined.members().filter(|(_, node)| node.state == JoinState::Leaving).map(|(id, _)| id)
+}

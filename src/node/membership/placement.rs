@@ -1,0 +1,292 @@
+//! Which partitions there are, and at the Leader who shall hold them; everybody else follows the Leader's placement.
+//! Where a partition belongs is decided by [`overlay_cluster::routing::placement`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::datasets::DatasetCatalog;
+use overlay_cluster::routing::Topology;
+use overlay_cluster::routing::announcements::Announcements;
+use overlay_cluster::routing::inventory::KnownPartition;
+use overlay_cluster::routing::placement::{Placement, PlacementInput, ToPlace, place};
+use overlay_core::moment::Moment;
+use overlay_core::{NodeId, PartitionId};
+
+use super::liveness::LivenessTable;
+use super::member_table::leaving;
+use super::{Membership, MembershipState};
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::leader::manifest::ExpectedData;
+use crate::node::runtime::journal::Journal;
+use crate::node::runtime::state_dir::{StateDir, StateError};
+
+const PLACEMENT_FILE: &str = "placement.json";
+
+/// How much longer a member is waited for that is alive, while no link leads to it: it is busy as a rule, and copies would
+/// be made in vain. Not for ever, since nobody can ask it.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(30);
+
+/// The placement that this node follows, and the state from which a Leader computes the next one.
+///
+/// Invariants: every new version of the placement is passed to the journal, and `gone` is a subset of `away_since`.
+pub(super) struct Placer {
+    current: Option<Arc<Placement>>,
+    journal: Journal,
+    /// The most recently built catalog.
+    catalog: Option<(CatalogKey, Arc<CatalogSnapshot>)>,
+    placed_from: Option<(PlacementKey, Availability)>,
+    /// When each absent data member disappeared. Every node tracks this, because any may become the Leader.
+    away_since: BTreeMap<NodeId, Moment>,
+    /// The members that have been absent for long enough to have their replicas placed elsewhere.
+    gone: BTreeSet<NodeId>,
+}
+
+impl Placer {
+    /// Reads the last placement. Its journal records differences; see [`Placement::toggled`].
+    pub(super) fn open(state_dir: &StateDir) -> Result<Placer, StateError> {
+        let (journal, replay) =
+            Journal::open::<Placement, Placement>(state_dir.data_file(PLACEMENT_FILE), state_dir.disk())?;
+        let current = replay.map(|(mut placement, changes)| {
+            changes.iter().for_each(|change| placement = change.toggled(&placement));
+            Arc::new(placement)
+        });
+        let (away_since, gone) = Default::default();
+        Ok(Placer { current, journal, catalog: None, placed_from: None, away_since, gone })
+    }
+
+    pub(super) fn current(&self) -> Option<&Arc<Placement>> {
+        self.current.as_ref()
+    }
+
+    /// Makes `placement` the current one. Returns whether its version differs from the previous one's.
+    fn adopt(&mut self, placement: &Arc<Placement>) -> bool {
+        let stored = match self.current.replace(Arc::clone(placement)) {
+            Some(before) if before.version == placement.version => return false,
+            Some(before) => self.journal.record(&placement.toggled(&before), || placement),
+            None => self.journal.rewrite(placement),
+        };
+        if let Err(error) = stored {
+            tracing::warn!(%error, "the placement could not be stored");
+        }
+        true
+    }
+
+    /// Updates which data members are absent, and which of them are gone.
+    fn note_absence(
+        &mut self,
+        topology: &Topology,
+        announcements: &Announcements,
+        liveness: &LivenessTable,
+        repair_after: Duration,
+        now: Moment,
+    ) {
+        self.away_since.retain(|member, _| announcements.get(member).is_none());
+        for member in topology.data_members().into_keys().filter(|member| announcements.get(member).is_none()) {
+            // Just after the start, live members may not have announced themselves yet.
+            self.away_since.entry(member).or_insert(now.max(liveness.grace_end()));
+        }
+        let patience = |member: &NodeId| {
+            repair_after + if liveness.has_ended(member) == Some(false) { UNREACHABLE_GRACE } else { Duration::ZERO }
+        };
+        let is_gone = |member: &NodeId, since: Moment| self.gone.contains(member) || now >= since + patience(member);
+        let gone = self.away_since.iter().filter(|(member, since)| is_gone(member, **since));
+        self.gone = gone.map(|(member, _)| member.clone()).collect();
+    }
+
+    /// Returns the inputs for a new placement, or `None` if they are those of the last one.
+    fn changed_inputs(
+        &mut self,
+        catalog: &Arc<CatalogSnapshot>,
+        preparing: Option<Arc<DatasetCatalog>>,
+        absent: BTreeSet<NodeId>,
+        incarnation: u64,
+        announcements: &Announcements,
+    ) -> Option<PlacementKey> {
+        let previous = self.current().map(|held| (held.leader.clone(), held.incarnation, held.version));
+        let (catalog, gone) = (Arc::clone(catalog), self.gone.clone());
+        let key = PlacementKey { catalog, preparing, gone, absent, incarnation, previous };
+        let Some((before, availability)) = &mut self.placed_from else { return Some(key) };
+        (!before.matches(&key) || !availability.is_unchanged(announcements)).then_some(key)
+    }
+
+    /// Remembers the inputs of the placement that is being computed.
+    fn record_inputs(&mut self, key: PlacementKey, partitions: &[ToPlace], announcements: &Announcements) {
+        let partitions = partitions.iter().map(|partition| (partition.id, partition.is_within_reach)).collect();
+        self.placed_from = Some((key, Availability { files: files_of(announcements), partitions }));
+    }
+
+    fn cached_catalog(&self, key: &CatalogKey) -> Option<Arc<CatalogSnapshot>> {
+        self.catalog.as_ref().filter(|(cached, _)| cached == key).map(|(_, catalog)| Arc::clone(catalog))
+    }
+
+    fn cache_catalog(&mut self, key: CatalogKey, catalog: CatalogSnapshot) -> Arc<CatalogSnapshot> {
+        Arc::clone(&self.catalog.insert((key, Arc::new(catalog))).1)
+    }
+}
+
+/// Identifies the inputs of a catalog.
+#[derive(PartialEq)]
+struct CatalogKey {
+    topology_version: u64,
+    /// For each live member, the digest of its partition list and whether the list has arrived.
+    lists: Vec<(NodeId, u64, bool)>,
+    manifest_changes: u64,
+    shared_digest: u64,
+}
+
+/// The inputs of the last placement. The Leader checks its placement every second under the membership lock, and
+/// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
+struct PlacementKey {
+    /// Stands for the topology, the joined nodes and the partition lists too; see [`CatalogKey`].
+    catalog: Arc<CatalogSnapshot>,
+    preparing: Option<Arc<DatasetCatalog>>,
+    gone: BTreeSet<NodeId>,
+    absent: BTreeSet<NodeId>,
+    incarnation: u64,
+    /// The Leader, its incarnation and the version of the placement that was in force.
+    previous: Option<(NodeId, u64, u64)>,
+}
+
+impl PlacementKey {
+    fn matches(&self, other: &PlacementKey) -> bool {
+        Arc::ptr_eq(&self.catalog, &other.catalog)
+            && self.preparing.as_ref().map(Arc::as_ptr) == other.preparing.as_ref().map(Arc::as_ptr)
+            && self.gone == other.gone
+            && self.absent == other.absent
+            && self.incarnation == other.incarnation
+            && self.previous == other.previous
+    }
+}
+
+/// Which of the placed partitions some live member has. That is all a placement takes from the members' files, which
+/// change every second while partitions are uploaded or copied.
+struct Availability {
+    /// The `holds` and `copies` of each live member.
+    files: Vec<[Arc<Vec<PartitionId>>; 2]>,
+    partitions: Vec<(PartitionId, bool)>,
+}
+
+impl Availability {
+    /// Returns whether the same partitions are available now.
+    fn is_unchanged(&mut self, announcements: &Announcements) -> bool {
+        let files = files_of(announcements);
+        let is_unchanged = self.files == files
+            || self.partitions.iter().all(|(id, was_available)| is_available(announcements, id) == *was_available);
+        self.files = files;
+        is_unchanged
+    }
+}
+
+fn files_of(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
+    announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect()
+}
+
+fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
+    announcements.iter().any(|said| {
+        let is_listed = |known: &Arc<Vec<KnownPartition>>| known.binary_search_by_key(id, |known| known.id).is_ok();
+        said.holds.binary_search(id).is_ok()
+            || said.copies.binary_search(id).is_ok()
+            || said.known.iter().any(is_listed)
+    })
+}
+
+impl Membership {
+    pub(super) fn place(&self, state: &mut MembershipState, now: Moment) {
+        let catalog = self.catalog_of(state);
+        let topology = self.topology();
+        self.note_absence(state, now);
+        let absent: BTreeSet<NodeId> =
+            topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
+        let (preparing, incarnation) = (state.datasets.preparing().cloned(), state.own.incarnation());
+        let key = state.placer.changed_inputs(&catalog, preparing, absent.clone(), incarnation, &state.announcements);
+        let Some(key) = key else { return };
+        let gone = key.gone.iter().chain(leaving(state.members.nodes())).cloned().collect();
+        let preparing = key.preparing.as_ref().map(|next| self.build_catalog(state, &topology, next));
+        let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.known.id);
+        let pending = prepared.filter(|id| catalog.entry(id).is_none()).collect();
+        let mut seen = BTreeSet::new();
+        // Versions of a data set have most days in common.
+        let entries = catalog.entries().chain(preparing.iter().flat_map(|next| next.entries()));
+        let partitions = entries.filter(|entry| seen.insert(entry.known.id)).map(|entry| ToPlace {
+            id: entry.known.id,
+            csv_bytes: entry.known.csv_bytes,
+            team: entry.team.clone(),
+            knowers: entry.knowers.clone(),
+            is_within_reach: is_available(&state.announcements, &entry.known.id),
+            is_added: entry.known.dataset.of(&self.config.datasets).is_none(),
+        });
+        let partitions: Vec<ToPlace> = partitions.collect();
+        state.placer.record_inputs(key, &partitions, &state.announcements);
+        let placement = place(&PlacementInput {
+            leader: self.me.clone(),
+            incarnation,
+            center: topology.succession().first().map_or_else(|| self.me.clone(), |first| (*first).clone()),
+            members: topology.data_members(),
+            gone,
+            hosts: {
+                let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
+                let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
+                configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
+            },
+            partitions,
+            graph: topology.links.clone(),
+            replicas: self.config.replicas_with(state.members.nodes()),
+            previous: state.placer.current().cloned(),
+            pending,
+            absent,
+        });
+        self.adopt_placement(state, Arc::new(placement));
+    }
+
+    /// Keeps since when members that hold data are away, and who is gone.
+    pub(super) fn note_absence(&self, state: &mut MembershipState, now: Moment) {
+        let repair_after = Duration::from_secs(self.config.repair_after_s);
+        state.placer.note_absence(&self.topology(), &state.announcements, &state.liveness, repair_after, now);
+    }
+
+    pub(super) fn adopt_placement(&self, state: &mut MembershipState, placement: Arc<Placement>) {
+        if state.placer.adopt(&placement) {
+            self.placement.send_replace(Some(placement));
+        }
+    }
+
+    /// Made anew only when one of the lists that it is made of is another: every query asks for it.
+    /// A digest stands for the list it is of.
+    pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<CatalogSnapshot> {
+        let topology = self.topology();
+        let lists =
+            state.announcements.iter().map(|said| (said.origin.clone(), said.known_digest, said.known.is_some()));
+        let key = CatalogKey {
+            topology_version: topology.version,
+            lists: lists.collect(),
+            manifest_changes: state.inventories.manifest().changes(),
+            shared_digest: state.shared_digest(),
+        };
+        state.placer.cached_catalog(&key).unwrap_or_else(|| {
+            let catalog = self.build_catalog(state, &topology, state.datasets.catalog());
+            state.placer.cache_catalog(key, catalog)
+        })
+    }
+
+    fn build_catalog(&self, state: &MembershipState, topology: &Topology, added: &DatasetCatalog) -> CatalogSnapshot {
+        let expected = ExpectedData {
+            members: topology.data_members(),
+            ranges: self.config.team_ranges(),
+            tables: self.config.tables(),
+            has_placeholder: self.config.has_placeholder(),
+            joined: state.members.nodes().members().map(|(id, _)| id.clone()).collect(),
+        };
+        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added)
+    }
+
+    /// The Leader's view of all partitions, as of now.
+    pub fn catalog(&self) -> Arc<CatalogSnapshot> {
+        self.catalog_of(&mut self.lock())
+    }
+
+    /// The placement as it stands.
+    pub fn placement(&self) -> Option<Arc<Placement>> {
+        self.lock().placer.current().cloned()
+    }
+}

@@ -1,0 +1,94 @@
+//! Disposes of the directory of a node that was removed from its cluster.
+//!
+//! Invariant: a replica is deleted only if the node saw it held by all the members that should hold it. If any other
+//! replica remains, the directory moves to `STATE_DIR/removed/`, and only the operator deletes it. A node that joins from
+//! the same state directory brings those replicas back into the cluster.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use overlay_core::{NodeId, PartitionId};
+use overlay_ingest::{Copies, Disk, PartitionCopy};
+
+use crate::config::Config;
+use crate::node::runtime::state_dir::StateDir;
+
+/// Below the state directory.
+const REMOVED: &str = "removed";
+
+/// The files of a removed node.
+#[derive(Debug)]
+pub struct RetiredDirectory {
+    directory: PathBuf,
+    replica_directories: [PathBuf; 2],
+    archive: PathBuf,
+    held_elsewhere: BTreeSet<PartitionId>,
+}
+
+impl RetiredDirectory {
+    pub(crate) fn new(config: &Config, state: &StateDir, held_elsewhere: BTreeSet<PartitionId>) -> RetiredDirectory {
+        RetiredDirectory {
+            directory: state.path().to_owned(),
+            replica_directories: [state.copies(), state.uploads()],
+            archive: config.state_dir.join(REMOVED),
+            held_elsewhere,
+        }
+    }
+
+    /// Finds the directory of a node that was removed while it was not running, and so has confirmed no replica.
+    pub fn of_stopped(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
+        let state = StateDir::open(config, id, &Disk::default()).map_err(io::Error::other)?;
+        Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))
+    }
+
+    /// Deletes the confirmed replicas. Returns where the others were moved; `None` if the directory is gone entirely.
+    /// The node must have stopped.
+    pub fn dispose(self) -> io::Result<Option<PathBuf>> {
+        let mut is_needed = false;
+        for directory in self.replica_directories.iter().filter(|directory| directory.exists()) {
+            for entry in fs::read_dir(directory)? {
+                let path = entry?.path();
+                // The stem also covers a replica that was set aside as damaged.
+                let id: Option<PartitionId> = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
+                match id.is_some_and(|id| self.held_elsewhere.contains(&id)) {
+                    true => fs::remove_dir_all(path)?,
+                    false => is_needed = true,
+                }
+            }
+        }
+        if !is_needed {
+            return fs::remove_dir_all(&self.directory).map(|()| None);
+        }
+        fs::create_dir_all(&self.archive)?;
+        let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
+        let free = (1..u32::MAX).map(|n| self.archive.join(format!("{name}-{n}"))).find(|path| !path.exists());
+        let kept = free.ok_or(io::ErrorKind::AlreadyExists)?;
+        fs::rename(&self.directory, &kept)?;
+        Ok(Some(kept))
+    }
+}
+
+/// Copies the replicas that removed nodes left in the state directory to a node that is about to start; returns how
+/// many. The originals stay, because the node may have joined another cluster, which deletes what it does not know.
+pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
+    let Ok(archived) = fs::read_dir(config.state_dir.join(REMOVED)) else { return Ok(0) };
+    let disk = Disk::default();
+    let open = |directory: &Path| Copies::open(directory, &disk).map(|(copies, _)| copies).map_err(io::Error::other);
+    let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
+    let own = open(&state.copies())?;
+    for node in archived {
+        let node = node?.path();
+        for directory in [state.copies(), state.uploads()] {
+            let kept = open(&node.join(directory.file_name().unwrap_or_default()))?;
+            for partition in kept.ids() {
+                let Some(cache) = kept.get(&partition) else { continue };
+                let Some(entry) = cache.manifest().partition(partition.date) else { continue };
+                // A damaged replica must not keep the others out.
+                let Ok(copy) = PartitionCopy::of_cache(&cache, entry) else { continue };
+                own.keep(&copy).map_err(io::Error::other)?;
+            }
+        }
+    }
+    Ok(own.ids().len())
+}

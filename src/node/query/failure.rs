@@ -1,0 +1,83 @@
+//! Errors of the engine as failures for a client: what it can do about them, and where it happened.
+
+use datafusion::error::DataFusionError;
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_engine::exchange::leaf_reader::ReadError;
+use overlay_engine::planning::session::PlanError;
+use overlay_engine::planning::sql_error::{planner_message, without_internals};
+
+/// Why a query could not be planned, for its client.
+pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
+    match error {
+        PlanError::Invalid(message) => Failure::new(Reason::Query, message),
+        PlanError::Refused(refused) => Failure::new(Reason::SqlRefused, refused.to_string()),
+        PlanError::Failed(message) => Failure::new(Reason::Plan, message),
+    }
+    .at(me)
+}
+
+/// The query's time is over, and nothing more is known.
+pub(crate) fn expired(me: &NodeId) -> Failure {
+    let message = "the query's time was over before it ended";
+    Failure::new(Reason::Deadline, message).at(me)
+}
+
+/// Why a plan broke off, for its client.
+pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
+    let fail = |reason, message: String| Failure::new(reason, message).at(me);
+    if let Some(read) = find_read_error(error) {
+        return match read {
+            ReadError::Missing(gaps) | ReadError::Expired(gaps) => {
+                let reason = match read {
+                    ReadError::Expired(_) => Reason::Deadline,
+                    _ => Reason::MissingPartitions,
+                };
+                let first = gaps.first().map(|(_, gap)| gap);
+                Failure {
+                    node: first.and_then(|gap| gap.node.clone()),
+                    route: first.map(|gap| gap.route.clone()).unwrap_or_default(),
+                    dates: gaps.iter().map(|(id, _)| id.date.to_string()).collect(),
+                    ..fail(reason, read.to_string())
+                }
+            }
+            ReadError::Query { code, message, node, route } => {
+                let reason = match code {
+                    FailureKind::InvalidArgument => Reason::Execution,
+                    _ => Reason::Engine,
+                };
+                Failure::new(reason, without_internals(message)).at(node).by(route)
+            }
+            ReadError::Violation(violation) => {
+                let node = violation.node().map_or_else(|| me.clone(), NodeId::from);
+                Failure::new(Reason::CoverageViolation, read.to_string()).at(&node)
+            }
+            ReadError::Cancelled => fail(Reason::Cancelled, read.to_string()),
+        };
+    }
+    let text = without_internals(&error.strip_backtrace());
+    match error.find_root() {
+        DataFusionError::ResourcesExhausted(words) => fail(Reason::Memory, words.clone()),
+        root @ DataFusionError::Internal(_) => fail(Reason::Engine, planner_message(root)),
+        root @ DataFusionError::NotImplemented(_) => fail(Reason::Execution, planner_message(root)),
+        // What is left are faults of the values that the query computes with: a cast, a division.
+        _ => fail(Reason::Execution, text),
+    }
+}
+
+/// The reader's own error, however deep the plan wrapped it.
+fn find_read_error(error: &DataFusionError) -> Option<&ReadError> {
+    let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
+    while let Some(error) = source {
+        if let Some(read) = error.downcast_ref::<ReadError>() {
+            return Some(read);
+        }
+        source = match error.downcast_ref::<DataFusionError>() {
+            Some(DataFusionError::External(inner)) => Some(inner.as_ref()),
+            Some(DataFusionError::Shared(inner)) => Some(inner.as_ref()),
+            _ => error.source(),
+        };
+    }
+    None
+}

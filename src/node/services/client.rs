@@ -1,0 +1,171 @@
+//! What clients may ask of any node over gRPC: queries, which are [`QueryService`]'s, and how things are.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
+use overlay_cluster::routing::trace::Trace;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::metrics::Metrics;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::request::QuerySpec;
+use overlay_core::api::response::{AnswerHead, LeftOutDays, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::status::NodeStatus;
+use overlay_transport::chunk_message::ChunkMessage;
+use overlay_transport::node_connection::NodeConnection;
+use overlay_transport::services::{ClientService, LogRequest};
+use tokio::runtime::Handle;
+
+use super::status::StatusView;
+use super::trace::Tracer;
+use crate::node::query::forwarding::ForwardedQueries;
+use crate::node::query::service::QueryService;
+use crate::node::runtime::context::NodeContext;
+use crate::node::runtime::log_stream::LogStreams;
+
+/// The service of clients.
+pub struct ClientApi {
+    pub queries: QueryService,
+    pub node: Arc<NodeContext>,
+    pub view: StatusView,
+    pub tracer: Tracer,
+    pub log: Arc<LogStreams>,
+    /// Forwards queries to the Leader. `None` serves clients that locate the Leader themselves.
+    pub forwarded: Option<ForwardedQueries>,
+}
+
+impl ClientApi {
+    /// Returns a connection to the node that runs the query, or `None` if this node must handle the request.
+    fn holder(&self, id: QueryId) -> Option<NodeConnection> {
+        self.forwarded.as_ref().filter(|_| self.queries.status(id).is_err())?.holder(id)
+    }
+}
+
+#[async_trait]
+impl ClientService for ClientApi {
+    async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
+        if let Some(forwarded) = &self.forwarded
+            && let Some(handle) = forwarded.submit(&spec, client).await?
+        {
+            return Ok(handle);
+        }
+        // Unless this node leads by now, the error names the Leader, which the client may be able to reach.
+        self.queries.submit(spec, client).await
+    }
+
+    async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure> {
+        match self.holder(id) {
+            Some(leader) => leader.chunk(id, index, acknowledged_through, None).await,
+            None => self.queries.chunk(id, index, acknowledged_through).await,
+        }
+    }
+
+    async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure> {
+        match self.holder(id) {
+            Some(leader) => leader.head(id).await,
+            None => self.queries.head(id).await,
+        }
+    }
+
+    fn stream(
+        &self,
+        id: QueryId,
+        from_index: u64,
+        until_index: Option<u64>,
+        acknowledged_through: Option<u64>,
+    ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
+        match self.holder(id) {
+            Some(leader) => {
+                let opened = async move { leader.stream_part(id, from_index, until_index, acknowledged_through).await };
+                opened.try_flatten_stream().boxed()
+            }
+            None => self.queries.stream(id, from_index, until_index, acknowledged_through),
+        }
+    }
+
+    async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
+        match self.holder(id) {
+            Some(leader) => leader.cancel(id).await,
+            None => self.queries.cancel(id),
+        }
+    }
+
+    fn abandon(&self, id: QueryId) {
+        match self.holder(id) {
+            Some(leader) => {
+                // On the runtime of whoever gave up.
+                Handle::current().spawn(async move { leader.cancel(id).await });
+            }
+            None =>
+            // If it fails there is nothing to end.
+            {
+                drop(self.queries.cancel(id))
+            }
+        }
+    }
+
+    fn bill_sent(&self, id: QueryId, bytes: u64) {
+        self.queries.bill_sent(id, bytes);
+    }
+
+    async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
+        self.queries.compute(id, work).await
+    }
+
+    async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
+        match self.holder(id) {
+            Some(leader) => leader.query_status(id).await,
+            None => self.queries.status(id),
+        }
+    }
+
+    fn tables(&self) -> Vec<(String, SchemaRef)> {
+        self.queries.tables()
+    }
+
+    fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
+        self.queries.number_parameters(sql)
+    }
+
+    fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {
+        self.queries.bind_parameters(sql, values)
+    }
+
+    fn node_status(&self) -> NodeStatus {
+        self.view.status()
+    }
+
+    fn left_out(&self) -> Vec<LeftOutDays> {
+        self.node.membership.catalog().left_out(|_, _| true)
+    }
+
+    fn data_version(&self) -> Result<Option<u128>, Failure> {
+        self.node.check_leads("the version of the data is told")?;
+        let membership = &self.node.membership;
+        Ok(membership.is_synchronized().then(|| membership.catalog().data_version()).flatten())
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.view.metrics()
+    }
+
+    async fn forward(&self, time_left: Duration) -> Trace {
+        self.tracer.all(time_left).await
+    }
+
+    fn logs(&self, asked: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
+        self.log.open(self.node.me(), &asked)
+    }
+
+    fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure> {
+        self.queries.control(fairness_strategy)
+    }
+
+    fn shutdown(&self, graceful: bool) {
+        self.node.shutdown.send_replace(Some(graceful));
+    }
+}

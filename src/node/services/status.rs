@@ -1,0 +1,239 @@
+//! Puts together what a node tells about itself and the overlay.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use overlay_cluster::liveness::{Liveness, MemberState};
+use overlay_cluster::routing::announcements::NodeState;
+use overlay_cluster::routing::{MemberRole, Topology};
+use overlay_core::NodeId;
+use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
+use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
+use overlay_core::lengths::in_32_bits;
+use overlay_scheduler::admission::FlowCounters;
+use overlay_scheduler::fairness::Flow;
+use overlay_transport::grpc_status::micros;
+
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::node::data::local_datasets::HostData;
+use crate::node::query::runner::QueryRunner;
+use crate::node::runtime::os;
+
+/// Where the figures of a node come from.
+#[derive(Clone)]
+pub struct StatusView {
+    pub runner: Arc<QueryRunner>,
+    pub data: Option<Arc<HostData>>,
+}
+
+impl StatusView {
+    /// The node's view of the overlay.
+    pub fn status(&self) -> NodeStatus {
+        let node = &self.runner.node;
+        let membership = &node.membership;
+        let me = membership.me().clone();
+        let catalog = membership.catalog();
+        let placement = membership.placement();
+        let (state, waiting_for) = membership.node_state();
+        let (topology, own) = (membership.topology(), membership.member());
+
+        let members =
+            topology.members.iter().map(|(id, member)| self.member(id, member, &topology, &catalog)).collect();
+
+        // A day that versions or data sets have in common is held once.
+        let mut listed = BTreeSet::new();
+        let partitions = catalog
+            .entries()
+            .filter(|entry| listed.insert(entry.known.id))
+            .map(|entry| {
+                let id = entry.known.id;
+                let holders = membership.holders(&id);
+                PartitionStatus {
+                    table: catalog.table_name(entry.known.dataset).to_owned(),
+                    date: id.date.to_string(),
+                    partition: id.to_string(),
+                    team: entry.team.clone(),
+                    rows: entry.known.stats.as_ref().map(|stats| stats.rows),
+                    csv_bytes: entry.known.csv_bytes,
+                    last_holders: if holders.is_empty() { membership.last_holders(&id) } else { Vec::new() },
+                    on_disk: membership.with_announcements(|said| {
+                        let reads =
+                            |node: &NodeId| said.get(node).is_some_and(|said| said.on_disk.binary_search(&id).is_ok());
+                        holders.iter().filter(|node| reads(node)).cloned().collect()
+                    }),
+                    quarantined: membership.with_announcements(|said| {
+                        said.iter()
+                            .filter(|said| said.quarantined.binary_search(&id).is_ok())
+                            .map(|said| said.origin.clone())
+                            .collect()
+                    }),
+                    holders,
+                    placed: placement
+                        .as_ref()
+                        .and_then(|placement| placement.holders.get(&id).cloned())
+                        .unwrap_or_default(),
+                }
+            })
+            .collect();
+
+        let links: Vec<NodeId> =
+            membership.with_announcements(|said| said.get(&me).map(|own| own.links.clone()).unwrap_or_default());
+        NodeStatus {
+            role: own.role,
+            team: own.team,
+            state: state.name().to_owned(),
+            waiting_for,
+            rows: self.runner.relay.store.rows(),
+            pid: std::process::id(),
+            incarnation: membership.instance().incarnation,
+            fingerprint: node.fingerprint.to_string(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            fingerprint_keys: node.fingerprint.keys().clone(),
+            unix_us: unix_us(),
+            data_source: self.data_source(),
+            disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
+            links,
+            leader: membership.leader().id,
+            unheard: catalog.unheard().to_vec(),
+            left_out: catalog.left_out(|_, _| true),
+            members,
+            partitions,
+            process_id: me,
+        }
+    }
+
+    fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &CatalogSnapshot) -> MemberStatus {
+        let (node, membership) = (&self.runner.node, &self.runner.node.membership);
+        let (said, is_reachable, newest) =
+            membership.with_announcements(|all| (all.get(id).cloned(), all.is_reachable(id), all.newest(id)));
+        let (said, (incarnation, announcements)) = (said.as_ref(), newest.unwrap_or_default());
+        let (liveness, since) = membership.liveness(id).unwrap_or((Liveness::UNHEARD, Duration::ZERO));
+        let state = match said {
+            Some(said) if is_reachable => said.state.name(),
+            None if liveness.state != MemberState::Alive => "dead",
+            _ => "unreachable",
+        };
+        let holds = said.map_or(&[][..], |said| &said.holds);
+        MemberStatus {
+            process_id: id.clone(),
+            role: member.role,
+            team: member.team.clone(),
+            address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
+            announced_address: said.map(|said| said.address.to_string()).unwrap_or_default(),
+            state: state.to_owned(),
+            rows: catalog.rows_of(holds),
+            partitions: holds.len() as u64,
+            links: said.map(|said| said.links.clone()).unwrap_or_default(),
+            socket_links: said.map(|said| said.socket_links.clone()).unwrap_or_default(),
+            neighbors: topology.links.neighbors(id).cloned().collect(),
+            liveness: liveness.state.name().to_owned(),
+            liveness_reason: liveness.reason.to_owned(),
+            liveness_ms: since.as_millis() as u64,
+            incarnation,
+            announcements,
+            cores: said.map_or(0, |said| said.load.capacity),
+            disk_bytes_free: said.map_or(0, |said| said.disk_bytes_free),
+        }
+    }
+
+    /// The node's figures.
+    pub fn metrics(&self) -> Metrics {
+        let (runner, node) = (&self.runner, &self.runner.node);
+        let (admission, results, (admitted, refused)) = {
+            let registry = runner.registry();
+            (registry.admission(), registry.results(), registry.totals())
+        };
+        let membership = &node.membership;
+        let config = membership.config();
+        let own = membership.member();
+        let (state, _) = membership.node_state();
+        let held = self.runner.relay.store.ids();
+        let (turns_given, turns_waiting) = runner.pool().load();
+        let (rows_per_s, bytes_per_s) = node.traffic().per_second(node.now());
+        let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
+        let (plans, footers) = (runner.planner.engine().plan_figures(), self.runner.relay.store.footers().figures());
+        let peer =
+            |(peer, trip): (NodeId, Duration)| PeerMetrics { peer: peer.to_string(), round_trip_us: micros(trip) };
+        let (host_cache_hits, host_cache_misses) = runner.cache.as_ref().map_or((0, 0), |cache| cache.lookups());
+        Metrics {
+            process_id: membership.me().to_string(),
+            role: own.role.to_string(),
+            team: own.team.to_string(),
+            state: state.name().to_owned(),
+            is_healthy: state == NodeState::Ready,
+            active_requests: in_32_bits(admission.active + node.scans.load(Ordering::Relaxed)),
+            max_capacity: config.limits.concurrent_max as u32,
+            queue_size: in_32_bits(admission.queued),
+            avg_processing_time_ms: admission.service_average.map_or(0.0, |average| average.as_secs_f64() * 1e3),
+            data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_files(&held)),
+            data_source: self.data_source(),
+            forwarding_strategy: config.strategies.forwarding_strategy.clone(),
+            async_forwarding: config.strategies.async_forwarding,
+            chunking_strategy: config.strategies.chunking_strategy.clone(),
+            fairness_strategy: admission.strategy.to_owned(),
+            rows_held,
+            partitions_held: held.len() as u64,
+            results: in_32_bits(results.results),
+            result_bytes: results.bytes,
+            result_bytes_peak: results.bytes_peak,
+            result_bytes_max: config.limits.result_bytes_max,
+            result_disk_bytes: results.disk_bytes,
+            result_disk_bytes_peak: results.disk_bytes_peak,
+            result_disk_bytes_max: config.limits.result_disk_bytes_max,
+            result_bytes_reserved: runner.results.reserved_bytes(),
+            turns_given: turns_given as u64,
+            turns_waiting: turns_waiting as u64,
+            plan_cache_entries: plans.entries,
+            plan_cache_hits: plans.hits,
+            plan_cache_misses: plans.misses,
+            footer_cache_entries: footers.entries,
+            footer_cache_bytes: footers.bytes,
+            footer_cache_hits: footers.hits,
+            footer_cache_misses: footers.misses,
+            host_cache_hits,
+            host_cache_misses,
+            plan_tasks: runner.runtimes.plan_tasks() as u64,
+            sql_threads_lost: runner.runtimes.sql().lost(),
+            cpu_ms: os::cpu_time(pid).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            memory_bytes: os::resident_bytes(pid),
+            rows_per_s,
+            bytes_per_s,
+            data_bytes_held: self.runner.relay.store.memory_bytes(),
+            queue_peak: in_32_bits(admission.queued_peak),
+            queue_capacity: config.limits.queue_capacity as u32,
+            active_peak: in_32_bits(admission.active_peak),
+            queries_admitted: admitted,
+            queries_refused: refused,
+            scans_running: node.scans.load(Ordering::Relaxed) as u64,
+            uptime_ms: node.now().since_start().as_millis() as u64,
+            peers: membership.round_trips().into_iter().map(peer).collect(),
+            flows: admission.flows.iter().map(|(flow, counters)| flow_metrics(flow, counters)).collect(),
+        }
+    }
+
+    fn data_source(&self) -> String {
+        self.data.as_ref().map(|data| data.source()).unwrap_or_default()
+    }
+}
+
+/// A clock before 1970 says 0.
+fn unix_us() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    micros(since)
+}
+
+fn flow_metrics(flow: &Flow, counters: &FlowCounters) -> FlowMetrics {
+    FlowMetrics {
+        flow: flow.to_string(),
+        active: in_32_bits(counters.active),
+        queued: in_32_bits(counters.queued),
+        admitted: counters.admitted,
+        refused: counters.refused,
+        displaced: counters.displaced,
+        wait_p50_us: counters.waits.p50.map(micros),
+        wait_p99_us: counters.waits.p99.map(micros),
+        charged_us: micros(counters.charged),
+    }
+}

@@ -1,0 +1,300 @@
+//! Converts scan requests and responses to and from their protobuf messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
+use overlay_cluster::routing::assignment::Order;
+use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::path::Path;
+use overlay_cluster::routing::placement::Placement;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::FailureKind;
+use overlay_core::api::response::NodeWork;
+use overlay_core::lengths::in_32_bits;
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+use overlay_core::{Date, NodeId, PartitionId, Team};
+use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
+use overlay_engine::message::{
+    BranchFailure, ColumnOrder, How, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows,
+    ZoneAnswer, ZonePayload, ZoneScan,
+};
+use overlay_engine::wire_predicate::WirePredicate;
+use overlay_transport::convert::bounds::{columns, core_time, cores, each_once, of_a_scan, of_a_zone, within_a_day};
+use overlay_transport::convert::membership::{
+    load_from_wire, load_to_wire, names, nodes, partition_id, partition_ids, partition_ref, position,
+};
+use overlay_transport::grpc_status::{malformed, micros, millis, time_left};
+use overlay_transport::wire;
+
+pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::Result<wire::ScanRequest> {
+    Ok(wire::ScanRequest {
+        query_id: request.query.0.to_be_bytes().to_vec(),
+        attempt: request.attempt,
+        team: request.team.map(|team| team.to_string()).unwrap_or_default(),
+        weight: request.weight,
+        client: request.client,
+        time_left_ms: millis(request.time_left),
+        hops: names(&request.hops),
+        leader: request.leader.id.to_string(),
+        leader_incarnation: request.leader.incarnation,
+        orders: request
+            .orders
+            .iter()
+            .map(|order| wire::ScanOrder {
+                path: names(order.path.nodes()),
+                partitions: order.partitions.iter().map(partition_ref).collect(),
+            })
+            .collect(),
+        zones: request
+            .zones
+            .iter()
+            .map(|(id, zones)| wire::ZoneList { partition: Some(partition_ref(id)), zones: zones.clone() })
+            .collect(),
+        in_flight: u32::try_from(request.in_flight).unwrap_or(u32::MAX),
+        limit: request.limit,
+        ..zone_scan_to_wire(&request.scan)?
+    })
+}
+
+/// What is wanted of each zone, and nothing of who asks.
+pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
+    Ok(wire::ScanRequest {
+        leaf: scan.leaf,
+        projection: scan.projection.iter().map(|column| in_32_bits(*column)).collect(),
+        predicate: scan.predicate.encoded()?.to_vec(),
+        scan_path: position(&PATHS, &scan.scan_path),
+        stage: scan.stage.as_deref().map(stage_to_wire),
+        ..Default::default()
+    })
+}
+
+fn stage_to_wire(stage: &PartialStage) -> wire::scan_request::Stage {
+    match stage {
+        PartialStage::Aggregate(aggregate) => wire::scan_request::Stage::Aggregate(aggregate_to_wire(aggregate)),
+        PartialStage::Top(TopRows { count, order }) => {
+            let order = order.iter().map(|ColumnOrder { column, descending, nulls_first }| wire::ColumnOrder {
+                column: in_32_bits(*column),
+                descending: *descending,
+                nulls_first: *nulls_first,
+            });
+            wire::scan_request::Stage::Top(wire::TopRows { count: in_32_bits(*count), order: order.collect() })
+        }
+    }
+}
+
+fn stage_from_wire(stage: wire::scan_request::Stage) -> Result<PartialStage, Failure> {
+    Ok(match stage {
+        wire::scan_request::Stage::Aggregate(aggregate) => PartialStage::Aggregate(aggregate_from_wire(aggregate)?),
+        wire::scan_request::Stage::Top(wire::TopRows { count, order }) => {
+            let order = order.into_iter().map(|wire::ColumnOrder { column, descending, nulls_first }| ColumnOrder {
+                column: column as usize,
+                descending,
+                nulls_first,
+            });
+            PartialStage::Top(TopRows { count: count as usize, order: order.collect() })
+        }
+    })
+}
+
+fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
+    let state = |state: &PartialState| wire::PartialState {
+        kind: position(&PARTIAL_STATES, &state.kind),
+        argument: state.argument.as_ref().map(|argument| argument.0.clone()).unwrap_or_default(),
+    };
+    wire::PartialAggregate {
+        keys: aggregate.keys.iter().map(|key| key.0.clone()).collect(),
+        further_keys: in_32_bits(aggregate.further_keys),
+        states: aggregate.states.iter().map(state).collect(),
+    }
+}
+
+fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggregate, Failure> {
+    let state = |state: wire::PartialState| {
+        let kind = *PARTIAL_STATES.get(state.kind as usize).ok_or_else(|| malformed("an unknown partial state"))?;
+        Ok(PartialState { kind, argument: (!state.argument.is_empty()).then_some(WireExpression(state.argument)) })
+    };
+    Ok(PartialAggregate {
+        keys: aggregate.keys.into_iter().map(WireExpression).collect(),
+        further_keys: aggregate.further_keys as usize,
+        states: aggregate.states.into_iter().map(state).collect::<Result<_, Failure>>()?,
+    })
+}
+
+pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanRequest, Failure> {
+    let query: [u8; 16] = request
+        .query_id
+        .try_into()
+        .map_err(|id: Vec<u8>| malformed(format!("a query id has {} bytes, not 16", id.len())))?;
+    let orders = request
+        .orders
+        .into_iter()
+        .map(|order| {
+            let path = Path::try_from(nodes(order.path)).map_err(|error| malformed(error.to_string()))?;
+            Ok(Order { path, partitions: partition_ids(order.partitions)? })
+        })
+        .collect::<Result<Vec<_>, Failure>>()?;
+    let zones = request
+        .zones
+        .into_iter()
+        .map(|list| Ok((partition_id(list.partition)?, list.zones)))
+        .collect::<Result<BTreeMap<_, _>, Failure>>()?;
+    // What is named twice would be scanned twice, and in an answer twice.
+    each_once(orders.iter().flat_map(|order| &order.partitions), "partition")?;
+    columns(request.projection.len())?;
+    for zones in zones.values() {
+        each_once(zones, "zone")?;
+    }
+    let scan = ZoneScan {
+        leaf: request.leaf,
+        projection: request.projection.iter().map(|column| *column as usize).collect(),
+        predicate: WirePredicate::received(request.predicate),
+        stage: request.stage.map(stage_from_wire).transpose()?.map(Arc::new),
+        scan_path: *PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("an unknown way to scan"))?,
+    };
+    Ok(ScanRequest {
+        query: QueryId(u128::from_be_bytes(query)),
+        attempt: request.attempt,
+        team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
+        weight: request.weight,
+        client: request.client,
+        time_left: time_left(request.time_left_ms),
+        hops: nodes(request.hops),
+        leader: NodeInstance { id: NodeId::from(request.leader.as_str()), incarnation: request.leader_incarnation },
+        orders,
+        zones,
+        in_flight: request.in_flight as usize,
+        scan: Arc::new(scan),
+        limit: request.limit,
+    })
+}
+
+const PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Reference];
+
+const PARTIAL_STATES: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
+
+const HOW: [How; 4] = [How::Scanned, How::Index, How::ZoneMap, How::Cache];
+
+const CODES: [FailureKind; 8] = [
+    FailureKind::Unavailable,
+    FailureKind::FailedPrecondition,
+    FailureKind::DeadlineExceeded,
+    FailureKind::DataLoss,
+    FailureKind::ResourceExhausted,
+    FailureKind::Internal,
+    FailureKind::InvalidArgument,
+    FailureKind::Unknown,
+];
+
+pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
+    use wire::scan_reply::Message;
+    let message = match message {
+        ScanMessage::Zones(answers) => {
+            Message::Zones(wire::ZoneAnswers { answers: answers.into_iter().map(zone_to_wire).collect() })
+        }
+        ScanMessage::Failed(failure) => Message::Failed(wire::BranchFailure {
+            node: failure.node.to_string(),
+            route: names(&failure.route),
+            code: position(&CODES, &failure.code),
+            message: failure.message,
+            partitions: failure.partitions.iter().map(partition_ref).collect(),
+            load: failure.load.map(load_to_wire),
+        }),
+        ScanMessage::Done { work, skipped, load } => Message::Done(wire::ScanDone {
+            node: work.node.to_string(),
+            route: names(&work.route),
+            cpu_us: micros(work.cpu),
+            rows_scanned: work.rows_scanned,
+            bytes_scanned: work.bytes_scanned,
+            bytes_sent: work.bytes_sent,
+            skipped: skipped.iter().map(partition_ref).collect(),
+            load: load.map(load_to_wire),
+        }),
+    };
+    wire::ScanReply { message: Some(message) }
+}
+
+pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessage, Failure> {
+    use wire::scan_reply::Message;
+    Ok(match reply.message.ok_or_else(|| malformed("a scan's reply is empty"))? {
+        Message::Zones(zones) => {
+            ScanMessage::Zones(zones.answers.into_iter().map(zone_from_wire).collect::<Result<_, _>>()?)
+        }
+        Message::Failed(failure) => ScanMessage::Failed(BranchFailure {
+            node: NodeId::from(failure.node.as_str()),
+            route: nodes(failure.route),
+            code: CODES.get(failure.code as usize).copied().unwrap_or(FailureKind::Internal),
+            message: failure.message,
+            partitions: partition_ids(failure.partitions)?,
+            load: failure.load.map(load_from_wire).transpose()?,
+        }),
+        Message::Done(done) => ScanMessage::Done {
+            work: NodeWork {
+                node: NodeId::from(done.node.as_str()),
+                route: nodes(done.route),
+                cpu: core_time(Duration::from_micros(done.cpu_us))?,
+                rows_scanned: of_a_scan(done.rows_scanned, "rows scanned")?,
+                bytes_scanned: of_a_scan(done.bytes_scanned, "bytes scanned")?,
+                bytes_sent: of_a_scan(done.bytes_sent, "bytes sent")?,
+            },
+            skipped: partition_ids(done.skipped)?,
+            load: done.load.map(load_from_wire).transpose()?,
+        },
+    })
+}
+
+fn zone_to_wire(answer: ZoneAnswer) -> wire::ZoneAnswer {
+    let (checksum, block, answers) = match answer.payload {
+        ZonePayload::Packed { bytes, xxh3, answers } => (xxh3, bytes, answers),
+        // Only a reader in this process asks for these, and it does not come through here.
+        ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Block { .. } => (0, Bytes::new(), 1),
+    };
+    wire::ZoneAnswer {
+        asked: Some(partition_ref(&answer.asked)),
+        partition: Some(partition_ref(&answer.partition)),
+        zone: answer.zone,
+        zone_count: answer.zone_count,
+        part: answer.part,
+        last: answer.last,
+        rows: answer.rows,
+        rows_scanned: answer.rows_scanned,
+        bytes_scanned: answer.bytes_scanned,
+        cpu_ns: u64::try_from(answer.cpu.as_nanos()).unwrap_or(u64::MAX),
+        how: position(&HOW, &answer.how),
+        cut: answer.cut,
+        node: answer.node.to_string(),
+        checksum,
+        block,
+        sharing: answers.saturating_sub(1),
+    }
+}
+
+fn zone_from_wire(answer: wire::ZoneAnswer) -> Result<ZoneAnswer, Failure> {
+    Ok(ZoneAnswer {
+        asked: partition_id(answer.asked)?,
+        partition: partition_id(answer.partition)?,
+        zone: answer.zone,
+        zone_count: answer.zone_count,
+        part: answer.part,
+        last: answer.last,
+        rows: within_a_day(answer.rows, "rows")?,
+        rows_scanned: within_a_day(answer.rows_scanned, "rows scanned")?,
+        bytes_scanned: of_a_zone(answer.bytes_scanned, "bytes scanned")?,
+        cpu: core_time(Duration::from_nanos(answer.cpu_ns))?,
+        how: *HOW.get(answer.how as usize).ok_or_else(|| malformed(format!("{} is no way to scan", answer.how)))?,
+        cut: answer.cut,
+        node: NodeId::from(answer.node.as_str()),
+        payload: match answer.block.is_empty() {
+            true => ZonePayload::None,
+            false => {
+                let answers = answer.sharing.saturating_add(1);
+                ZonePayload::Packed { bytes: answer.block, xxh3: answer.checksum, answers }
+            }
+        },
+    })
+}
+
+// --- announcements ---

@@ -1,0 +1,313 @@
+//! The access policy lists every method and route, and nodes enforce it on every listener.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use overlay::node::Node;
+use overlay::node::runtime::environment::Environment;
+use overlay_client::Client;
+use overlay_core::api::reason::Reason;
+use overlay_host::HostFolder;
+use overlay_transport::access_policy::{GRPC_METHODS, HTTP_ROUTES, Permission};
+use overlay_transport::cluster_key::{ClusterKey, KeyStep};
+use overlay_transport::connection_limiter::ConnectionLimiter;
+use overlay_transport::connector::Incoming;
+use overlay_transport::listener::{Listener, placed};
+use overlay_transport::services::JoinOffer;
+use prost::Message;
+use tokio::net::TcpListener;
+use tonic::transport::Endpoint;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use tonic_types::StatusExt;
+use tower::ServiceExt;
+
+use crate::frontend::http::{ask, get};
+use crate::malformed::raw::{Channel, channel, keyed_channel, open_path};
+use crate::support::cluster::{Cluster, Graph, Setup, parse, until};
+
+/// The parts of `google.protobuf.FileDescriptorProto` that name methods.
+#[derive(Message)]
+struct FileDescriptor {
+    #[prost(string, tag = "2")]
+    package: String,
+    #[prost(message, repeated, tag = "6")]
+    services: Vec<ServiceDescriptor>,
+}
+
+#[derive(Message)]
+struct ServiceDescriptor {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, repeated, tag = "2")]
+    methods: Vec<MethodDescriptor>,
+}
+
+#[derive(Message)]
+struct MethodDescriptor {
+    #[prost(string, tag = "1")]
+    name: String,
+}
+
+/// The methods of `Flight.proto`. The arrow-flight crate has no descriptor, so reflection cannot list them.
+const FLIGHT_METHODS: &str =
+    "Handshake ListFlights GetFlightInfo PollFlightInfo GetSchema DoGet DoPut DoExchange DoAction ListActions";
+
+async fn start(graph: Graph) -> Cluster {
+    Cluster::start(Setup { graph, days: 8, sites: 2, ..Setup::default() }).await
+}
+
+/// Lists the paths of all methods that one version of the reflection service describes.
+async fn reflected_methods(address: &str, version: &str) -> BTreeSet<String> {
+    let reflect = async |request| {
+        let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
+        let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+        let mut replies = open_path(&channel(address), path, request.encode_to_vec()).await.expect("a response");
+        let reply = replies.message().await.expect("a response").expect("a message");
+        ServerReflectionResponse::decode(&reply[..]).expect("a valid message").message_response
+    };
+    let Some(MessageResponse::ListServicesResponse(listed)) =
+        reflect(MessageRequest::ListServices(String::new())).await
+    else {
+        panic!("no list of services")
+    };
+    let mut paths = BTreeSet::new();
+    for service in listed.service {
+        let found = reflect(MessageRequest::FileContainingSymbol(service.name.clone())).await;
+        let Some(MessageResponse::FileDescriptorResponse(files)) = found else { panic!("{}: {found:?}", service.name) };
+        for file in files.file_descriptor_proto {
+            let FileDescriptor { package, services } = FileDescriptor::decode(&file[..]).expect("a descriptor");
+            for ServiceDescriptor { name, methods } in services {
+                paths.extend(methods.iter().map(|method| format!("/{package}.{name}/{}", method.name)));
+            }
+        }
+    }
+    paths
+}
+
+/// Fails unless the table has exactly one row for each served path.
+#[track_caller]
+fn assert_lists(table: &[(&str, Permission)], served: &BTreeSet<String>) {
+    let listed: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
+    let (missing, stale): (Vec<_>, Vec<_>) =
+        (served.difference(&listed).collect(), listed.difference(served).collect());
+    assert!(missing.is_empty(), "add these to src/transport/access_policy.rs: {missing:?}");
+    assert!(stale.is_empty(), "the policy lists paths that are not served: {stale:?}");
+    assert_eq!(listed.len(), table.len(), "a path is listed twice");
+}
+
+#[tokio::test]
+async fn policy_lists_every_method_and_route() {
+    let cluster = start(Graph::Embedded).await;
+    let address = cluster.node("A").address();
+    let mut methods = reflected_methods(address, "v1").await;
+    methods.extend(reflected_methods(address, "v1alpha").await);
+    methods.extend(FLIGHT_METHODS.split(' ').map(|name| format!("/arrow.flight.protocol.FlightService/{name}")));
+    assert_lists(GRPC_METHODS, &methods);
+    assert_lists(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
+}
+
+/// Calls a method with a malformed message, which no handler acts on. Returns the reason code of an access failure.
+async fn rejection(channel: &Channel, path: &str) -> Option<String> {
+    let status = open_path(channel, path.to_owned(), vec![0x0f]).await.err()?;
+    let reason = status.get_details_error_info()?.reason;
+    ["CLUSTER_KEY", "FOREIGN_HOST"].contains(&reason.as_str()).then_some(reason)
+}
+
+fn needs_key(permission: Permission) -> bool {
+    matches!(permission, Permission::Write | Permission::Admin | Permission::Peer)
+}
+
+#[tokio::test]
+async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
+    let cluster = start(Graph::Embedded).await;
+    let (address, state_dir) = (cluster.node("A").address().to_owned(), cluster.folder().join("state"));
+    let socket_address = address.clone();
+    let over_socket =
+        Endpoint::from_static("http://overlay").connect_with_connector_lazy(tower::service_fn(move |_| {
+            let (directory, address) = (HostFolder::open(&state_dir), socket_address.clone());
+            async move { directory?.connect(&address).await.map(TokioIo::new) }
+        }));
+    let other_key = ClusterKey::read(&"ab".repeat(32)).expect("a key");
+    let unauthorised =
+        [channel(&address), keyed_channel(&address, other_key), Channel::new(over_socket, ClusterKey::default())];
+    let authorised = keyed_channel(&address, cluster.key());
+    for (path, permission) in GRPC_METHODS {
+        for channel in &unauthorised {
+            let expected = needs_key(*permission).then_some("CLUSTER_KEY");
+            assert_eq!(rejection(channel, path).await.as_deref(), expected, "{path}");
+        }
+        assert_eq!(rejection(&authorised, path).await, None, "{path}");
+    }
+    // Independent of the table, so that weakening a row fails too.
+    let changing = "Overlay/Shutdown Overlay/Control Datasets/UploadPiece Datasets/AddPartitions Datasets/EditDataset \
+                    Members/CreateJoinToken Members/Leave Members/RotateKey Members/ChangeKey Peer/DeletePartition";
+    for method in changing.split(' ') {
+        let rejected = rejection(&channel(&address), &format!("/overlay.v1.{method}")).await;
+        assert_eq!(rejected.as_deref(), Some("CLUSTER_KEY"), "{method}");
+    }
+}
+
+/// Listens on loopback, but reports every caller as a host outside the cluster.
+struct ForeignCallers;
+
+impl Listener for ForeignCallers {
+    fn listen(
+        &self,
+        address: String,
+        places: Arc<ConnectionLimiter>,
+    ) -> BoxFuture<'static, std::io::Result<(SocketAddr, Incoming)>> {
+        Box::pin(async move {
+            let listener = TcpListener::bind(address).await?;
+            let bound = listener.local_addr()?;
+            let accepted = futures::stream::poll_fn(move |context| listener.poll_accept(context).map(Some));
+            let foreign = accepted.map_ok(|(stream, from)| (stream, SocketAddr::from(([192, 0, 2, 9], from.port()))));
+            Ok((bound, placed(foreign, places)))
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn foreign_hosts_without_the_key_reach_only_public_paths() {
+    let cluster = Cluster::prepare(&Setup { graph: Graph::Embedded, days: 1, sites: 2, ..Setup::default() });
+    let environment = Environment { listener: Arc::new(ForeignCallers), ..Environment::system() };
+    let node = Node::start(parse(&cluster.text), &"A".into(), environment).await.expect("the node starts");
+    let (foreign, authorised) = (channel(node.address()), keyed_channel(node.address(), cluster.key()));
+    let mut reachable = Vec::new();
+    for (path, _) in GRPC_METHODS {
+        if rejection(&foreign, path).await.is_none() {
+            reachable.extend(path.rsplit('/').next());
+        }
+        assert_eq!(rejection(&authorised, path).await, None, "{path}");
+    }
+    let reflection = "ServerReflectionInfo";
+    assert_eq!(reachable, ["GetStatus", "GetMetrics", "Join", "Check", "Watch", reflection, reflection]);
+    assert_eq!(try_token(node.address(), "").await, Some(Reason::JoinToken));
+    for address in [node.address(), node.http_address().expect("an HTTP port")] {
+        for (path, _) in HTTP_ROUTES {
+            let reply = ask(address, &get(&format!("{path}?sql=SELECT+1"))).await;
+            let is_rejected = reply.status == 403 && reply.text().contains("FOREIGN_HOST");
+            assert_eq!(is_rejected, path.starts_with("/api/v1/query"), "{path}: {}", reply.status);
+        }
+    }
+}
+
+#[tokio::test]
+async fn pages_of_other_sites_cannot_run_statements() {
+    let cluster = start(Graph::Embedded).await;
+    let node = cluster.node("A");
+    let fetch = |site: &str, mode: &str, destination: &str| {
+        format!("Sec-Fetch-Site: {site}\r\nSec-Fetch-Mode: {mode}\r\nSec-Fetch-Dest: {destination}")
+    };
+    let browser = "User-Agent: Mozilla/5.0\r\nAccept-Language: en";
+    for address in [node.address(), node.http_address().expect("an HTTP port")] {
+        let status = async |path: &str, headers: &str| {
+            ask(address, &get(path).replace("Connection", &format!("{headers}\r\nConnection"))).await.status
+        };
+        for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/query.csv?sql=SELECT+1"] {
+            for site in ["cross-site", "same-site"] {
+                for destination in ["iframe", "frame", "embed", "object", "document"] {
+                    assert_eq!(status(path, &fetch(site, "navigate", destination)).await, 403, "{site} {destination}");
+                }
+                for destination in ["image", "script", "style", "empty"] {
+                    assert_eq!(status(path, &fetch(site, "no-cors", destination)).await, 403, "{site} {destination}");
+                }
+            }
+            for headers in ["Origin: null", "Origin: http://é", "Referer: http://example.org/localhost", browser] {
+                assert_eq!(status(path, headers).await, 403, "{headers}");
+            }
+            let address_bar = format!("{browser}\r\n{}", fetch("none", "navigate", "document"));
+            for headers in [&address_bar, "Origin: http://localhost", "User-Agent: Mozilla/5.0 PowerShell/7"] {
+                assert_eq!(status(path, headers).await, 200, "{headers}");
+            }
+        }
+        assert_eq!(status("/metrics", &fetch("cross-site", "navigate", "document")).await, 200, "a link");
+        assert_eq!(status("/metrics", &fetch("cross-site", "navigate", "iframe")).await, 403, "a frame");
+    }
+    // HTTP/2 names the host in `:authority` instead of `Host`.
+    let endpoint = Endpoint::from_shared(format!("http://{}", node.address())).expect("an address");
+    for (name, expected) in [("localhost", 200), ("example.org", 421)] {
+        let channel = endpoint.clone().origin(format!("http://{name}").parse().expect("a URI")).connect_lazy();
+        let request = axum::http::Request::get("/api/v1/query?sql=SELECT+1").body(tonic::body::Body::empty());
+        let response = channel.oneshot(request.expect("a request")).await.expect("a response");
+        assert_eq!(response.status().as_u16(), expected, "{name}");
+    }
+}
+
+/// Presents a token with a team that does not exist, so that a valid token is verified but not consumed.
+async fn try_token(address: &str, token: &str) -> Option<Reason> {
+    let (team, token) = (Some("none".into()), Some(token.to_owned()));
+    let offer = JoinOffer { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
+    Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
+}
+
+/// Starts a cluster that does not count as loopback-only, so the node's own user needs a token too. The resolver reads
+/// `127.1` as 127.0.0.1; to the configuration it is a host name.
+async fn start_exposed() -> Cluster {
+    let setup = Setup { graph: Graph::Pair, days: 1, sites: 2, ..Setup::default() };
+    Cluster::start_changed(setup, |text| {
+        for id in ["A", "B"] {
+            text["processes"][id]["host"] = "127.1".into();
+        }
+    })
+    .await
+}
+
+async fn until_leading(cluster: &Cluster, id: &str, leader: &str) {
+    until("the Leader changes", async || {
+        let found = cluster.status(id).await.leader;
+        if found.as_str() == leader { Ok(()) } else { Err(format!("{found} leads")) }
+    })
+    .await;
+}
+
+/// Issues a token and checks that it is valid.
+async fn issue_token(cluster: &Cluster, id: &str) -> String {
+    let token = cluster.client_of(id).node().members().create_token().await.expect("a token");
+    assert_eq!(try_token(cluster.node(id).address(), &token).await, Some(Reason::Query));
+    token
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_end_with_revocation_key_rotation_and_loss_of_leadership() {
+    let mut cluster = start_exposed().await;
+    let (a, b) = (cluster.node("A").address().to_owned(), cluster.node("B").address().to_owned());
+    let token = issue_token(&cluster, "A").await;
+    assert_eq!(cluster.client().node().members().revoke_tokens().await.expect("revoked"), 1);
+    assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "revoked");
+
+    let token = issue_token(&cluster, "A").await;
+    cluster.client().node().members().rotate_key().await.expect("rotated");
+    assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "the key was rotated");
+
+    let token = issue_token(&cluster, "A").await;
+    cluster.client().node().members().change_key(KeyStep::Accept, &"ab".repeat(32)).await.expect("accepted");
+    assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "another node began a rotation");
+
+    cluster.drain("A").await;
+    until_leading(&cluster, "B", "B").await;
+    let token = issue_token(&cluster, "B").await;
+    cluster.start_node(&"A".into()).await;
+    until_leading(&cluster, "B", "A").await;
+    cluster.drain("A").await;
+    until_leading(&cluster, "B", "B").await;
+    assert_eq!(try_token(&b, &token).await, Some(Reason::JoinToken), "another node led in between");
+}
+
+/// A paused Leader never sees that it was replaced.
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_end_when_revoked_while_their_issuer_is_paused() {
+    let cluster = start_exposed().await;
+    let token = issue_token(&cluster, "A").await;
+    let paused = cluster.freeze("A");
+    until_leading(&cluster, "B", "B").await;
+    cluster.client_of("B").node().members().revoke_tokens().await.expect("revoked");
+    drop(paused);
+    until_leading(&cluster, "A", "A").await;
+    assert_eq!(try_token(cluster.node("A").address(), &token).await, Some(Reason::JoinToken));
+}

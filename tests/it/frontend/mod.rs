@@ -1,0 +1,8 @@
+//! TODO
+
+#[cfg(all(target_os = "linux", feature = "flight-sql", feature = "http"))]
+pub mod access;
+#[cfg(feature = "flight-sql")]
+pub mod flight_sql;
+#[cfg(feature = "http")]
+pub mod http;

@@ -1,0 +1,240 @@
+//! Air quality in SQL: indices, NowCasts, hours, and what the tables say of themselves.
+
+use std::collections::BTreeMap;
+
+use overlay_engine::message::ScanPath;
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+
+use crate::engine::scan_paths::Alone;
+use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC};
+
+/// Each statement with its rows, sorted and with blanks between them, or with words of its error.
+async fn check(statements: &[(&str, &str)]) {
+    let alone = Alone::new(4);
+    let mut wrong = Vec::new();
+    for (sql, right) in statements {
+        let found = match alone.ask(sql, ScanPath::Any).await {
+            Ok(rows) => rows.join(" "),
+            Err(error) => format!("refused: {error}"),
+        };
+        let is_right = match right.strip_prefix("refused: ") {
+            Some(words) => found.starts_with("refused: ") && found.contains(words),
+            None => found == *right,
+        };
+        if !is_right {
+            wrong.push(format!("{sql}\n  found {found}\n  right {right}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The bands themselves have their vectors beside them, in `overlay_ingest::air_quality`.
+#[tokio::test]
+async fn an_index_is_one_of_a_standard() {
+    let of_a_time = |time: &str| format!("SELECT aqi('PM2.5', 12.1, TIMESTAMP '{time}')");
+    let times = ["2024-05-05 23:59:59", "2024-05-06 00:00:00", "2013-03-17 23:00:00"].map(of_a_time);
+    check(&[
+        ("SELECT aqi('PM2.5', 9.1, '2012'), aqi('pm2.5', 9.1, '2024')", "38|51"),
+        (&times[0], "51"),
+        (&times[1], "57"),
+        (&times[2], "refused: since 18 March 2013"),
+        ("SELECT aqi('OZONE', 60, TIMESTAMP '2015-12-27')", "refused: that of ozone is since 28 December 2015"),
+        ("SELECT aqi('TEMP', 20, '2012'), aqi(NULL, 20, '2012'), aqi('CO', NULL, '2012')", "null|null|null"),
+        ("SELECT aqi('O3', 20, '2012')", "refused: AirNow has no parameter \"O3\"; there are PM2.5, PM10, OZONE"),
+        ("SELECT aqi('PM2.5', 20, '2020')", "refused: there is no standard \"2020\"; write '2012', '2024', or a time"),
+        ("SELECT aqi('PM2.5', 20)", "refused: write aqi(parameter, concentration, '2012' | '2024' | utc)"),
+        ("SELECT aqi('PM2.5', '20', '2012')", "refused: write aqi(parameter, concentration, "),
+        // Without a cap.
+        ("SELECT aqi('PM2.5', 5643.8, '2012'), aqi('PM2.5', -0.1, '2012')", "3897|null"),
+        ("SELECT aqi_category(50), aqi_category(51), aqi_category(-1)", "1|2|null"),
+        ("SELECT aqi_category_name(7190), aqi_color(100)", "Hazardous|#FFFF00"),
+        ("SELECT aqi_category(100.4), aqi_category(100.5), aqi_category_name(avg(aqi)) FROM observations WHERE aqi < 9",
+         "2|3|Good"),
+        // As an index, all categories would be good.
+        ("SELECT aqi_color(category) FROM observations", "refused: write aqi_color(aqi) of an index"),
+        ("SELECT count(*) FROM observations WHERE aqi_category(aqi) <> category", "0"),
+        ("SELECT is_mobile('840MMA000123'), is_mobile('840060010001'), is_mobile(NULL)", "true|false|null"),
+        ("SELECT count(*) > 0 FROM observations WHERE is_mobile(full_aqs_id) AND full_aqs_id NOT LIKE '%MM%'", "false"),
+    ])
+    .await;
+}
+
+/// Hours, the newest first, `-` for one without a row, and their NowCast. Published with the method, or worked out in
+/// fractions.
+#[tokio::test]
+async fn a_nowcast_counts_hours() {
+    let alone = Alone::new(4);
+    for (parameter, hours, right) in [
+        ("PM2.5", "13 16 10 21 74 64 53 82 90 75 80 50", "17.4"),
+        ("PM2.5", "10 10 10 10 10 10 10 10 10 10 10 10 900", "10.0"),
+        ("PM2.5", "34.9 35.1 35 35 35 35 35 35 35 35 35 35", "34.9"),
+        ("PM2.5", "20 - 10 10 10 10 10 10 10 10 10 10", "16.6"),
+        ("PM2.5", "20 NULL 10 10 10 10 10 10 10 10 10 10", "16.6"),
+        ("PM2.5", "NULL 20 10 10 10 10 10 10 10 10 10 10", "15.0"),
+        ("PM2.5", "20 - - 9 9 9 9 9 9 9 9 9", "null"),
+        ("PM2.5", "20 10", "16.6"),
+        ("PM2.5", "20", "null"),
+        ("PM2.5", "5 -1 5 5 5 5 5 5 5 5 5 5", "3.4"),
+        ("PM2.5", "-2 -2 -2", "0.0"),
+        ("PM10", "0.1 -5 -5", "0.0"),
+        ("PM10", "13 16 10 21 74 64 53 82 90 75 80 50", "17.0"),
+    ] {
+        let row = |(ago, value): (usize, &str)| {
+            let time = 1_600_000_000 / 3600 * 3600 - 3600 * ago as i64;
+            (value != "-").then(|| format!("({time}, {value})"))
+        };
+        let rows: Vec<String> = hours.split(' ').enumerate().filter_map(row).collect();
+        let sql = format!(
+            "SELECT mean FROM (SELECT utc, nowcast(value) OVER (PARTITION BY parameter ORDER BY utc) AS mean
+               FROM (SELECT to_timestamp_seconds(column1) AS utc, CAST(column2 AS DOUBLE) AS value, '{parameter}' AS parameter
+                 FROM (VALUES {})))
+             ORDER BY utc DESC LIMIT 1",
+            rows.join(", ")
+        );
+        let found = alone.ask(&sql, ScanPath::Any).await;
+        assert_eq!(found, Ok(vec![right.to_owned()]), "{parameter} {hours}");
+    }
+    check(&[
+        (
+            "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
+            "refused: that of ozone is a regression",
+        ),
+        (
+            "SELECT nowcast(raw_concentration) OVER (ORDER BY utc) FROM observations WHERE parameter = 'PM2.5'",
+            "refused: write OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)",
+        ),
+        (
+            "SELECT nowcast(raw_concentration) OVER (PARTITION BY parameter ORDER BY utc) FROM observations
+             WHERE parameter = 'PM2.5'",
+            "refused: one row for an hour",
+        ),
+        ("SELECT nowcast(1)", "refused: nowcast is over a window"),
+        ("SELECT rank() OVER (ORDER BY utc) AS place, count(*) FROM observations GROUP BY 1", "refused: in a subquery"),
+    ])
+    .await;
+}
+
+/// Every hour of every site, beside the formula computed row by row.
+#[tokio::test]
+async fn the_nowcasts_of_a_data_set() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path().join("set");
+    let options = GenerateOptions { days: 3, sites: 40, every_hour: true, ..GenerateOptions::default() };
+    generate(&root, &options).unwrap();
+    let mut hours: BTreeMap<(String, String), Option<f64>> = BTreeMap::new();
+    for row in csv_text::select(&root, |row| row[PARAMETER] == "PM2.5") {
+        let cells: Vec<&str> = row.split('\u{1f}').collect();
+        hours.insert((cells[FULL_AQS_ID].to_owned(), cells[UTC][..13].to_owned()), cells[6].parse().ok());
+    }
+    let expected: Vec<(String, Option<f64>)> = hours
+        .keys()
+        .map(|(site, hour)| {
+            let (day, hour_of_day): (i32, i32) = (hour[8..10].parse().unwrap(), hour[11..].parse().unwrap());
+            let at = |ago: i32| {
+                let then = day * 24 + hour_of_day - ago;
+                let then = format!("{}{:02}T{:02}", &hour[..8], then / 24, then % 24);
+                *hours.get(&(site.clone(), then))?
+            };
+            (format!("{site}|{hour}:00:00Z"), mean_of((0..12).map(at).collect()))
+        })
+        .collect();
+    assert!(expected.iter().filter(|(_, mean)| mean.is_some()).count() > 1000, "{}", expected.len());
+
+    let alone = Alone::of(&root);
+    let sql =
+        "SELECT full_aqs_id, utc, nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)
+               FROM observations WHERE parameter = 'PM2.5'";
+    let found = alone.ask(sql, ScanPath::Any).await.unwrap();
+    assert_eq!(found.len(), expected.len());
+    for (found, (key, mean)) in found.iter().zip(&expected) {
+        let (found_key, found) = found.rsplit_once('|').unwrap();
+        assert_eq!(found_key, key);
+        match (found.parse::<f64>().ok(), mean) {
+            // Cut: just below or above a tenth floating point does not know which.
+            (Some(found), Some(mean)) => {
+                assert!(found <= mean + 1e-6 && mean - found < 0.1 + 1e-6, "{key}: {found} {mean}")
+            }
+            (found, mean) => assert_eq!(found, *mean, "{key}"),
+        }
+    }
+}
+
+/// As it is published, uncut.
+fn mean_of(hours: Vec<Option<f64>>) -> Option<f64> {
+    if hours[..3].iter().flatten().count() < 2 {
+        return None;
+    }
+    let there = || hours.iter().flatten().copied();
+    let (least, greatest) = (there().fold(f64::MAX, f64::min), there().fold(f64::MIN, f64::max));
+    let weight = if greatest > 0.0 { (least / greatest).max(0.5) } else { 1.0 };
+    let weighted = hours.iter().enumerate().filter_map(|(ago, hour)| Some((weight.powi(ago as i32), (*hour)?)));
+    let (sum, weights) =
+        weighted.fold((0.0, 0.0), |(sum, weights), (weight, hour)| (sum + weight * hour, weights + weight));
+    Some((sum / weights).max(0.0))
+}
+
+#[tokio::test]
+async fn hours_are_a_table() {
+    check(&[
+        (
+            "SELECT count(*), min(utc), max(utc) FROM hours('2020-08-10', '2020-08-11')",
+            "25|2020-08-10T00:00:00Z|2020-08-11T00:00:00Z",
+        ),
+        // The data have odd hours only.
+        (
+            "SELECT count(*) FROM hours('2020-08-10', '2020-08-10T23:00') AS h
+             LEFT JOIN (SELECT DISTINCT utc FROM observations) AS o ON o.utc = h.utc WHERE o.utc IS NULL",
+            "12",
+        ),
+        (
+            "SELECT min(utc), max(utc) FROM hours(TIMESTAMP '2020-08-10 01:30:00', TIMESTAMP '2020-08-10 03:29:00')",
+            "2020-08-10T02:00:00Z|2020-08-10T03:00:00Z",
+        ),
+        ("SELECT count(*) FROM hours('2020-08-10T01:10', '2020-08-10T01:50')", "0"),
+        ("SELECT * FROM hours('2020-08-10', '2020-08-10', 1)", "refused: write hours('2020-08-10', "),
+        ("SELECT count(*) FROM hours('2020-08-10', '2031-12-31')", "99841"),
+        ("SELECT * FROM hours('2020-08-10', '2032-12-31')", "refused: at most 100000 rows"),
+        ("SELECT * FROM hours('2020-08-11', '2020-08-10')", "refused: the first time is after the second"),
+        ("SELECT count(hours.utc) FROM HOURS('2020-08-10', '2020-08-10T03:00')", "4"),
+        ("SELECT hours('2020-08-10', '2020-08-11')", "refused: hours is a table: write FROM hours(…)"),
+        ("SELECT * FROM hours('soon', '2020-08-10')", "refused: invalid date or time"),
+        ("SELECT * FROM hours('2020-08-10')", "refused: write hours('2020-08-10', "),
+        ("SELECT * FROM range(1, 3)", "refused: "),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn tables_describe_themselves() {
+    let columns = "SELECT count(*), min(ordinal_position), max(ordinal_position) FROM information_schema.columns";
+    check(&[
+        ("SHOW TABLES", "observations"),
+        ("SHOW TABLES LIKE 'obs%'", "observations"),
+        ("SHOW TABLES LIKE 'x%'", ""),
+        ("SELECT upper(table_name) AS table_name FROM information_schema.tables GROUP BY table_name", "OBSERVATIONS"),
+        (
+            "SELECT table_schema, table_name, table_type FROM information_schema.tables",
+            "public|observations|BASE TABLE",
+        ),
+        (columns, "13|1|13"),
+        ("SELECT data_type FROM information_schema.columns WHERE column_name = 'utc'", "TIMESTAMP WITH TIME ZONE"),
+        ("DESCRIBE nothing", "refused: no table nothing"),
+        ("SHOW COLUMNS FROM nothing", "refused: no table nothing"),
+        ("DESCRIBE nowhere.observations", "refused: no table nowhere.observations"),
+        ("SHOW ALL", "refused: "),
+    ])
+    .await;
+    let alone = Alone::new(4);
+    let described = alone.ask("DESCRIBE observations", ScanPath::Any).await.unwrap();
+    assert_eq!(described.len(), 13);
+    assert!(described.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|the key of a site")), "{described:?}");
+    // Asked again it comes by a plan that may have been kept.
+    for same in [
+        "DESCRIBE observations",
+        "DESC observations",
+        "SHOW COLUMNS FROM observations",
+        "describe public.observations;",
+    ] {
+        assert_eq!(alone.ask(same, ScanPath::Any).await.as_ref(), Ok(&described), "{same}");
+    }
+}

@@ -1,0 +1,134 @@
+//! Short statements that would take a machine for themselves are refused in words, before they take it.
+
+use std::process::Command;
+
+use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
+use overlay_engine::message::ScanPath;
+use overlay_engine::planning::sql_policy::parse;
+use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
+use overlay_ingest::observations;
+
+use crate::engine::scan_paths::Alone;
+
+/// Each names the one before it twice, `levels` times.
+fn chain(levels: usize, of_first: &str, each: &str) -> String {
+    let next = |level: usize| each.replace("PREVIOUS", &format!("c{}", level - 1));
+    let tables = (1..=levels).map(|level| format!(", c{level} AS ({})", next(level)));
+    format!("WITH c0 AS ({of_first}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
+}
+
+#[tokio::test]
+async fn what_is_small_written_and_large_written_out_is_refused() {
+    let alone = Alone::new(1);
+    let sums = "SELECT aqi AS x FROM observations";
+    let texts = "SELECT site_name AS x FROM observations";
+    let long = "x".repeat(60_000);
+    let thousand = "(SELECT site_name AS x FROM observations ORDER BY utc LIMIT 1000)";
+    let sums_of_all = |count: usize| {
+        let columns = ["aqi", "utc", "parameter", "unit", "category", "agency", "site_name"];
+        format!("SELECT count(*) FROM observations GROUP BY CUBE ({})", columns[..count].join(", "))
+    };
+    for (sql, words) in [
+        (chain(5, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), ""),
+        (chain(7, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "reads 128 tables"),
+        (chain(6, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), ""),
+        (chain(7, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), "reads 128 tables"),
+        (
+            format!(
+                "SELECT {}aqi > 1{} FROM observations LIMIT 1",
+                "(".repeat(5),
+                ") BETWEEN false AND true".repeat(5)
+            ),
+            "",
+        ),
+        (
+            format!(
+                "SELECT {}aqi > 1{} FROM observations LIMIT 1",
+                "(".repeat(14),
+                ") BETWEEN false AND true".repeat(14)
+            ),
+            "writes the same expressions out",
+        ),
+        (chain(60, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "reads"),
+        (chain(5, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), ""),
+        (chain(30, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), "too long when written out"),
+        (chain(3, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"), ""),
+        (
+            chain(30, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"),
+            "too long when written out",
+        ),
+        (sums_of_all(6), ""),
+        (sums_of_all(7), "groups its rows in 128 ways"),
+        (format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(30)), ""),
+        (
+            format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(60_000)),
+            "replace may make",
+        ),
+        (format!("SELECT length(replace('{0}', 'x', '{0}'))", "x".repeat(20_000)), "replace may make 400040001 bytes"),
+        (format!("SELECT length('{0}' || '{0}')", "x".repeat(30_000)), ""),
+        // Where conditions are evaluated a single row counts, however many are evaluated together.
+        (
+            format!(
+                "SELECT count(*) FROM observations WHERE length(replace(site_name, '', '{}')) > 5",
+                "x".repeat(15_000)
+            ),
+            "",
+        ),
+        // Functions that the planner or the optimizer puts in the place of what was written.
+        (format!("SELECT max(length(concat(x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
+        (format!("SELECT max(length(concat_ws('', x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
+        (format!("SELECT max(length(OVERLAY(x PLACING '{long}' FROM 1))) FROM {thousand}"), "overlay may make"),
+    ] {
+        match (alone.ask(&sql, ScanPath::Any).await, words) {
+            (Ok(_), "") => {}
+            (Err(refused), words) if !words.is_empty() && refused.contains(words) => {}
+            (answer, _) => panic!("{sql:.300}: {words:?} was expected, not {answer:?}"),
+        }
+    }
+}
+
+/// The statement with a word in a place where it may nest, so many times.
+fn shape(shape: usize, word: &str, times: usize) -> String {
+    let repeated = |each: &str| each.repeat(times);
+    match shape {
+        0 => format!("{}1", repeated(&format!("{word} "))),
+        1 => format!("SELECT {}1", repeated(&format!("{word} "))),
+        2 => format!("SELECT a{} FROM t", repeated(&format!(" {word} a"))),
+        3 => format!("SELECT a FROM t{}", repeated(&format!(" {word} t"))),
+        4 => format!("SELECT a FROM t WHERE {}a", repeated(&format!("a {word} "))),
+        _ => format!("{}SELECT 1", repeated(&format!("{word} SELECT "))),
+    }
+}
+
+/// The gate counts what may nest, and the parser has the stack for as much: no word in any place ends the process.
+#[test]
+fn no_keyword_in_any_place_ends_the_parser() {
+    let child = ["expensive::every_keyword_in_every_place", "--exact", "--ignored", "--nocapture"];
+    let ended = Command::new(std::env::current_exe().expect("it runs")).args(child).output().expect("it starts");
+    let printed = String::from_utf8_lossy(&ended.stdout);
+    assert!(ended.status.success(), "{}: {printed}{}", ended.status, String::from_utf8_lossy(&ended.stderr));
+    assert!(printed.contains("1 passed"), "{printed}");
+}
+
+#[test]
+#[ignore = "runs in a process of its own, which it might end"]
+fn every_keyword_in_every_place() {
+    let is_counted =
+        |sql: &str| parse(sql, &observations()).is_err_and(|refused| refused.to_string().contains("operators"));
+    let (mut counted, mut plain) = (0, 0);
+    for word in ALL_KEYWORDS {
+        for place in 0..6 {
+            // As often as the gate lets it in.
+            if is_counted(&shape(place, word, SQL_OPERATORS_MAX + 1)) {
+                counted += 1;
+                let _ = parse(&shape(place, word, SQL_OPERATORS_MAX), &observations());
+            } else {
+                plain += 1;
+                let each = shape(place, word, 2).len() - shape(place, word, 1).len();
+                let _ = parse(&shape(place, word, (SQL_BYTES_MAX - 100) / each), &observations());
+            }
+        }
+    }
+    println!("{counted} counted, {plain} not");
+    assert!(counted > 5 * ALL_KEYWORDS.len() && plain > 0);
+}

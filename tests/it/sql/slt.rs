@@ -1,0 +1,119 @@
+//! Runs the SQL regression tests in `tests/sql/*.slt`; see `tests/sql/README.md` for the format.
+
+use std::future::ready;
+use std::path::Path;
+
+use arrow::array::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use async_trait::async_trait;
+use datafusion::prelude::SessionContext;
+use overlay_engine::message::ScanPath;
+use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runner};
+
+use crate::engine::scan_paths::Alone;
+
+/// The label of records that describe DataFusion without our rewrites.
+const UPSTREAM: &str = "datafusion";
+
+type Output = DBOutput<DefaultColumnType>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct QueryError(String);
+
+/// Our engine on one node.
+struct OverlaySession(Alone);
+
+#[async_trait]
+impl AsyncDB for OverlaySession {
+    type Error = QueryError;
+    type ColumnType = DefaultColumnType;
+
+    async fn run(&mut self, sql: &str) -> Result<Output, QueryError> {
+        if let Some(name) = sql.strip_prefix("SET TIME ZONE ") {
+            self.0.time_zone = name.trim_matches('\'').parse().expect("a time zone");
+            return Ok(DBOutput::StatementComplete(0));
+        }
+        if let Some(query) = sql.strip_prefix("COLUMNS OF ") {
+            let (_, plan) = self.0.plan(query, ScanPath::Any).await.map_err(QueryError)?;
+            let fields = plan.schema().fields().to_vec().into_iter();
+            let rows = fields.map(|field| vec![field.name().clone(), field.data_type().to_string()]).collect();
+            return Ok(DBOutput::Rows { types: vec![DefaultColumnType::Any; 2], rows });
+        }
+        let (batches, _) = self.0.batches(sql, ScanPath::Any).await.map_err(QueryError)?;
+        output(&batches)
+    }
+
+    async fn shutdown(&mut self) {}
+}
+
+/// DataFusion as published.
+struct UpstreamSession(SessionContext);
+
+#[async_trait]
+impl AsyncDB for UpstreamSession {
+    type Error = QueryError;
+    type ColumnType = DefaultColumnType;
+
+    async fn run(&mut self, sql: &str) -> Result<Output, QueryError> {
+        let collected = async { self.0.sql(sql).await?.collect().await };
+        output(&collected.await.map_err(|error| QueryError(error.strip_backtrace()))?)
+    }
+
+    async fn shutdown(&mut self) {}
+
+    fn engine_name(&self) -> &str {
+        UPSTREAM
+    }
+}
+
+fn output(batches: &[RecordBatch]) -> Result<Output, QueryError> {
+    let options = FormatOptions::default().with_null("NULL");
+    let mut rows = Vec::new();
+    for batch in batches {
+        let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
+        let columns = columns.collect::<Result<Vec<_>, _>>().map_err(|error| QueryError(error.to_string()))?;
+        let visible = |text: String| if text.is_empty() { "(empty)".to_owned() } else { text };
+        let row = |row| columns.iter().map(|column| visible(column.value(row).to_string())).collect();
+        rows.extend((0..batch.num_rows()).map(row));
+    }
+    let types = vec![DefaultColumnType::Any; batches.first().map_or(0, RecordBatch::num_columns)];
+    Ok(DBOutput::Rows { types, rows })
+}
+
+fn is_upstream(record: &Record<DefaultColumnType>) -> bool {
+    let (Record::Query { conditions, .. } | Record::Statement { conditions, .. }) = record else { return false };
+    conditions.iter().any(|condition| matches!(condition, Condition::OnlyIf { label } if label == UPSTREAM))
+}
+
+/// Returns the failures of one file.
+async fn run_file(path: &Path, data: &Alone) -> Vec<String> {
+    let mut ours = Runner::new(|| ready(Ok(OverlaySession(data.with_engine(crate::engine::scan_paths::engine())))));
+    let mut upstream = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
+    let mut failures = Vec::new();
+    for record in sqllogictest::parse_file(path).unwrap_or_else(|error| panic!("{error}")) {
+        let failure = match is_upstream(&record) {
+            true => upstream.run_async(record).await.err().map(|error| format!("DataFusion has changed: {error}")),
+            false => ours.run_async(record).await.err().map(|error| error.to_string()),
+        };
+        failures.extend(failure);
+    }
+    failures
+}
+
+/// `OVERLAY_SLT` selects the files whose name contains it.
+#[tokio::test]
+async fn slt_files_pass() {
+    let selected = std::env::var("OVERLAY_SLT").unwrap_or_default();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql");
+    let mut files: Vec<_> = directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "slt"));
+    files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&selected)));
+    files.sort();
+    assert!(!files.is_empty(), "no file matches {selected:?}");
+    let (data, mut failures) = (Alone::new(3), Vec::new());
+    for path in files {
+        failures.extend(run_file(&path, &data).await);
+    }
+    assert!(failures.is_empty(), "{} records failed:\n{}", failures.len(), failures.join("\n"));
+}

@@ -1,0 +1,213 @@
+//! Statements that PostgreSQL judges. Most cover one topic, so that they are cheap and their failures are easy to read.
+
+use super::choices::Choices;
+use super::conditions::condition;
+use super::queries::{Statement, statement as any_query};
+use super::scope::{Column, Kind, any_kind, columns_of, key_kind};
+use super::selects::{key, select_from};
+use super::sources::Source;
+use super::times;
+use super::values::value;
+
+const TABLE: &str = "observations AS t";
+const DIRECTIONS: [&str; 4] = ["", " DESC", " NULLS FIRST", " DESC NULLS LAST"];
+/// Identifies a row of the table.
+const ROW_ORDER: &str = "t.utc, t.full_aqs_id, t.parameter";
+
+pub fn statement(choices: &mut Choices) -> Statement {
+    choices.is_postgresql = true;
+    let (zone, scope) = (times::zone_name(choices), columns_of("t"));
+    let (topic, sql) = match choices.below(20) {
+        0..5 => ("time expression", time_expression(choices, &scope)),
+        5..8 => ("local-day filter", local_filter(choices)),
+        8 | 9 => ("local grouping", local_grouping(choices, &scope)),
+        10 => ("aggregate", aggregate(choices, &scope)),
+        11 if choices.once_in(2) => ("rank division", rank_division(choices, &scope)),
+        11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
+        12 => ("generate_series", series(choices)),
+        13 => return Statement { zone, ..distinct_on(choices, &scope) },
+        _ => return Statement { zone, ..any_query(choices) },
+    };
+    Statement::new(topic, zone, sql)
+}
+
+fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
+    let kinds = [Kind::Time, Kind::Time, Kind::Time, Kind::Date, Kind::Truth, Kind::Text, Kind::Exact, Kind::Whole];
+    let expression = match choices.below(kinds.len() + 2) {
+        at if at < kinds.len() => times::expression(choices, scope, kinds[at], 2),
+        _ if choices.once_in(2) => times::expression(choices, scope, Kind::Rounded, 2),
+        _ if choices.once_in(2) => Some(format!("CAST({} AS TIME)", value(choices, scope, Kind::Time, 2))),
+        _ => Some(format!("{} - {}", value(choices, scope, Kind::Time, 2), value(choices, scope, Kind::Time, 2))),
+    };
+    format!("SELECT t.utc, {} AS x1 FROM {TABLE}", expression.expect("these kinds have time expressions"))
+}
+
+fn local_filter(choices: &mut Choices) -> String {
+    let filters = choices.list(1, 2, |choices| times::local_filter(choices, "t.utc"));
+    let filter = filters.join(choices.of(&[" AND ", " AND ", " OR "]));
+    let filter = if choices.once_in(8) { format!("NOT ({filter})") } else { filter };
+    // A count alone can be answered from the statistics of a partition.
+    let items = choices.of(&["t.utc", "count(*)", "count(*), min(t.utc), max(t.utc)"]);
+    format!("SELECT {items} FROM {TABLE} WHERE {filter}")
+}
+
+/// Groups by keys that the workers compute.
+fn local_grouping(choices: &mut Choices, scope: &[Column]) -> String {
+    let key = match choices.once_in(2) {
+        true => {
+            let kind = [Kind::Time, Kind::Date, Kind::Exact][choices.below(3)];
+            times::expression(choices, scope, kind, 1).expect("these kinds have time expressions")
+        }
+        false => times::local(choices, "t.utc").text,
+    };
+    let latest = times::local(choices, "t.utc").text;
+    let aggregate = if choices.once_in(3) { format!("max({latest})") } else { "sum(t.concentration)".to_owned() };
+    let filter = match choices.once_in(3) {
+        true => format!(" WHERE {}", times::local_filter(choices, "t.utc")),
+        false => String::new(),
+    };
+    format!("SELECT {key} AS x1, count(*), {aggregate} FROM {TABLE}{filter} GROUP BY 1")
+}
+
+/// Generates ordered `string_agg`, and aggregates whose argument fails on rows that `FILTER` excludes.
+fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
+    let text = choices.of(&["t.unit", "t.site_name", "t.parameter", "upper(t.agency)", "nullif(t.parameter, 'CO')"]);
+    let call = |choices: &mut Choices| match choices.below(5) {
+        0 => format!("string_agg({text}, ';' ORDER BY {text}{})", choices.of(&DIRECTIONS)),
+        1 => format!("string_agg(DISTINCT {text}, ';' ORDER BY {text}{})", choices.of(&DIRECTIONS)),
+        2 => {
+            let first = format!("{}{}", column(choices, scope), choices.of(&DIRECTIONS));
+            format!("string_agg({text}, ',' ORDER BY {first}, {ROW_ORDER}){}", filter(choices, scope))
+        }
+        3 => {
+            format!("{}(100 / t.category) FILTER (WHERE t.category <> 0)", choices.of(&["sum", "max", "avg", "count"]))
+        }
+        _ => format!("{}(ln(t.concentration)) FILTER (WHERE t.concentration > 0)", choices.of(&["max", "avg"])),
+    };
+    // Two different orders in one query may be rejected as unsupported, so they are rare.
+    let most = 1 + usize::from(choices.once_in(3));
+    let calls = choices.list(1, most, call);
+    grouped(choices, scope, &calls.join(", "))
+}
+
+/// These results are only selected, because their last digits would make any ordering or grouping ambiguous.
+fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
+    let function = choices.of(&[
+        "corr",
+        "covar_pop",
+        "covar_samp",
+        "regr_slope",
+        "regr_intercept",
+        "regr_r2",
+        "regr_count",
+        "regr_avgx",
+        "regr_avgy",
+        "regr_sxx",
+        "regr_sxy",
+        "regr_syy",
+    ]);
+    let y = choices.of(&["t.concentration", "t.aqi", "t.latitude"]);
+    // With this offset a stable formula is still within the tolerance, and one that subtracts sums of squares is not.
+    let x = choices.of(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
+    let call = format!("{function}({y}, {x}){}", filter(choices, scope));
+    grouped(choices, scope, &call)
+}
+
+fn grouped(choices: &mut Choices, scope: &[Column], aggregates: &str) -> String {
+    let key = match choices.below(4) {
+        0 => return format!("SELECT {aggregates} FROM {TABLE}"),
+        1 => times::local(choices, "t.utc").text,
+        _ => column(choices, scope).to_owned(),
+    };
+    format!("SELECT {key} AS x1, {aggregates} FROM {TABLE} GROUP BY 1")
+}
+
+fn rank_division(choices: &mut Choices, scope: &[Column]) -> String {
+    let partition =
+        if choices.once_in(2) { format!("PARTITION BY {} ", column(choices, scope)) } else { String::new() };
+    let order = format!("{partition}ORDER BY {}{}", column(choices, scope), choices.of(&DIRECTIONS));
+    let rank = match choices.once_in(2) {
+        true => format!("{} OVER ({order}, {ROW_ORDER})", choices.of(&["row_number()", "ntile(7)"])),
+        false => format!("{} OVER ({order})", choices.of(&["rank()", "dense_rank()", "count(*)"])),
+    };
+    let quotient = match choices.below(4) {
+        0 => format!("{rank} / {}", choices.of(&["2", "24", "-3", "2.0"])),
+        1 => format!("({rank} - 5) {} 3", choices.of(&["/", "%"])),
+        2 => format!("100 * {rank} / count(*) OVER ({partition})"),
+        _ => format!("t.aqi / {rank}"),
+    };
+    format!("SELECT {ROW_ORDER}, {quotient} AS x1 FROM {TABLE}")
+}
+
+fn series(choices: &mut Choices) -> String {
+    let text = format!("{} AS g(x1)", times::series(choices));
+    match choices.below(4) {
+        0 | 1 => format!("SELECT g.x1 FROM {text}"),
+        2 => {
+            let time = choices.of(&["t.utc", "date_trunc('day', t.utc)", "t.utc::date"]);
+            format!("SELECT g.x1, count(t.utc) FROM {text} LEFT JOIN {TABLE} ON {time} = g.x1 GROUP BY 1")
+        }
+        _ => {
+            let columns = vec![Column { text: "g.x1".to_owned(), kind: Kind::Time }];
+            let kinds = choices.list(1, 2, any_kind);
+            select_from(choices, &Source { text, columns, identity: Vec::new() }, &kinds, 0)
+        }
+    }
+}
+
+/// Varies how `ORDER BY` relates to the keys: absent, a prefix, permuted, repeated, or followed by other expressions.
+fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
+    let key_or_column = |choices: &mut Choices| key(choices, scope).unwrap_or_else(|| scope[0].clone()).text;
+    let mut keys = choices.list(1, 3, key_or_column);
+    let on = keys.join(", ");
+    let first = choices.below(keys.len());
+    keys.rotate_left(first);
+    // Other columns are determined only if the order is total.
+    let is_total = !choices.once_in(3);
+    let mut items: Vec<String> = keys.iter().filter(|_| !choices.once_in(4)).cloned().collect();
+    if is_total {
+        items.extend(choices.list(1, 2, |choices| {
+            let kind = key_kind(choices);
+            value(choices, scope, kind, 1)
+        }));
+    } else if items.is_empty() {
+        items.push(keys[0].clone());
+    }
+    let ordered = if is_total { keys.len() } else { choices.below(keys.len() + 1) };
+    let mut order = keys[..ordered].to_vec();
+    if is_total {
+        order.extend(choices.list(0, 2, key_or_column));
+        order.extend(ROW_ORDER.split(", ").map(str::to_owned));
+    }
+    let term = |expression: &String| {
+        let name = match (items.iter().position(|item| item == expression), choices.below(3)) {
+            (Some(at), 1) => format!("x{}", at + 1),
+            (Some(at), 2) => (at + 1).to_string(),
+            _ => expression.clone(),
+        };
+        name + choices.of(&DIRECTIONS)
+    };
+    let order: Vec<String> = order.iter().map(term).collect();
+    let items: Vec<String> = items.iter().enumerate().map(|(at, item)| format!("{item} AS x{}", at + 1)).collect();
+    let mut sql = format!("SELECT DISTINCT ON ({on}) {} FROM {TABLE}", items.join(", "));
+    if choices.once_in(4) {
+        sql += &format!(" WHERE {}", condition(choices, scope, 0));
+    }
+    if !order.is_empty() {
+        sql += &format!(" ORDER BY {}", order.join(", "));
+    }
+    let (in_order, is_nested) = (ordered == keys.len(), choices.once_in(5));
+    if in_order {
+        sql += choices.of(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
+    }
+    let sql = if is_nested { format!("SELECT q.x1, count(*) FROM ({sql}) AS q GROUP BY 1") } else { sql };
+    Statement { in_order: in_order && !is_nested, ..Statement::new("DISTINCT ON", "UTC", sql) }
+}
+
+fn column<'a>(choices: &mut Choices, scope: &'a [Column]) -> &'a str {
+    &scope[choices.below(scope.len())].text
+}
+
+fn filter(choices: &mut Choices, scope: &[Column]) -> String {
+    if choices.once_in(4) { format!(" FILTER (WHERE {})", condition(choices, scope, 0)) } else { String::new() }
+}

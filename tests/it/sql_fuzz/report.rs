@@ -1,0 +1,137 @@
+//! Counts the verdicts of a run and lists its failures by kind, shortest statement first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::STATEMENTS_MAX;
+use super::checks::Verdict;
+use super::choices::Choices;
+use super::scope::OBSERVATIONS;
+use super::shrink::{Failure, shrink};
+
+/// Statements that are shown, and shrunk, for each kind of failure. The others are counted.
+const SHOWN_MAX: usize = 5;
+/// Characters of a statement or of an error that are shown.
+const WIDTH_MAX: usize = 600;
+
+/// Judges the statement that the choices generate. Its other arguments are the seed and the number of the check.
+pub type Judge<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
+
+#[derive(Default)]
+pub struct Report {
+    pub right: usize,
+    /// Why there was no reference result, how often, and for which seed first.
+    open: BTreeMap<String, (usize, u64)>,
+    pub unsupported: Vec<Finding>,
+    wrong: Vec<Finding>,
+}
+
+pub struct Finding {
+    seed: u64,
+    check: usize,
+    failure: Failure,
+}
+
+impl Report {
+    /// Runs the checks `0..checks` for each seed, then shrinks failures for at most `shrink_time`.
+    pub fn of(seeds: impl Iterator<Item = u64>, checks: usize, shrink_time: Duration, judge: Judge) -> Report {
+        let mut report = Report::default();
+        for (seed, check) in seeds.flat_map(|seed| (0..checks).map(move |check| (seed, check))) {
+            match judge(seed, check, &mut Choices::seeded(seed)) {
+                Verdict::Right => report.right += 1,
+                Verdict::Open(why) => report.open.entry(why.chars().take(80).collect()).or_insert((0, seed)).0 += 1,
+                Verdict::Unsupported(failure) => report.unsupported.push(Finding { seed, check, failure }),
+                Verdict::Wrong(failure) => report.wrong.push(Finding { seed, check, failure }),
+            }
+        }
+        report.shrink(shrink_time, judge);
+        report
+    }
+
+    /// Shrinks the shortest failures of each kind in turn, except those that resemble one that was already shrunk.
+    fn shrink(&mut self, time: Duration, judge: Judge) {
+        let end = Instant::now() + time;
+        self.wrong.sort_by_key(|finding| finding.failure.statement.len());
+        let mut kinds = BTreeMap::<String, Vec<&mut Finding>>::new();
+        for finding in &mut self.wrong {
+            kinds.entry(finding.failure.kind.clone()).or_default().push(finding);
+        }
+        let time_each = time / (2 * kinds.len().max(3)) as u32;
+        for _ in 0..SHOWN_MAX {
+            for findings in kinds.values_mut().filter(|findings| !findings.is_empty() && Instant::now() < end) {
+                let Finding { seed, check, failure } = findings.remove(0);
+                let mut fails = |choices: &mut Choices| match judge(*seed, *check, choices) {
+                    Verdict::Wrong(failure) => Some(failure),
+                    _ => None,
+                };
+                let mut choices = Choices::seeded(*seed);
+                if let Some(again) = fails(&mut choices) {
+                    *failure = shrink(choices, again, time_each, &mut fails);
+                }
+                let shrunk = words(failure);
+                findings.retain(|finding| !shrunk.is_subset(&words(&finding.failure)));
+            }
+        }
+    }
+
+    pub fn add(&mut self, other: Report) {
+        self.right += other.right;
+        for (why, (count, first)) in other.open {
+            self.open.entry(why).or_insert((0, first)).0 += count;
+        }
+        self.unsupported.extend(other.unsupported);
+        self.wrong.extend(other.wrong);
+    }
+
+    /// Prints the report, and panics if a result was wrong.
+    pub fn check(&self) {
+        println!("\nWITHOUT A REFERENCE RESULT");
+        for (why, (count, seed)) in &self.open {
+            println!("{count:5} {why} [{}]", place(*seed));
+        }
+        println!("\nREJECTED AS UNSUPPORTED");
+        print_by_kind(&self.unsupported, 1);
+        println!("\nWRONG");
+        print_by_kind(&self.wrong, SHOWN_MAX);
+        let open: usize = self.open.values().map(|(count, _)| count).sum();
+        let (right, wrong, unsupported) = (self.right, self.wrong.len(), self.unsupported.len());
+        println!("\n{right} right, {wrong} wrong, {unsupported} unsupported, {open} without a reference result");
+        assert!(wrong == 0, "{wrong} results are wrong");
+    }
+}
+
+/// Prints the most frequent kind first. A statement stands for the longer ones that contain all of its words.
+fn print_by_kind(findings: &[Finding], shown_max: usize) {
+    let mut kinds = BTreeMap::<&str, Vec<&Finding>>::new();
+    findings.iter().for_each(|finding| kinds.entry(&finding.failure.kind).or_default().push(finding));
+    let mut kinds: Vec<_> = kinds.into_iter().collect();
+    kinds.sort_by_key(|(_, findings)| std::cmp::Reverse(findings.len()));
+    let cut = |text: &str| text.lines().next().unwrap_or_default().chars().take(WIDTH_MAX).collect::<String>();
+    for (kind, mut findings) in kinds {
+        println!("{:5} {kind}", findings.len());
+        // An error names its cause, so further statements add little.
+        let shown_max = if kind.starts_with("error") { shown_max.min(2) } else { shown_max };
+        findings.sort_by_key(|finding| finding.failure.statement.len());
+        for _ in 0..shown_max {
+            let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
+            let (before, shown) = (findings.len(), words(failure));
+            findings.retain(|finding| !shown.is_subset(&words(&finding.failure)));
+            let (statement, detail, alike) = (cut(&failure.statement), cut(&failure.detail), before - findings.len());
+            println!("      {statement}\n          {detail} [{alike} alike; {}]", place(*seed));
+        }
+    }
+}
+
+/// Returns the keywords, functions and units of the statement, without columns, aliases, numbers and zones.
+fn words(failure: &Failure) -> BTreeSet<String> {
+    let is_word = |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+    let is_column = |word: &&str| OBSERVATIONS.iter().any(|(column, _)| column == word);
+    let statement = failure.statement.replacen("SET TIME ZONE", "SET", 1);
+    let words = statement.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c));
+    words.filter(|word| is_word(word) && !is_column(word)).map(str::to_owned).collect()
+}
+
+/// Returns the environment that repeats the statement of a seed.
+fn place(seed: u64) -> String {
+    format!("OVERLAY_SEED={} OVERLAY_STATEMENTS={}", seed / STATEMENTS_MAX, seed % STATEMENTS_MAX)
+}

@@ -1,0 +1,104 @@
+//! One SELECT: plain, distinct or grouped, with windows over rows and over groups.
+
+use super::aggregates::aggregate;
+use super::choices::Choices;
+use super::conditions::condition;
+use super::scope::{Column, Kind, key_kind};
+use super::sources::{Source, source};
+use super::values::value;
+use super::windows::window;
+
+/// A select whose columns are of these kinds and called x1, x2 and so on.
+pub fn select(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
+    choices.part(|choices| {
+        let from = source(choices, depth);
+        select_from(choices, &from, kinds, depth)
+    })
+}
+
+pub fn select_from(choices: &mut Choices, from: &Source, kinds: &[Kind], depth: usize) -> String {
+    choices.part(|choices| {
+        let filter = match choices.once_in(2) {
+            true => format!(" WHERE {}", condition(choices, &from.columns, depth.max(1))),
+            false => String::new(),
+        };
+        if choices.below(5) < 3 {
+            let distinct = if choices.once_in(4) { "DISTINCT " } else { "" };
+            let items = items(choices, &from.columns, &from.identity, kinds);
+            let qualified = match !choices.is_postgresql && choices.once_in(12) {
+                true => format!(" QUALIFY {} <= 3", window(choices, &from.columns, &from.identity, Kind::Whole)),
+                false => String::new(),
+            };
+            format!("SELECT {distinct}{items} FROM {}{filter}{qualified}", from.text)
+        } else {
+            grouped(choices, from, &filter, kinds)
+        }
+    })
+}
+
+fn items(choices: &mut Choices, scope: &[Column], identity: &[String], kinds: &[Kind]) -> String {
+    let item = |(at, kind): (usize, &Kind)| {
+        let text = choices.part(|choices| {
+            if choices.once_in(5) { window(choices, scope, identity, *kind) } else { value(choices, scope, *kind, 2) }
+        });
+        format!("{text} AS x{}", at + 1)
+    };
+    kinds.iter().enumerate().map(item).collect::<Vec<_>>().join(", ")
+}
+
+fn grouped(choices: &mut Choices, from: &Source, filter: &str, kinds: &[Kind]) -> String {
+    let least = if choices.once_in(4) { 0 } else { 1 };
+    let mut keys: Vec<Column> =
+        choices.list(least, 3, |choices| key(choices, &from.columns)).into_iter().flatten().collect();
+    keys.sort_by(|one, other| one.text.cmp(&other.text));
+    keys.dedup_by(|one, other| one.text == other.text);
+    let names: Vec<String> = keys.iter().map(|key| key.text.clone()).collect();
+    let sets = if keys.is_empty() { String::new() } else { sets(choices, &names) };
+    let group = if keys.is_empty() { String::new() } else { format!(" GROUP BY {sets}") };
+    // An aggregate for each column, so that there is something of its kind.
+    let made: Vec<Column> = kinds.iter().map(|kind| aggregate(choices, &from.columns, *kind)).collect();
+    let scope: Vec<Column> = made.into_iter().chain(keys).collect();
+    let having = match !names.is_empty() && choices.once_in(4) {
+        // Some dialects want a group's value in it, and not literals alone.
+        true => format!(" HAVING count(*) > {} AND ({})", choices.below(2), condition(choices, &scope, 0)),
+        false => String::new(),
+    };
+    // With several sets there may be two rows of the same keys.
+    let identity = if sets == names.join(", ") { names } else { Vec::new() };
+    format!("SELECT {} FROM {}{filter}{group}{having}", items(choices, &scope, &identity, kinds), from.text)
+}
+
+/// A column, or something made of one: a literal would name a column by its place.
+pub fn key(choices: &mut Choices, scope: &[Column]) -> Option<Column> {
+    let kind = key_kind(choices);
+    let fitting: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
+    let column = fitting.get(choices.below(fitting.len().max(1)))?;
+    let name = &column.text;
+    let (text, kind) = match (kind, choices.below(4)) {
+        (Kind::Time, 0) => (format!("CAST({name} AS DATE)"), Kind::Date),
+        (Kind::Time, 1) => (format!("date_trunc('day', {name})"), Kind::Time),
+        (Kind::Time, 2) => (format!("CAST(extract(hour FROM {name}) AS BIGINT)"), Kind::Whole),
+        (Kind::Exact, 0) => (format!("ceil({name})"), kind),
+        (Kind::Whole, 3) => (format!("({name} % 7)"), kind),
+        (Kind::Text, 3) => (format!("upper({name})"), kind),
+        _ => (name.clone(), kind),
+    };
+    Some(Column { text, kind })
+}
+
+fn sets(choices: &mut Choices, keys: &[String]) -> String {
+    let all = keys.join(", ");
+    match choices.below(8) {
+        0..4 => all,
+        4 => format!("ROLLUP ({all})"),
+        5 => format!("CUBE ({all})"),
+        _ => {
+            let sets = choices.list(1, 3, |choices| {
+                let some: Vec<&str> = keys.iter().filter(|_| choices.below(2) == 0).map(String::as_str).collect();
+                format!("({})", some.join(", "))
+            });
+            // Every key is in some set, or it could not be named.
+            format!("GROUPING SETS (({all}), {})", sets.join(", "))
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! PostgreSQL's date and time expressions.
+//!
+//! A value of [`Kind::Time`] is an instant or a wall-clock value. The generator does not track which: the two mix
+//! freely, and the oracle decides the type of the result.
+
+use super::choices::Choices;
+use super::scope::{Column, Kind};
+use super::values::{simple, value};
+
+/// Havana changes its offset at midnight, Lord Howe changes it by 30 minutes, and Kolkata is 5:30 ahead of UTC.
+const ZONES: [&str; 7] = [
+    "UTC",
+    "America/Los_Angeles",
+    "America/Havana",
+    "Europe/Berlin",
+    "Asia/Kolkata",
+    "Australia/Lord_Howe",
+    "America/Los_Angeles",
+];
+
+/// The days of the transitions in these zones, and their neighbours.
+const DATES: [&str; 11] = [
+    "2020-03-08",
+    "2020-11-01",
+    "2020-03-08",
+    "2020-11-01",
+    "2020-03-07",
+    "2020-03-09",
+    "2020-10-31",
+    "2020-11-02",
+    "2020-10-25",
+    "2020-10-04",
+    "2020-02-29",
+];
+
+/// Midnight, skipped and repeated local times, the US transitions in UTC, and a fraction of a second.
+const CLOCK_TIMES: [&str; 10] = [
+    "00:00:00",
+    "01:30:00",
+    "02:30:00",
+    "00:30:00",
+    "01:00:00",
+    "02:00:00",
+    "03:00:00",
+    "09:00:00",
+    "10:00:00",
+    "23:59:59.5",
+];
+
+const INTEGER_FIELDS: [&str; 11] =
+    ["hour", "day", "month", "year", "minute", "dow", "isodow", "doy", "week", "quarter", "isoyear"];
+
+/// Generates a date or time expression of this kind. Returns `None` for a kind that has none.
+pub fn expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Option<String> {
+    let time = |choices: &mut Choices| value(choices, scope, Kind::Time, depth);
+    let date = |choices: &mut Choices| value(choices, scope, Kind::Date, depth);
+    Some(match kind {
+        Kind::Time => timestamp(choices, scope, depth),
+        Kind::Date => match choices.below(7) {
+            0..3 => format!("CAST({} AS DATE)", time(choices)),
+            3 => format!("({} AT TIME ZONE {})::date", time(choices), zone(choices, scope)),
+            4 => format!("({} {} {})", date(choices), sign(choices), choices.of(&["1", "2", "30"])),
+            5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple(choices, scope, Kind::Whole)),
+            _ => format!("CAST(CAST({} AS TEXT) AS DATE)", time_or_date(choices, scope, depth)),
+        },
+        Kind::Whole => match choices.below(6) {
+            0..3 => format!("CAST(extract({} FROM {}) AS INTEGER)", choices.of(&INTEGER_FIELDS), time(choices)),
+            3 => format!("({} - {})", date(choices), date(choices)),
+            4 => format!("({} / {})", simple(choices, scope, Kind::Whole), choices.of(&["2", "7", "-3"])),
+            _ => format!("extract({} FROM {})::int", choices.of(&["day", "dow", "doy", "week"]), date(choices)),
+        },
+        Kind::Exact => field(choices, scope, depth),
+        Kind::Rounded => format!("({} / {})", field(choices, scope, depth), choices.of(&["24", "7", "3600"])),
+        Kind::Text => match choices.below(5) {
+            0 | 1 => format!("CAST({} AS TEXT)", time_or_date(choices, scope, depth)),
+            2 => format!("('at ' || {})", time_or_date(choices, scope, depth)),
+            3 => format!("CAST(CAST({} AS TIME) AS TEXT)", time(choices)),
+            _ => format!("CAST({} - {} AS TEXT)", time(choices), time(choices)),
+        },
+        Kind::Truth => format!("({})", comparison(choices, scope, depth)),
+        Kind::Span => return None,
+    })
+}
+
+fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    let time = |choices: &mut Choices| value(choices, scope, Kind::Time, depth);
+    let either = |choices: &mut Choices| time_or_date(choices, scope, depth);
+    let unit =
+        |choices: &mut Choices| choices.of(&["day", "hour", "day", "month", "week", "quarter", "year", "minute"]);
+    let timestamp_type = |choices: &mut Choices| choices.of(&["TIMESTAMP", "TIMESTAMPTZ"]);
+    match choices.below(20) {
+        0..4 => format!("({} AT TIME ZONE {})", time(choices), zone(choices, scope)),
+        4..7 => format!("({} {} {})", either(choices), sign(choices), interval(choices)),
+        7 | 8 => format!("date_trunc('{}', {})", unit(choices), either(choices)),
+        9 => format!("date_trunc('{}', {}, {})", unit(choices), time(choices), zone(choices, scope)),
+        10 | 11 => format!("CAST({} AS {})", either(choices), timestamp_type(choices)),
+        12 => {
+            let stride = choices.of(&["1 day", "6 hours", "45 minutes", "7 days"]);
+            format!("date_bin(INTERVAL '{stride}', {}, {})", time(choices), timestamp_literal(choices))
+        }
+        13 => format!("to_timestamp(extract(epoch FROM {}))", time(choices)),
+        14 => {
+            // The two US transitions.
+            let epoch = choices.of(&["1583661600", "1604221200.5"]);
+            format!("to_timestamp({epoch} - {} % 500 * 60)", simple(choices, scope, Kind::Whole))
+        }
+        15 => format!("CAST(CAST({} AS TEXT) AS {})", either(choices), timestamp_type(choices)),
+        16 => format!("({} + CAST({} AS TIME))", value(choices, scope, Kind::Date, depth), time(choices)),
+        17 => {
+            let step = match choices.once_in(2) {
+                true => format!("({} - {})", simple(choices, scope, Kind::Time), timestamp_literal(choices)),
+                false => format!("{} % 30 * {}", simple(choices, scope, Kind::Whole), interval(choices)),
+            };
+            format!("({} + {step})", time(choices))
+        }
+        18 => {
+            let function = choices.of(&["coalesce", "greatest", "least"]);
+            format!("{function}({}, {})", time(choices), operand(choices, scope, depth))
+        }
+        _ => {
+            let condition = simple(choices, scope, Kind::Truth);
+            format!("CASE WHEN {condition} THEN {} ELSE {} END", operand(choices, scope, depth), time(choices))
+        }
+    }
+}
+
+/// Extracts a field. Its value is a multiple of 0.5.
+fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    let time = value(choices, scope, Kind::Time, depth);
+    let (field, source) = match choices.below(6) {
+        0..3 => (choices.of(&INTEGER_FIELDS), time),
+        3 => (choices.of(&["epoch", "second", "epoch", "milliseconds"]), time),
+        4 => (choices.of(&["epoch", "day", "year"]), value(choices, scope, Kind::Date, depth)),
+        _ => {
+            let difference = format!("{time} - {}", value(choices, scope, Kind::Time, depth));
+            (choices.of(&["epoch", "day", "hour", "minute"]), difference)
+        }
+    };
+    if choices.once_in(3) {
+        format!("date_part('{field}', {source})")
+    } else {
+        format!("extract({field} FROM {source})")
+    }
+}
+
+/// Compares dates, instants and wall-clock values with each other, or two times of day.
+pub fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    if choices.once_in(8) {
+        let (time, clock) = (value(choices, scope, Kind::Time, depth), choices.of(&CLOCK_TIMES));
+        return format!("CAST({time} AS TIME) {} {}'{clock}'", operator(choices), choices.of(&["TIME ", ""]));
+    }
+    let first = time_or_date(choices, scope, depth);
+    compare(choices, &first, |choices| operand(choices, scope, 0))
+}
+
+/// Generates the local day, time or hour of `utc`, in the forms that the engine turns into ranges of `utc`.
+pub fn local(choices: &mut Choices, utc: &str) -> Column {
+    let zone = zone_name(choices);
+    let time = if choices.once_in(2) { format!("({utc} AT TIME ZONE '{zone}')") } else { utc.to_owned() };
+    let (text, kind) = match choices.below(10) {
+        0..3 => (format!("{time}::date"), Kind::Date),
+        3 | 4 => {
+            (format!("date_trunc('{}', {time})", choices.of(&["day", "day", "hour", "month", "week"])), Kind::Time)
+        }
+        5 => (format!("date_trunc('day', {utc}, '{zone}')"), Kind::Time),
+        6 => (format!("{time}::timestamp"), Kind::Time),
+        7 => (format!("extract({} FROM {time})", choices.of(&["hour", "day", "year"])), Kind::Exact),
+        _ => (time, Kind::Time),
+    };
+    Column { text, kind }
+}
+
+/// Compares a [`local`] value with constants at and near the boundaries of local days.
+pub fn local_filter(choices: &mut Choices, utc: &str) -> String {
+    let Column { text, kind } = local(choices, utc);
+    compare(choices, &text, |choices| match (kind, choices.below(12)) {
+        (Kind::Exact, _) => choices.of(&["1", "2", "0", "8", "23", "2020", "1.5"]).to_owned(),
+        (_, 0..10) => constant(choices),
+        (_, 10) => format!("{} {} {}", date_literal(choices), sign(choices), interval(choices)),
+        _ => choices.of(&["'9999-12-31'", "DATE '9999-12-31'", "TIMESTAMP '0001-01-02 00:00:00'"]).to_owned(),
+    })
+}
+
+fn compare(choices: &mut Choices, first: &str, mut other: impl FnMut(&mut Choices) -> String) -> String {
+    let not = choices.of(&["", "", "NOT "]);
+    match choices.below(10) {
+        0..5 => format!("{first} {} {}", operator(choices), other(choices)),
+        5 => format!("{} {} {first}", other(choices), operator(choices)),
+        6 | 7 => format!("{first} {not}BETWEEN {} AND {}", other(choices), other(choices)),
+        8 => format!("{first} {not}IN ({})", choices.list(1, 4, other).join(", ")),
+        _ => format!("{first} IS {not}DISTINCT FROM {}", other(choices)),
+    }
+}
+
+/// Generates a call of `generate_series` that crosses a transition.
+pub fn series(choices: &mut Choices) -> String {
+    let (first, last, step) = match choices.below(5) {
+        0 => ("2020-01-31", "2020-12-31", choices.of(&["1 month", "7 days", "1 month 1 day"])),
+        days => {
+            let [first, last] = if days < 3 { ["2020-03-06", "2020-03-10"] } else { ["2020-10-30", "2020-11-03"] };
+            (first, last, choices.of(&["1 day", "1 hour", "24 hours", "90 minutes"]))
+        }
+    };
+    let (first, last, sign) = if choices.once_in(5) { (last, first, "-") } else { (first, last, "") };
+    let mut bound = |date: &str| match choices.below(5) {
+        0 => format!("DATE '{date}'"),
+        1 | 2 => format!("TIMESTAMP '{date} {}'", choices.of(&CLOCK_TIMES)),
+        _ => format!("TIMESTAMPTZ '{date} {}'", choices.of(&CLOCK_TIMES)),
+    };
+    format!("generate_series({}, {}, INTERVAL '{sign}{step}')", bound(first), bound(last))
+}
+
+pub fn timestamp_literal(choices: &mut Choices) -> String {
+    match choices.once_in(2) {
+        true => format!("TIMESTAMPTZ {}", timestamp_string(choices)),
+        false => format!("TIMESTAMP '{} {}'", choices.of(&DATES), choices.of(&CLOCK_TIMES)),
+    }
+}
+
+pub fn date_literal(choices: &mut Choices) -> String {
+    format!("DATE '{}'", choices.of(&DATES))
+}
+
+/// Generates a literal of any date or timestamp type, or a string that takes the type of the other operand.
+pub fn constant(choices: &mut Choices) -> String {
+    match choices.below(7) {
+        0 | 1 => date_literal(choices),
+        2 | 3 => format!("'{}'", choices.of(&DATES)),
+        4 | 5 => timestamp_literal(choices),
+        _ => timestamp_string(choices),
+    }
+}
+
+fn timestamp_string(choices: &mut Choices) -> String {
+    let offset = choices.of(&["", "", "", "Z", "-08", "+05:30", " America/Los_Angeles"]);
+    format!("'{} {}{offset}'", choices.of(&DATES), choices.of(&CLOCK_TIMES))
+}
+
+fn time_or_date(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    let kind = if choices.once_in(4) { Kind::Date } else { Kind::Time };
+    value(choices, scope, kind, depth)
+}
+
+fn operand(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    if choices.once_in(2) { time_or_date(choices, scope, depth) } else { constant(choices) }
+}
+
+pub fn zone_name(choices: &mut Choices) -> &'static str {
+    choices.of(&ZONES)
+}
+
+/// Generates a constant zone, or one that depends on the row.
+fn zone(choices: &mut Choices, scope: &[Column]) -> String {
+    let first = zone_name(choices);
+    if !choices.once_in(5) {
+        return format!("'{first}'");
+    }
+    format!("CASE WHEN {} THEN '{first}' ELSE '{}' END", simple(choices, scope, Kind::Truth), zone_name(choices))
+}
+
+fn interval(choices: &mut Choices) -> String {
+    let lengths =
+        ["1 day", "1 hour", "24 hours", "1 month", "30 minutes", "1 day 2 hours", "7 days", "8 months", "1 year"];
+    format!("INTERVAL '{}'", choices.of(&lengths))
+}
+
+fn operator(choices: &mut Choices) -> &'static str {
+    choices.of(&["=", "<", ">", "<=", ">=", "=", "<>"])
+}
+
+fn sign(choices: &mut Choices) -> &'static str {
+    choices.of(&["+", "-"])
+}

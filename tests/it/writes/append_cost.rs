@@ -1,0 +1,125 @@
+//! Measures the bytes that an append to a large dataset writes and sends on the simulated cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use std::{fs, io};
+
+use futures::future::BoxFuture;
+use overlay_client::datasets::UploadCount;
+use overlay_cluster::datasets::ChangeId;
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_ingest::{Cache, Layout};
+use overlay_transport::connector::{Connection, Connector};
+use overlay_transport::services::DatasetAddition;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::sleep;
+use turmoil::net::TcpStream;
+
+use crate::support::cluster::ingest;
+use crate::writes::simulation::{DAYS, World, Write, prepared, run_for, upload};
+
+/// Bytes that each node has sent to other nodes, by host.
+type Traffic = Arc<Mutex<BTreeMap<String, usize>>>;
+
+/// The simulated network, counting both directions of the connections that one host opens.
+struct CountingNetwork {
+    from: &'static str,
+    traffic: Traffic,
+}
+
+impl Connector for CountingNetwork {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
+        let hosts = [self.from, &address[..1]].map(str::to_owned);
+        let traffic = Arc::clone(&self.traffic);
+        Box::pin(
+            async move { Ok(Connection::new(Counted { inner: TcpStream::connect(address).await?, hosts, traffic })) },
+        )
+    }
+}
+
+struct Counted {
+    inner: TcpStream,
+    /// The local and the remote host.
+    hosts: [String; 2],
+    traffic: Traffic,
+}
+
+impl Counted {
+    fn count(&self, sender: usize, bytes: usize) {
+        *self.traffic.lock().entry(self.hosts[sender].clone()).or_default() += bytes;
+    }
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        Pin::new(&mut self.inner).poll_read(cx, buffer).map_ok(|()| self.count(1, buffer.filled().len() - before))
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(cx, bytes).map(|written| written.inspect(|bytes| self.count(0, *bytes)))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+/// The limit applies to each node. It is checked against the most that one node sends, including the partition and three
+/// seconds of heartbeats, plus what all six write apart from the partition's files.
+#[test]
+fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
+    let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());
+    let days = std::env::var("OVERLAY_PARTITIONS").map_or(200, |days| days.parse().unwrap());
+    let (root, from) = (state.path().join("large"), "20200801".parse().unwrap());
+    generate(&root, &GenerateOptions { days, sites: 1, from, ..GenerateOptions::default() }).unwrap();
+    ingest(&root, Layout::default());
+    let world = World::new(&prepared, state.path(), 0, &Arc::default());
+    let (traffic, client) = (Traffic::default(), world.clone());
+    let mut sim = world.start_with(|from| Arc::new(CountingNetwork { from, traffic: Arc::clone(&traffic) }));
+    sim.host("n", || async { Ok(()) });
+    run_for(&mut sim, 2_000);
+    sim.client("loader", async move {
+        let cache = Arc::new(Cache::open(root.join(".overlay"))?);
+        let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
+        let (tags, change) = (BTreeSet::new(), ChangeId(1));
+        let addition = DatasetAddition { name: "fire".into(), partitions, tags, team: None, replace: false, change };
+        client.client(0).add_dataset(&cache, addition, &UploadCount::default()).await?;
+        while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    });
+    sim.run().unwrap();
+    run_for(&mut sim, 2_000);
+    // The simulation runs on this thread and has no sockets, so the thread writes nothing but the nodes' files.
+    let written = || -> usize {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
+    };
+    for (step, day) in (2..).zip(DAYS) {
+        let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
+        // The upload, the merged partition, and its two replicas.
+        let files = 4 * upload(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
+        traffic.lock().clear();
+        let before = written();
+        sim.client(format!("client{step}"), async move {
+            Ok(write.send(&client.client(0), &client.uploads, ChangeId(step)).await.map(drop)?)
+        });
+        sim.run().unwrap();
+        run_for(&mut sim, 3_000);
+        let (written, sent) = (written() - before, traffic.lock().clone());
+        println!("{days} partitions: all nodes wrote {written} bytes ({files} of Parquet), and sent {sent:?}");
+        assert!(sent.values().max().unwrap() + written - files <= 64 << 10);
+    }
+}

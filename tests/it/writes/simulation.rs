@@ -1,0 +1,575 @@
+//! Checks dataset writes on the simulated cluster against a model of acknowledged writes.
+//!
+//! In a *connected* seed, one node at a time is killed, restarted in order, wiped, or restored from a backup. One client
+//! appends, updates, replaces, renames and removes, and abandons some of its writes. Every reported outcome and every
+//! query result must match the model, and no conflict may occur.
+//!
+//! In a *split* seed, the network also splits, sometimes with a restored Leader on the small side. The client appends
+//! rows with new keys through any node. After `resolve`, every acknowledged row must be present.
+//!
+//! In both, a seventh node joins and leaves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use fastrand::Rng;
+use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
+use overlay::node::Node;
+use overlay::node::membership::key_file;
+use overlay::node::runtime::environment::Environment;
+use overlay_client::Client;
+use overlay_client::datasets::UploadCount;
+use overlay_cluster::datasets::ChangeId;
+use overlay_core::Role;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::request::QuerySpec;
+use overlay_core::row_counts::RowCounts;
+use overlay_ingest::{Cache, Layout};
+use overlay_transport::connector::Connector;
+use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinOffer};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use turmoil::Sim;
+
+use crate::membership::simulation::{PORT, SimulatedNetwork, config_of, environment, seeds, simulator};
+use crate::support::client::{read, sql};
+use crate::support::cluster::{Cluster, Setup, ingest};
+
+/// The configured nodes, in the order of succession.
+const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
+const NAMES: [&str; 2] = ["fire", "smoke"];
+/// Two days of each team.
+pub const DAYS: [u8; 4] = [18, 19, 22, 23];
+const TROUBLE: Duration = Duration::from_secs(40);
+
+/// The day of August 2020 and the hour of a row.
+type Key = (u8, u8);
+type Rows = BTreeMap<Key, u8>;
+type Datasets = BTreeMap<&'static str, Rows>;
+
+/// Returns a parsed directory with one row. They are shared by all seeds, since parsing dominates their cost.
+pub fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
+    static PARSING: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
+    let (root, _turn) = (directory.join(format!("{day}-{hour}-{value}")), PARSING.lock());
+    if !root.exists() {
+        fs::create_dir_all(root.join(format!("data/202008{day}"))).unwrap();
+        let row = format!("41.5,-124.2,2020-08-{day}T{hour:02}:00,PM2.5,17.3,UG/M3,18,{value},2,Site,Agency,6,8406\n");
+        fs::write(root.join(format!("data/202008{day}/202008{day}-{hour:02}.csv")), row).unwrap();
+        ingest(&root, Layout::default());
+    }
+    Arc::new(Cache::open(root.join(".overlay")).unwrap())
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Write {
+    Add { name: &'static str, key: Key, value: u8, replace: bool },
+    Rename { name: &'static str, to: &'static str },
+    Remove { name: &'static str },
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Outcome {
+    Added(RowCounts),
+    Edited,
+    /// The dataset does not exist, or the new name does.
+    Rejected,
+}
+
+impl Write {
+    fn draw(random: &mut Rng) -> Write {
+        let first = random.usize(..4) / 3;
+        let (name, to) = (NAMES[first], NAMES[1 - first]);
+        match random.u8(..12) {
+            0 => Write::Remove { name },
+            1 => Write::Rename { name, to },
+            kind => {
+                let key = (DAYS[random.usize(..4)], random.u8(..4));
+                Write::Add { name, key, value: random.u8(..2), replace: kind == 2 }
+            }
+        }
+    }
+
+    /// Applies the write to the model.
+    fn apply(self, mut datasets: Datasets) -> (Datasets, Outcome) {
+        let outcome = match self {
+            Write::Add { name, key, value, replace } => {
+                let rows = datasets.entry(name).or_default();
+                let before = rows.insert(key, value);
+                rows.retain(|other, _| !replace || *other == key);
+                let (inserted, unchanged) = (before.is_none().into(), (before == Some(value)).into());
+                Outcome::Added(RowCounts { inserted, unchanged, updated: 1 - inserted - unchanged })
+            }
+            Write::Rename { to, .. } if datasets.contains_key(to) => Outcome::Rejected,
+            Write::Rename { name, to } => datasets.remove(name).map_or(Outcome::Rejected, |rows| {
+                datasets.insert(to, rows);
+                Outcome::Edited
+            }),
+            Write::Remove { name } => datasets.remove(name).map_or(Outcome::Rejected, |_| Outcome::Edited),
+        };
+        (datasets, outcome)
+    }
+
+    pub async fn send(self, client: &Client, uploads: &Path, change: ChangeId) -> Result<Outcome, Failure> {
+        let edit = async |name, edit| client.edit_dataset(name, &edit, change).await.map(|_| Outcome::Edited);
+        let outcome = match self {
+            Write::Add { name, key, value, replace } => {
+                let cache = upload(uploads, key, value);
+                let (partitions, tags) = (vec![cache.manifest().partitions[0].id], BTreeSet::new());
+                let addition = DatasetAddition { name: name.into(), partitions, tags, team: None, replace, change };
+                let added = client.add_dataset(&cache, addition, &UploadCount::default()).await;
+                added.map(|added| Outcome::Added(added.summary.written))
+            }
+            Write::Rename { name, to } => edit(name, DatasetEdit::Rename(to.into())).await,
+            Write::Remove { name } => edit(name, DatasetEdit::Remove).await,
+        };
+        outcome.or_else(
+            |failure| if failure.reason == Some(Reason::Dataset) { Ok(Outcome::Rejected) } else { Err(failure) },
+        )
+    }
+}
+
+/// The states that a reader may see over time. Each element is a set, because the outcome of a write is uncertain while
+/// it runs and if it was interrupted.
+type Timeline = Arc<Mutex<Vec<BTreeSet<Datasets>>>>;
+
+#[derive(Debug, Default)]
+pub struct Totals {
+    acknowledged: u64,
+    uncertain: u64,
+    reads: u64,
+    conflicts: u64,
+    wipes: u64,
+    restores: u64,
+    departures: u64,
+}
+
+/// One simulated cluster.
+#[derive(Clone)]
+pub struct World {
+    seed: u64,
+    config: Arc<Config>,
+    pub uploads: PathBuf,
+    totals: Arc<Mutex<Totals>>,
+    /// Makes a node drain and restart, by its host.
+    restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
+}
+
+impl World {
+    pub fn new(prepared: &Cluster, state: &Path, seed: u64, totals: &Arc<Mutex<Totals>>) -> World {
+        let mut text = prepared.text.clone();
+        (text["replicas"], text["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
+        let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
+        let uploads = prepared.folder().join("uploads");
+        World { seed, config: config_of(text, state), uploads, totals: Arc::clone(totals), restarts }
+    }
+
+    fn start(&self) -> Sim<'static> {
+        self.start_with(|_| Arc::new(SimulatedNetwork))
+    }
+
+    /// Starts the configured nodes, each with the connector that `connector` returns for its host.
+    pub fn start_with(&self, connector: impl Fn(&'static str) -> Arc<dyn Connector>) -> Sim<'static> {
+        let (mut sim, environment) = (simulator(self.seed, Duration::from_secs(400)), environment(self.seed));
+        for host in HOSTS {
+            let (world, environment) =
+                (self.clone(), Environment { connector: connector(host), ..environment.clone() });
+            sim.host(host, move || world.clone().serve(host, environment.clone()));
+        }
+        sim
+    }
+
+    async fn serve(self, host: &'static str, environment: Environment) -> turmoil::Result {
+        let id = host.to_uppercase().as_str().into();
+        loop {
+            let mut node = match Node::start(Arc::clone(&self.config), &id, environment.clone()).await {
+                Ok(node) => node,
+                // The tasks of the previous start release the directory and the port a moment after it.
+                Err(_) => {
+                    sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            };
+            while !self.restarts[host].swap(false, Ordering::Relaxed) {
+                if let Ok(ended) = timeout(Duration::from_millis(100), node.run()).await {
+                    return Ok(ended.map(drop)?);
+                }
+            }
+            node.drain(Duration::from_secs(1)).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+
+    /// Returns a client that tries the nodes in the order of succession, starting at `first`.
+    pub fn client(&self, first: usize) -> Client {
+        let mut addresses: Vec<String> = HOSTS.iter().chain(&["n"]).map(|host| format!("{host}:{PORT}")).collect();
+        addresses.rotate_left(first);
+        let key = key_file::read(&self.config).unwrap().unwrap();
+        Client::among(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key)
+    }
+
+    pub fn directory(&self, host: &str) -> PathBuf {
+        self.config.state_dir.join(format!("nodes/{}@{PORT}", host.to_uppercase()))
+    }
+
+    fn backup(&self, host: &str) -> PathBuf {
+        self.config.state_dir.join(format!("backup-{host}"))
+    }
+
+    fn partition_files(&self, host: &str) -> BTreeSet<std::ffi::OsString> {
+        let listed = ["copies", "uploads"].into_iter().flat_map(|name| fs::read_dir(self.directory(host).join(name)));
+        listed.flatten().flatten().map(|entry| entry.file_name()).collect()
+    }
+
+    /// Empties a stopped node's directory, or restores its backup. Does nothing if that would destroy the only replica
+    /// of a partition, which no protocol could survive.
+    fn lose_disk(&self, host: &str, restore: bool) {
+        let others = HOSTS.iter().chain(&["n"]).filter(|other| **other != host);
+        let elsewhere: BTreeSet<_> = others.flat_map(|other| self.partition_files(other)).collect();
+        if self.partition_files(host).is_subset(&elsewhere) {
+            fs::remove_dir_all(self.directory(host)).unwrap();
+            if restore {
+                copy_tree(&self.backup(host), &self.directory(host));
+            }
+            let totals = &mut *self.totals.lock();
+            *(if restore { &mut totals.restores } else { &mut totals.wipes }) += 1;
+        }
+    }
+
+    /// Joins as node N, serves for a while, and leaves. Its directory is deleted as soon as the cluster lets it go.
+    async fn join_and_leave(self, environment: Environment) -> turmoil::Result {
+        let (mut random, client) = (Rng::with_seed(self.seed), self.client(0));
+        sleep(Duration::from_millis(random.u64(1_000..15_000))).await;
+        let team = Some(["green", "pink"][random.usize(..2)].into());
+        let offer = JoinOffer {
+            id: None,
+            admitted_ms: 0,
+            name: Some("N".into()),
+            team,
+            host: "n".into(),
+            port: PORT,
+            token: None,
+        };
+        let Ok(welcome) = client.at_leader(async |node| node.members().join(offer.clone()).await).await else {
+            return Ok(());
+        };
+        let process = ProcessConfig {
+            id: welcome.id.clone(),
+            role: Role::Worker,
+            team: welcome.team,
+            host: "n".into(),
+            port: PORT,
+            listens_at: None,
+            http_port: HttpPort::Off,
+            gossip_port: None,
+            neighbors: welcome.neighbors,
+            holds_data: true,
+        };
+        let newcomer = Newcomer { process: &process, state_dir: &self.config.state_dir, data: None };
+        let mut config = Config::of_newcomer(&welcome.agreed, newcomer)?;
+        (config.limits.threads, config.clients_insecure) = (1, true);
+        let mut node = Node::start(Arc::new(config), &welcome.id, environment).await?;
+        let leaving = async {
+            loop {
+                sleep(Duration::from_millis(random.u64(500..15_000))).await;
+                let _ = client.at_leader(async |node| node.members().leave(&welcome.id).await).await;
+            }
+        };
+        tokio::select! {
+            ended = node.run() => drop(ended?),
+            () = leaving => {}
+        }
+        drop(node);
+        self.totals.lock().departures += 1;
+        Ok(fs::remove_dir_all(self.directory("n"))?)
+    }
+
+    async fn write_and_check(self, timeline: Timeline) -> turmoil::Result {
+        let mut random = Rng::with_seed(self.seed + 1);
+        let mut possible = BTreeSet::from([Datasets::new()]);
+        let mut is_settled = false;
+        while turmoil::elapsed() < TROUBLE || !is_settled {
+            let (write, client) = (Write::draw(&mut random), self.client(0));
+            let applied: Vec<_> = possible.iter().map(|datasets| write.apply(datasets.clone())).collect();
+            let either: BTreeSet<_> = applied.iter().map(|(after, _)| after).chain(&possible).cloned().collect();
+            timeline.lock().push(either.clone());
+            let patience = Duration::from_millis(if random.u8(..6) == 0 { random.u64(..1_500) } else { 120_000 });
+            let outcome = timeout(patience, write.send(&client, &self.uploads, ChangeId(random.u64(1..)))).await;
+            let at = turmoil::elapsed();
+            is_settled = matches!(outcome, Ok(Ok(_)));
+            match outcome {
+                Ok(Ok(outcome)) => {
+                    let matching = applied.iter().filter(|(_, expected)| *expected == outcome);
+                    possible = matching.map(|(after, _)| after.clone()).collect();
+                    assert!(!possible.is_empty(), "{at:?}: {write:?} reported {outcome:?}, expected {applied:?}");
+                    self.totals.lock().acknowledged += 1;
+                }
+                Ok(Err(failure)) if failure.reason != Some(Reason::OutcomeUnknown) => {
+                    let is_expected =
+                        failure.kind == FailureKind::Unavailable || failure.reason == Some(Reason::NotTheLeader);
+                    assert!(is_expected, "{at:?}: {write:?} failed: {failure:?}");
+                }
+                _ => {
+                    possible = either;
+                    self.totals.lock().uncertain += 1;
+                }
+            }
+            timeline.lock().push(possible.clone());
+            sleep(Duration::from_millis(random.u64(..1_000))).await;
+        }
+        for name in NAMES {
+            let rows = self.rows_eventually(name).await;
+            assert!(
+                possible.iter().any(|state| state.get(name) == rows.as_ref()),
+                "{name}: {rows:?}, not {possible:?}"
+            );
+        }
+        Ok(())
+    }
+
+    async fn read_and_check(self, timeline: Timeline) -> turmoil::Result {
+        let mut random = Rng::with_seed(self.seed + 2);
+        while turmoil::elapsed() < TROUBLE {
+            let (name, begun) = (NAMES[random.usize(..4) / 3], timeline.lock().len() - 1);
+            if let Ok(rows) = rows_of(&self.client(0), name).await {
+                let (allowed, at) = (&timeline.lock()[begun..], turmoil::elapsed());
+                let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
+                assert!(was_current, "{at:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
+                self.totals.lock().reads += 1;
+            }
+            sleep(Duration::from_millis(random.u64(..600))).await;
+        }
+        Ok(())
+    }
+
+    async fn append_on_all_sides(self) -> turmoil::Result {
+        let mut random = Rng::with_seed(self.seed + 1);
+        let mut keys: Vec<Key> = DAYS.iter().flat_map(|day| (0..24).map(|hour| (*day, hour))).collect();
+        random.shuffle(&mut keys);
+        let (mut acknowledged, mut attempted) = (BTreeSet::new(), BTreeSet::new());
+        for key in keys.into_iter().take_while(|_| turmoil::elapsed() < TROUBLE) {
+            let (write, client) =
+                (Write::Add { name: "fire", key, value: 0, replace: false }, self.client(random.usize(..3)));
+            attempted.insert(key);
+            match timeout(Duration::from_secs(8), write.send(&client, &self.uploads, ChangeId(random.u64(1..)))).await {
+                Ok(Ok(_)) => drop(acknowledged.insert(key)),
+                Ok(Err(failure)) if failure.reason == Some(Reason::DatasetConflict) => {
+                    drop(self.resolve(&mut random).await)
+                }
+                _ => {}
+            }
+            sleep(Duration::from_millis(random.u64(..1_000))).await;
+        }
+        self.totals.lock().acknowledged += acknowledged.len() as u64;
+        sleep(Duration::from_secs(15)).await;
+        self.resolve(&mut random).await?;
+        let found: BTreeSet<Key> = self.rows_eventually("fire").await.unwrap_or_default().into_keys().collect();
+        assert!(acknowledged.is_subset(&found), "lost: {:?}", acknowledged.difference(&found));
+        assert!(found.is_subset(&attempted), "{found:?}");
+        Ok(())
+    }
+
+    async fn resolve(&self, random: &mut Rng) -> Result<(), Failure> {
+        let edit = DatasetEdit::Resolve { keep: None, replace: false };
+        match self.client(0).edit_dataset("fire", &edit, ChangeId(random.u64(1..))).await {
+            Ok(_) => self.totals.lock().conflicts += 1,
+            Err(failure) if failure.reason == Some(Reason::Dataset) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    /// Reads a dataset once the cluster has recovered.
+    async fn rows_eventually(&self, name: &str) -> Option<Rows> {
+        let deadline = turmoil::elapsed() + Duration::from_secs(45);
+        loop {
+            match rows_of(&self.client(0), name).await {
+                Ok(rows) => return rows,
+                Err(failure) => assert!(turmoil::elapsed() < deadline, "{name} is lost: {failure:?}"),
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// Returns the rows of a dataset, or `None` if it does not exist.
+async fn rows_of(client: &Client, name: &str) -> Result<Option<Rows>, Failure> {
+    let text =
+        format!("SELECT CAST(date_part('day', utc) AS INT), CAST(date_part('hour', utc) AS INT), aqi FROM {name}");
+    let answer = match read(client, QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await {
+        Ok(answer) => answer,
+        Err(failure) if failure.kind == FailureKind::InvalidArgument => {
+            assert!(!failure.message.contains(&format!("{name}@A")), "{name} is in conflict: {failure:?}");
+            return Ok(None);
+        }
+        Err(failure) => return Err(failure),
+    };
+    let parse = |row: &String| {
+        let fields: Vec<u8> = row.split('|').map(|field| field.parse().unwrap()).collect();
+        ((fields[0], fields[1]), fields[2])
+    };
+    let rows: Rows = answer.rows.iter().map(parse).collect();
+    assert_eq!(rows.len(), answer.rows.len(), "a key occurs twice: {:?}", answer.rows);
+    Ok(Some(rows))
+}
+
+fn copy_tree(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).into_iter().flatten().flatten() {
+        match entry.path().is_dir() {
+            true => copy_tree(&entry.path(), &to.join(entry.file_name())),
+            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
+        }
+    }
+}
+
+/// Advances the simulation by `millis`. Returns whether all clients have finished.
+pub fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
+    let until = sim.elapsed() + Duration::from_millis(millis);
+    let mut is_finished = false;
+    while sim.elapsed() < until {
+        is_finished = sim.step().unwrap_or_else(|error| panic!("{error}"));
+    }
+    is_finished
+}
+
+/// Cuts or repairs every link between `side` and the other nodes.
+fn split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
+    for other in HOSTS.iter().chain(&["n"]).filter(|other| !side.contains(other)) {
+        for host in side {
+            if is_cut { sim.partition(*host, *other) } else { sim.repair(*host, *other) }
+        }
+    }
+}
+
+fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
+    fastrand::seed(seed);
+    let state = tempfile::tempdir().unwrap();
+    let (world, has_splits) = (World::new(prepared, state.path(), seed, totals), seed % 3 == 2);
+    let (mut sim, mut random) = (world.start(), Rng::with_seed(seed + 3));
+    let joiner = (world.clone(), environment(!seed));
+    sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
+    if has_splits {
+        sim.client("writer", world.clone().append_on_all_sides());
+    } else {
+        let timeline = Timeline::new(Mutex::new(vec![BTreeSet::from([Datasets::new()])]));
+        sim.client("writer", world.clone().write_and_check(Arc::clone(&timeline)));
+        sim.client("reader", world.clone().read_and_check(timeline));
+    }
+    run_for(&mut sim, 3_000);
+    HOSTS.iter().for_each(|host| copy_tree(&world.directory(host), &world.backup(host)));
+    while sim.elapsed() < TROUBLE - Duration::from_secs(8) {
+        run_for(&mut sim, random.u64(1_500..5_000));
+        let host = if random.bool() { "a" } else { HOSTS[random.usize(..6)] };
+        let fault = random.u8(..if has_splits { 8 } else { 4 });
+        if std::env::var_os("OVERLAY_SEEDS").is_some_and(|seeds| seeds == *seed.to_string()) {
+            println!("{:?}: fault {fault} at {host}", sim.elapsed());
+        }
+        match fault {
+            0 => {
+                world.restarts[host].store(true, Ordering::Relaxed);
+                run_for(&mut sim, 4_000);
+            }
+            1..4 => {
+                sim.crash(host);
+                if fault > 1 {
+                    world.lose_disk(host, fault == 3);
+                }
+                run_for(&mut sim, random.u64(100..7_000));
+                // Clients reach the node before its links are up.
+                let others = || HOSTS.iter().filter(|other| **other != host);
+                sim.bounce(host);
+                others().for_each(|other| sim.hold(host, *other));
+                run_for(&mut sim, random.u64(..1_500));
+                others().for_each(|other| sim.release(host, *other));
+            }
+            _ => {
+                // Each side has a node of both teams, so that both can accept writes.
+                let side = ["a", "b", "d"];
+                split(&sim, &side, true);
+                // After an outage of all nodes, this side returns first, from empty or restored disks.
+                let is_outage = fault >= 6;
+                let late = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
+                if is_outage {
+                    HOSTS.iter().for_each(|host| sim.crash(*host));
+                    side.iter().for_each(|host| world.lose_disk(host, fault == 7));
+                    side.iter().for_each(|host| sim.bounce(*host));
+                }
+                run_for(&mut sim, random.u64(8_000..14_000));
+                late.for_each(|host| sim.bounce(*host));
+                split(&sim, &side, false);
+            }
+        }
+    }
+    while !run_for(&mut sim, 100) {}
+}
+
+pub fn prepared() -> Cluster {
+    Cluster::prepare(&Setup { days: 8, sites: 1, ..Setup::default() })
+}
+
+#[test]
+fn no_fault_loses_an_acknowledged_write() {
+    let (prepared, totals) = (prepared(), Arc::<Mutex<Totals>>::default());
+    let (seeds, failed) = (Mutex::new(seeds(0..6)), Mutex::new(Vec::new()));
+    let player = || {
+        while let Some(seed) = { seeds.lock().next() } {
+            if std::panic::catch_unwind(AssertUnwindSafe(|| play(&prepared, seed, &totals))).is_err() {
+                eprintln!("seed {seed} failed");
+                failed.lock().push(seed);
+            }
+        }
+    };
+    std::thread::scope(|scope| [scope.spawn(player), scope.spawn(player)].map(|player| player.join().unwrap()));
+    println!("{:?}", totals.lock());
+    assert!(failed.lock().is_empty(), "replay one with OVERLAY_SEEDS=SEED: {:?}", failed.lock());
+    assert!(totals.lock().acknowledged > 0);
+}
+
+/// One side of a long split removes a dataset, while the other appends to it. The replicas must outlast the split, and be
+/// deleted once all members have acknowledged a removal.
+#[test]
+fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
+    let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());
+    let world = World::new(&prepared, state.path(), 0, &Arc::default());
+    let mut sim = world.start();
+    sim.host("n", || async { Ok(()) });
+    let mut step = 0;
+    let mut write = |sim: &mut Sim<'_>, first: usize, write: Write| {
+        let world = world.clone();
+        step += 1;
+        sim.client(format!("client{step}"), async move {
+            Ok(write.send(&world.client(first), &world.uploads, ChangeId(step)).await.map(drop)?)
+        });
+        sim.run().unwrap();
+    };
+    let add = |day| Write::Add { name: "fire", key: (day, 0), value: 0, replace: false };
+    run_for(&mut sim, 2_000);
+    let files = || HOSTS.iter().flat_map(|host| world.partition_files(host)).collect::<BTreeSet<_>>();
+    write(&mut sim, 0, add(18));
+    run_for(&mut sim, 2_000);
+    // The first row is stored only on B and C.
+    split(&sim, &["a", "b", "c"], true);
+    run_for(&mut sim, 12_000);
+    write(&mut sim, 0, Write::Remove { name: "fire" });
+    write(&mut sim, 2, add(22));
+    run_for(&mut sim, 90_000);
+    split(&sim, &["a", "b", "c"], false);
+    run_for(&mut sim, 12_000);
+    let checking = world.clone();
+    sim.client("resolver", async move {
+        checking.resolve(&mut Rng::with_seed(0)).await?;
+        assert_eq!(checking.rows_eventually("fire").await, Some([((18, 0), 0), ((22, 0), 0)].into()));
+        Ok(())
+    });
+    sim.run().unwrap();
+    let before = files().len();
+    write(&mut sim, 0, Write::Remove { name: "fire" });
+    run_for(&mut sim, 80_000);
+    assert_eq!(files().len(), before - 2);
+}
