@@ -22,7 +22,7 @@
 
 pub mod airnow;
 mod background_sync;
-mod batch_stats;
+pub mod batch_stats;
 pub mod cache;
 mod cache_writer;
 pub mod commented_json;

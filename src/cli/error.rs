@@ -1,19 +1,11 @@
 //! Errors as people see them, and exit codes.
 
 use std::fmt::Write as _;
-use std::process::ExitCode;
 
-use overlay_cluster::routing;
 use overlay_core::api::failure::Failure;
 pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::{agree, plural};
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> ExitCode {
-        ExitCode::from(exit.0)
-    }
-}
 
 /// An error with everything that is shown of it.
 #[derive(Debug)]

@@ -2,6 +2,9 @@
 //!
 //! stdout is data only. Progress, footers and errors go to stderr.
 
+#[macro_use]
+mod stdout;
+
 mod arguments;
 mod commands;
 mod error;

@@ -4,7 +4,7 @@ pub use super::commands::bench::load::{about, generator, machine, request, rows_
 pub use super::commands::status::wait_until_ready;
 pub use super::local_state::key_in;
 pub use super::output::cells;
-pub use super::output::stdout::write as write_stdout;
 pub use super::output::table::{TextTable, bytes, grouped};
 pub use super::spawn::{Lifetime, tie};
+pub use super::stdout::write as write_stdout;
 pub use super::target::{computing_runtime, connector, runtime};

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_cluster::liveness::failure_detector::SUSPECTED_AFTER_PROBES;
-use overlay_cluster::routing::{self, Graph, Replicas};
+use overlay_cluster::routing::{Graph, Replicas};
 use overlay_core::suggestion::suggestion;
 use overlay_core::{DateRange, Link, NodeId, Role, Team};
 

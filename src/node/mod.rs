@@ -4,7 +4,7 @@
 
 pub mod data;
 mod error;
-mod membership;
+pub mod membership;
 pub mod query;
 pub mod runtime;
 pub mod services;

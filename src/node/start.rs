@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::Router;
-use overlay_cluster::routing::{self, forwarding};
+use overlay_cluster::routing::forwarding;
 use overlay_core::lengths::in_32_bits;
 use overlay_core::{DateRange, NodeId};
 use overlay_engine::exchange::scan_relay::ScanRelay;

@@ -2,28 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use overlay_cluster::routing::assignment::Order;
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_cluster::routing::path::Path;
-use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::lengths::in_32_bits;
-use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
-use overlay_core::{Date, NodeId, PartitionId, Team};
+use overlay_core::{NodeId, Team};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::message::{
     BranchFailure, ColumnOrder, How, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows,
     ZoneAnswer, ZonePayload, ZoneScan,
 };
 use overlay_engine::wire_predicate::WirePredicate;
-use overlay_transport::convert::bounds::{columns, core_time, cores, each_once, of_a_scan, of_a_zone, within_a_day};
+use overlay_transport::convert::bounds::{columns, core_time, each_once, of_a_scan, of_a_zone, within_a_day};
 use overlay_transport::convert::membership::{
     load_from_wire, load_to_wire, names, nodes, partition_id, partition_ids, partition_ref, position,
 };

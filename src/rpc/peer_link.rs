@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use hyper_util::rt::TokioIo;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -30,11 +29,11 @@ use overlay_transport::services::{
     CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews,
 };
 use overlay_transport::wire::peer_client::PeerClient;
-use overlay_transport::{CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, wire};
+use overlay_transport::{MESSAGE_BYTES_MAX, wire};
 use parking_lot::RwLock;
 use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Channel;
 
 use super::convert_scan::{scan_message_from_wire, scan_request_to_wire};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::{Router, middleware};
-use futures::stream::{self, BoxStream};
+use futures::stream::{self};
 use futures::{Stream, StreamExt};
 use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::schema::encode_schema;

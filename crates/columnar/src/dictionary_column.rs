@@ -338,7 +338,7 @@ fn packed(truths: &[u8; 64]) -> u64 {
 }
 
 /// Distinct values in the order of their first appearance, found by hashing.
-pub(crate) struct Distinct {
+pub struct Distinct {
     values: Vec<u64>,
     values_max: usize,
     /// By hash, then the next free: one more than the place in `values`, or 0. At most half of them are taken, so a
@@ -349,12 +349,12 @@ pub(crate) struct Distinct {
 
 impl Distinct {
     /// `values_max` fits 16 bits.
-    pub(crate) fn new(values_max: usize) -> Distinct {
+    pub fn new(values_max: usize) -> Distinct {
         Distinct { values: Vec::new(), values_max, slots: vec![0; 64], last: None }
     }
 
     /// The place of the value; `None` if it would be one too many.
-    pub(crate) fn code(&mut self, bits: u64) -> Option<u16> {
+    pub fn code(&mut self, bits: u64) -> Option<u16> {
         if let Some((last, code)) = self.last
             && last == bits
         {
@@ -378,7 +378,7 @@ impl Distinct {
     }
 
     /// The values, in the order of their places.
-    pub(crate) fn values(&self) -> &[u64] {
+    pub fn values(&self) -> &[u64] {
         &self.values
     }
 

@@ -24,7 +24,7 @@ const COMPACTED_BYTES_MAX: u64 = 64 << 10;
 
 /// What one batch costs.
 #[derive(Debug, Clone)]
-pub(crate) struct Footprint {
+pub struct Footprint {
     /// Bytes of the rows themselves, without dictionaries.
     pub rows_bytes: u64,
     /// The dictionaries the rows point to; the same one may be listed twice.
@@ -33,7 +33,7 @@ pub(crate) struct Footprint {
 
 /// A dictionary, told apart by where its values lie. That is good only as long as somebody holds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Dictionary {
+pub struct Dictionary {
     address: usize,
     values: usize,
     /// Bytes of its values.
@@ -41,7 +41,7 @@ pub(crate) struct Dictionary {
 }
 
 /// The cost of `arrived`.
-pub(crate) fn of(arrived: &RowSlice) -> Footprint {
+pub fn of(arrived: &RowSlice) -> Footprint {
     match arrived {
         RowSlice::Batch(batch) => of_batch(batch),
         // Some rows of a block keep the whole of it in memory.
@@ -53,7 +53,7 @@ pub(crate) fn of(arrived: &RowSlice) -> Footprint {
 
 /// The same rows without the buffers of which they are a small part: these would stay in memory as long, and nobody
 /// counts them. What is larger is left as it is: its parent's other rows are most likely kept as well.
-pub(crate) fn compacted(arrived: RowSlice) -> RowSlice {
+pub fn compacted(arrived: RowSlice) -> RowSlice {
     let RowSlice::Batch(batch) = &arrived else { return arrived };
     let own: u64 = batch.columns().iter().map(|column| COLUMN_BYTES + array_bytes(column)).sum();
     let held: usize = batch.columns().iter().map(|column| column.get_buffer_memory_size()).sum();

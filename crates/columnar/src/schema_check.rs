@@ -14,7 +14,7 @@ pub struct OtherColumns {
 }
 
 /// Compares the columns of two schemas.
-pub(crate) fn check(expected: &Schema, actual: &Schema) -> Result<(), OtherColumns> {
+pub fn check(expected: &Schema, actual: &Schema) -> Result<(), OtherColumns> {
     let (expected, actual) = (expected.fields(), actual.fields());
     let same = expected.len() == actual.len()
         && expected.iter().zip(actual).all(|(a, b)| a.name() == b.name() && a.data_type() == b.data_type());

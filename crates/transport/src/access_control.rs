@@ -47,7 +47,7 @@ pub struct AccessControl {
 pub(super) struct TokenExemption;
 
 /// Passes the request on if the policy allows it, and responds with the rejection otherwise.
-pub(super) async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
+pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let Some((kind, permission)) = access_policy::lookup(head.uri.path()) else {
         return not_found(Request::from_parts(head, body)).await;
@@ -64,7 +64,7 @@ pub(super) async fn enforce(State(access): State<Arc<AccessControl>>, request: R
 }
 
 /// Responds, in the caller's protocol, that the path does not exist.
-pub(super) async fn not_found(request: Request) -> Response {
+pub async fn not_found(request: Request) -> Response {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return Status::unimplemented("").into_http();

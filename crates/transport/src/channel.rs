@@ -17,7 +17,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A channel to an address that is looked up whenever it is dialled.
-pub(super) fn channel(connector: SharedConnector, address: AddressOf) -> Channel {
+pub fn channel(connector: SharedConnector, address: AddressOf) -> Channel {
     // The name in the URI is not looked up: the connector asks for the address.
     Endpoint::from_static("http://overlay")
         .connect_timeout(CONNECT_TIMEOUT)

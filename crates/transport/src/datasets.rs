@@ -29,13 +29,13 @@ use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// The service on the wire.
-pub(super) fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
+pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
     DatasetsServer::new(DatasetWire { datasets })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(super) struct DatasetWire {
+pub struct DatasetWire {
     datasets: Arc<dyn DatasetService>,
 }
 

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::time::Duration;
 
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -49,7 +48,7 @@ fn kind(code: Code) -> FailureKind {
 }
 
 /// The failure as a status. The message is cut where headers would become too large.
-pub(crate) fn to_status(failure: Failure) -> Status {
+pub fn to_status(failure: Failure) -> Status {
     let mut metadata = HashMap::new();
     if let Some(node) = &failure.node {
         metadata.insert("node".to_owned(), node.to_string());
@@ -69,7 +68,7 @@ pub(crate) fn to_status(failure: Failure) -> Status {
 }
 
 /// The status as a failure; a status that is not ours has neither place nor reason.
-pub(super) fn from_status(status: &Status) -> Failure {
+pub fn from_status(status: &Status) -> Failure {
     let details = status.get_error_details();
     let mut message = status.message().to_owned();
     if message.is_empty() {
@@ -98,7 +97,7 @@ pub(super) fn from_status(status: &Status) -> Failure {
 }
 
 /// The failure that lies behind an error of HTTP's, if it was one of ours.
-pub(crate) fn failure_behind(error: &(dyn Error + 'static)) -> Option<Failure> {
+pub fn failure_behind(error: &(dyn Error + 'static)) -> Option<Failure> {
     let mut source = Some(error);
     while let Some(error) = source {
         if let Some(status) = error.downcast_ref::<Status>() {
@@ -128,13 +127,13 @@ fn broke(status: &Status) -> bool {
 }
 
 /// A time in whole milliseconds, at least 1 where there is any.
-pub(super) fn millis(time: Duration) -> u64 {
+pub fn millis(time: Duration) -> u64 {
     let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     if time.is_zero() { 0 } else { millis.max(1) }
 }
 
 /// A time left, as sent.
-pub(super) fn time_left(millis: u64) -> Duration {
+pub fn time_left(millis: u64) -> Duration {
     Duration::from_millis(millis).min(TIME_LEFT_MAX)
 }
 
@@ -144,6 +143,6 @@ pub fn micros(time: Duration) -> u64 {
 }
 
 /// The wire said something that it must not say.
-pub(super) fn malformed(what: impl Into<String>) -> Failure {
+pub fn malformed(what: impl Into<String>) -> Failure {
     Failure::new(Reason::Malformed, what)
 }

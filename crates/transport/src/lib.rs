@@ -19,21 +19,21 @@
 
 pub mod access_control;
 pub mod access_policy;
-mod call_tracking;
+pub mod call_tracking;
 pub mod channel;
-mod chunk_batch;
+pub mod chunk_batch;
 pub mod chunk_message;
 pub mod cluster_key;
 mod coalescing;
 mod codec;
 pub mod connection_limiter;
 pub mod connector;
-mod convert;
+pub mod convert;
 mod cross_site;
 pub mod datagrams;
 pub mod datasets;
 pub mod fault_injection;
-mod grpc_status;
+pub mod grpc_status;
 pub mod listener;
 pub mod members;
 pub mod node_connection;

@@ -23,11 +23,11 @@ use crate::wire::members_server::{Members, MembersServer};
 const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle];
 
 /// The service on the wire.
-pub(super) fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
+pub fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
     MembersServer::new(MemberWire { members })
 }
 
-pub(super) struct MemberWire {
+pub struct MemberWire {
     members: Arc<dyn MemberService>,
 }
 

@@ -34,7 +34,7 @@ use crate::wire::overlay_client::OverlayClient;
 use crate::{MESSAGE_BYTES_MAX, wire};
 
 /// Says in a call that the Leader itself is wanted: another node does not ask it, but says who it is.
-pub(super) const WANTS_LEADER: &str = "overlay-wants-leader";
+pub const WANTS_LEADER: &str = "overlay-wants-leader";
 
 /// Adds [`WANTS_LEADER`] to every call, and the key if there is one.
 #[derive(Clone)]

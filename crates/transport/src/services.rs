@@ -15,7 +15,7 @@ use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
 use overlay_cluster::routing::path::Path;
-use overlay_cluster::routing::trace::{Trace, TraceHop, TraceRequest};
+use overlay_cluster::routing::trace::Trace;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;

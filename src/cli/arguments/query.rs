@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use overlay_columnar::encoding::{self, ENCODINGS};
+use overlay_columnar::encoding::ENCODINGS;
 use overlay_core::Date;
 use overlay_core::api::request::BoundingBox;
 use overlay_core::time_zone::TimeZone;

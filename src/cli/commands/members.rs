@@ -1,6 +1,5 @@
 //! `overlay join-token`, `leave` and `key rotate`: who may take part in a running overlay.
 
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};

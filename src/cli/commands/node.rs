@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use tracing_subscriber::EnvFilter;
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_cluster::routing;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Link, NodeId};

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use overlay_client::Client;
-use overlay_cluster::routing;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;

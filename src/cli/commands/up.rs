@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use overlay_client::Client;
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;

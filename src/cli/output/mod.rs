@@ -24,17 +24,15 @@ use overlay_columnar::text::values;
 use overlay_core::plural::plural;
 use parquet::errors::ParquetError;
 
-use super::output::destination::{self, PartFile};
-use super::output::table::{TextTable, grouped, terminal_width};
+use destination::PartFile;
+use table::{TextTable, grouped, terminal_width};
 
 pub(crate) mod destination;
 pub(crate) mod empty_result;
 pub(crate) mod footer;
 mod format;
-pub(crate) mod unassigned_days;
-#[macro_use]
-pub(crate) mod stdout;
 pub(crate) mod table;
+pub(crate) mod unassigned_days;
 
 pub use format::{FileForm, RowForm};
 

@@ -4,7 +4,6 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use overlay_cluster::routing;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_transport;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use overlay_cluster::routing::{self, JoinState, JoinedNode, Replicas};
+use overlay_cluster::routing::{JoinState, JoinedNode, Replicas};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::in_32_bits;

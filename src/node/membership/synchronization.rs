@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use overlay_cluster::routing::announcements::SyncReport;
-use overlay_cluster::routing::{self, Announcement, NodeState};
+use overlay_cluster::routing::{Announcement, NodeState};
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;

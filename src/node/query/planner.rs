@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use overlay_cluster::routing;
 use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use overlay_cluster::routing::Load;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
-use overlay_cluster::routing::{self, Load};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::CONFIGURATIONS_DIFFER;

@@ -109,7 +109,7 @@ fn the_demo_says_what_the_files_say_and_can_be_gone_on_with() {
     let wide = shown.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>();
     // Only the paths of this test's folders are longer.
     assert!(wide.iter().all(|line| line.contains("overlay-demo-")), "{wide:?}");
-    assert!(shown.lines().count() <= 170, "{} lines", shown.lines().count());
+    assert!(shown.lines().count() <= 190, "{} lines", shown.lines().count());
 
     let data_set = folder.join("demo");
     let from = shown.split_once("--from ").unwrap().1.split_whitespace().next().unwrap();

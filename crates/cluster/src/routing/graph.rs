@@ -21,7 +21,8 @@ impl Graph {
 
     /// Whether the link is up.
     pub fn contains(&self, link: &Link) -> bool {
-        self.neighbors.get(&link.low).is_some_and(|others| others.contains(&link.high))
+        let (low, high) = link.ends();
+        self.neighbors.get(low).is_some_and(|others| others.contains(high))
     }
 
     /// Every link once, in order.
@@ -33,17 +34,19 @@ impl Graph {
 
     /// Adds a link. False if it was there, or if both ends are the same node, which is no link.
     pub fn insert(&mut self, link: Link) -> bool {
-        if link.low == link.high {
+        let (low, high) = link.ends();
+        if low == high {
             return false;
         }
-        self.neighbors.entry(link.high.clone()).or_default().insert(link.low.clone());
-        self.neighbors.entry(link.low).or_default().insert(link.high)
+        self.neighbors.entry(high.clone()).or_default().insert(low.clone());
+        self.neighbors.entry(low.clone()).or_default().insert(high.clone())
     }
 
     /// Takes a link away. False if it was not there.
     pub fn remove(&mut self, link: &Link) -> bool {
         let was_there = self.contains(link);
-        for (end, other) in [(&link.low, &link.high), (&link.high, &link.low)] {
+        let (low, high) = link.ends();
+        for (end, other) in [(low, high), (high, low)] {
             if let Some(others) = self.neighbors.get_mut(end) {
                 others.remove(other);
                 if others.is_empty() {
@@ -61,7 +64,7 @@ impl Graph {
 
     /// The graph that is left when only these nodes are up.
     pub fn among(&self, is_up: &dyn Fn(&NodeId) -> bool) -> Graph {
-        self.links().filter(|link| is_up(&link.low) && is_up(&link.high)).collect()
+        self.links().filter(|link| is_up(link.ends().0) && is_up(link.ends().1)).collect()
     }
 
     /// Every node that can be reached, `from` itself included.

@@ -70,7 +70,7 @@ impl PartialEq for EncodedBytes {
 
 /// Puts pieces together.
 #[derive(Debug, Default)]
-pub(crate) struct EncodedBytesWriter {
+pub struct EncodedBytesWriter {
     pieces: Vec<Bytes>,
     /// What belongs behind them.
     tail: Vec<u8>,

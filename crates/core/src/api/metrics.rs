@@ -42,6 +42,7 @@ pub trait MetricValue {
 }
 
 /// The figures of a node. Hands `$with` and the rows to the macro `$then`, for who makes something of each row.
+#[macro_export]
 macro_rules! node_metrics {
     ($then:ident $with:tt) => {
         $then! {
@@ -151,6 +152,7 @@ macro_rules! node_metrics {
 }
 
 /// Those of a team at the Leader, in the same way.
+#[macro_export]
 macro_rules! flow_metrics {
     ($then:ident $with:tt) => {
         $then! {
@@ -178,6 +180,7 @@ macro_rules! flow_metrics {
 }
 
 /// Those of a link, in the same way.
+#[macro_export]
 macro_rules! peer_metrics {
     ($then:ident $with:tt) => {
         $then! {
@@ -189,8 +192,6 @@ macro_rules! peer_metrics {
         }
     };
 }
-
-pub(crate) use {flow_metrics, node_metrics, peer_metrics};
 
 macro_rules! define {
     (

@@ -6,6 +6,8 @@
 //! Sources: gRPC's codes as their documentation means them; HTTP's as `google/rpc/code.proto` maps them, with a more
 //! exact one where HTTP has it; SQLSTATE as in PostgreSQL's appendix of error codes.
 
+use std::process::ExitCode;
+
 /// What the asker can do about a failure. The names are those of gRPC's status codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FailureKind {
@@ -64,6 +66,12 @@ impl FailureKind {
 /// What the end of a program says to a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exit(pub u8);
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> ExitCode {
+        ExitCode::from(exit.0)
+    }
+}
 
 impl Exit {
     pub const OK: Exit = Exit(0);

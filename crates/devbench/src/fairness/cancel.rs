@@ -13,7 +13,6 @@ use futures::future::join_all;
 use overlay::cli::support::request::Manner;
 use overlay_bench::record::{Record, Status};
 use overlay_client::Client;
-use overlay_columnar::encoding;
 use overlay_core::Team;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;

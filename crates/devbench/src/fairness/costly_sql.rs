@@ -7,7 +7,6 @@ use futures::future::try_join_all;
 use overlay::cli::support::request::{Manner, send};
 use overlay_bench::record::Status;
 use overlay_client::Client;
-use overlay_columnar::encoding;
 use overlay_core::Team;
 
 use super::data::costly;

@@ -42,7 +42,6 @@ use overlay::node::runtime::os;
 use overlay_bench::board::Board;
 use overlay_bench::record::{self, Record};
 use overlay_client::Client;
-use overlay_columnar::encoding;
 use overlay_core::api::request::Ask;
 use serde_json::{Map, Value, json};
 

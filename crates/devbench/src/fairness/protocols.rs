@@ -26,15 +26,6 @@ const DAYS: &str = "from=20200810&to=20200813";
 const DAYS_IN_SQL: &str = "utc >= '2020-08-10' AND utc < '2020-08-14'";
 const READ_BYTES: usize = 256 << 10;
 
-/// Those that this program was built with.
-fn protocols() -> impl Iterator<Item = Protocol> {
-    Protocol::ALL.into_iter().filter(|protocol| match protocol {
-        Protocol::Own => true,
-        Protocol::Http => cfg!(feature = "http"),
-        Protocol::FlightSql => cfg!(feature = "flight-sql"),
-    })
-}
-
 /// Both teams beside each other, several times; before and after each time closed loops of each protocol alone, to know what
 /// its scans cost.
 pub async fn run(nodes: &Nodes, scenarios: &Scenarios, parameter: &str) -> Vec<Record> {
@@ -43,7 +34,7 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, parameter: &str) -> Vec<R
     let team = |protocol| ForeignTeam { protocol, leader: &nodes.leader, parameter, at_once: scenarios.at_once() };
     let mut records = Vec::new();
     for round in 0..=PROTOCOL_ROUNDS {
-        for protocol in protocols().filter(|_| round > 0) {
+        for protocol in Protocol::ALL.into_iter().filter(|_| round > 0) {
             let name = protocol.shared(round);
             if protocol == Protocol::Own {
                 records.extend(play(nodes, scenarios.wanting_more(&name, &[MODEST, GREEDY])).await);
@@ -54,7 +45,7 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, parameter: &str) -> Vec<R
             let (foreign, own) = tokio::join!(team.scans(&run, lengths.warm_up, lengths.run), own);
             records.extend(foreign.into_iter().chain(own));
         }
-        for protocol in protocols() {
+        for protocol in Protocol::ALL.into_iter() {
             let name = protocol.alone(round);
             if protocol == Protocol::Own {
                 records.extend(play(nodes, scenarios.peak_scan(&name)).await);

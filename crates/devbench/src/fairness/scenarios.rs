@@ -13,7 +13,6 @@ use std::time::Duration;
 use overlay::cli::support::generator::{LoadRun, RequestSource};
 use overlay::cli::support::request::{Manner, MixQuery};
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
-use overlay_columnar::encoding;
 use overlay_core::Team;
 
 use super::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};

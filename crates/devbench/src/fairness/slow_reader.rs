@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use overlay::cli::support::request::Manner;
 use overlay_client::Client;
-use overlay_columnar::encoding;
 use overlay_core::Team;
 
 use super::data::giant;

@@ -151,7 +151,7 @@ impl Account {
     }
 
     /// A query begins to wait. Its flow's newest weight counts.
-    pub(in crate::scheduling) fn arrives(&mut self, share: &Share) {
+    pub(crate) fn arrives(&mut self, share: &Share) {
         let weight = share.weight.max(1);
         let standing = self.flows.entry(share.flow.clone()).or_default();
         standing.weight = weight;
@@ -160,20 +160,20 @@ impl Account {
     }
 
     /// What waited does so no longer, and is no query that starts.
-    pub(in crate::scheduling) fn leaves(&mut self, share: &Share) {
+    pub(crate) fn leaves(&mut self, share: &Share) {
         self.flows.get_mut(&share.flow).expect(WAITS).waiting -= 1;
         self.leave_levels(share);
     }
 
     /// Work on an answer waits for a core or has one.
-    pub(in crate::scheduling) fn work_waits(&mut self, share: &Share) {
+    pub(crate) fn work_waits(&mut self, share: &Share) {
         self.arrives(share);
         self.flows.get_mut(&share.flow).expect(WAITS).working += 1;
     }
 
     /// It is done. From `lingers_from` on it counts for [`LINGERS`] more: its bytes are on their way, and the next work
     /// follows them.
-    pub(in crate::scheduling) fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
+    pub(crate) fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
         let Some(now) = lingers_from else { return self.work_leaves(share) };
         let standing = self.flows.get_mut(&share.flow).expect(WAITS);
         if let Some((before, _)) = standing.lingering.replace((share.clone(), now + LINGERS)) {
@@ -182,7 +182,7 @@ impl Account {
     }
 
     /// What has lingered for its time does so no longer.
-    pub(in crate::scheduling) fn expire(&mut self, now: Moment) {
+    pub(crate) fn expire(&mut self, now: Moment) {
         let over = |standing: &mut Standing| standing.lingering.take_if(|(_, until)| *until <= now);
         while let Some((share, _)) = self.flows.values_mut().find_map(over) {
             self.work_leaves(&share);
@@ -200,7 +200,7 @@ impl Account {
     }
 
     /// A query that waited starts, and is charged what the flow's queries usually cost.
-    pub(in crate::scheduling) fn starts(&mut self, share: &Share) -> Bill {
+    pub(crate) fn starts(&mut self, share: &Share) -> Bill {
         let standing = self.flows.get_mut(&share.flow).expect(WAITS);
         standing.waiting -= 1;
         standing.running += 1;
@@ -228,7 +228,7 @@ impl Account {
 
     /// The query was planned: so many rows of partitions could not be pruned. Replaces the first estimate by a better
     /// one if the flow's cost a row is known.
-    pub(in crate::scheduling) fn plans(&mut self, bill: &mut Bill, rows: u64) {
+    pub(crate) fn plans(&mut self, bill: &mut Bill, rows: u64) {
         let per_row = self.flows.get(&bill.share.flow).and_then(|standing| standing.per_row);
         if let Some(per_row) = per_row {
             let estimate = nanos(per_row * rows as f64).max(bill.measured);
@@ -237,7 +237,7 @@ impl Account {
     }
 
     /// The running query cost so much more, by scanning so many rows.
-    pub(in crate::scheduling) fn charge(&mut self, bill: &mut Bill, cost: Cost, rows_scanned: u64) {
+    pub(crate) fn charge(&mut self, bill: &mut Bill, cost: Cost, rows_scanned: u64) {
         bill.measured = bill.measured.saturating_add(cost.core_time());
         bill.cpu = bill.cpu.saturating_add(cost.cpu);
         bill.rows_scanned += rows_scanned;
@@ -251,14 +251,14 @@ impl Account {
 
     /// The running query is a long one from now on, whatever was measured: an operator that does not pause tells
     /// nothing.
-    pub(in crate::scheduling) fn becomes_long(&mut self, bill: &mut Bill) {
+    pub(crate) fn becomes_long(&mut self, bill: &mut Bill) {
         if !std::mem::replace(&mut bill.is_long, true) {
             self.flows.get_mut(&bill.share.flow).expect(WAITS).one_brief_less(bill.share.client);
         }
     }
 
     /// The query has ended: what was measured is charged in the end, and learnt from.
-    pub(in crate::scheduling) fn ends(&mut self, mut bill: Bill) {
+    pub(crate) fn ends(&mut self, mut bill: Bill) {
         let measured = bill.measured;
         self.set_charged(&mut bill, measured);
         let Bill { share, cpu, rows_scanned, is_long, .. } = bill;
@@ -276,7 +276,7 @@ impl Account {
     }
 
     /// Cost of a flow that is no query's. Nothing is kept of its client.
-    pub(in crate::scheduling) fn charge_flow(&mut self, share: &Share, cost: Cost) {
+    pub(crate) fn charge_flow(&mut self, share: &Share, cost: Cost) {
         let cost = cost.core_time();
         if let Some(standing) = self.flows.get_mut(&share.flow) {
             standing.charged += cost;
@@ -285,7 +285,7 @@ impl Account {
     }
 
     /// Cost that comes up after the query's end: its result is held and sent.
-    pub(in crate::scheduling) fn charge_afterwards(&mut self, share: &Share, cost: Cost) {
+    pub(crate) fn charge_afterwards(&mut self, share: &Share, cost: Cost) {
         self.charge_flow(share, cost);
         if let Some(clients) = self.shares.get_mut(&share.flow) {
             clients.charge(&share.client, cost.core_time(), 1);

@@ -22,37 +22,37 @@ const COLUMNS_MAX: u64 = 256;
 const CORES_MAX: u32 = 1 << 16;
 
 /// Rows and bytes of one partition have the bounds of a day, so that sums over all of them cannot overflow.
-pub(crate) fn within_a_day(number: u64, what: &str) -> Result<u64, Failure> {
+pub fn within_a_day(number: u64, what: &str) -> Result<u64, Failure> {
     within(number, DAY_BYTES_MAX, "a partition", what)
 }
 
 /// Bytes of a zone in memory.
-pub(crate) fn of_a_zone(number: u64, what: &str) -> Result<u64, Failure> {
+pub fn of_a_zone(number: u64, what: &str) -> Result<u64, Failure> {
     within(number, ZONE_BYTES_MAX, "a zone", what)
 }
 
 /// What one node did for one scan.
-pub(crate) fn of_a_scan(number: u64, what: &str) -> Result<u64, Failure> {
+pub fn of_a_scan(number: u64, what: &str) -> Result<u64, Failure> {
     within(number, SCAN_MAX, "a scan", what)
 }
 
 /// Cores that a node says it has.
-pub(crate) fn cores(number: u32) -> Result<u32, Failure> {
+pub fn cores(number: u32) -> Result<u32, Failure> {
     within(number.into(), CORES_MAX.into(), "a node", "cores").map(|_| number)
 }
 
 /// Time that a scan took of a node's cores.
-pub(crate) fn core_time(time: Duration) -> Result<Duration, Failure> {
+pub fn core_time(time: Duration) -> Result<Duration, Failure> {
     within(time.as_secs(), CORE_TIME_MAX.as_secs(), "a scan", "seconds of a node's cores").map(|_| time)
 }
 
 /// Columns that a scan asks for: each is copied, as often as it is named.
-pub(crate) fn columns(count: usize) -> Result<(), Failure> {
+pub fn columns(count: usize) -> Result<(), Failure> {
     within(count as u64, COLUMNS_MAX, "a scan", "columns").map(drop)
 }
 
 /// Whether nothing is named more than once.
-pub(crate) fn each_once<T: Ord + Display>(named: impl IntoIterator<Item = T>, what: &str) -> Result<(), Failure> {
+pub fn each_once<T: Ord + Display>(named: impl IntoIterator<Item = T>, what: &str) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     for one in named {
         if let Some(twice) = seen.replace(one) {

@@ -133,7 +133,7 @@ fn list_version_from_wire(version: wire::ListVersion) -> Result<(NodeId, ListVer
     Ok((NodeId::from(node.as_str()), ListVersion { incarnation: incarnation(number, &node)?, sequence, digest }))
 }
 
-pub(crate) fn news_to_wire(news: SharedNews) -> wire::SharedNews {
+pub fn news_to_wire(news: SharedNews) -> wire::SharedNews {
     let stamps = |(name, stamps): (String, Vec<Stamp>)| wire::DatasetStamps {
         name,
         stamps: stamps.iter().map(stamp_to_wire).collect(),
@@ -155,7 +155,7 @@ pub(crate) fn news_to_wire(news: SharedNews) -> wire::SharedNews {
     }
 }
 
-pub(crate) fn news_from_wire(news: wire::SharedNews) -> Result<SharedNews, Failure> {
+pub fn news_from_wire(news: wire::SharedNews) -> Result<SharedNews, Failure> {
     let mut joined = JoinedNodes::default();
     for node in news.joined {
         let (id, node) = joined_from_wire(node)?;

@@ -1,40 +1,33 @@
 //! Messages between neighbours, in our words and back.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
-use overlay_cluster::routing::assignment::Order;
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
-use overlay_cluster::routing::path::Path;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::query_id::QueryId;
-use overlay_core::api::reason::FailureKind;
-use overlay_core::api::response::NodeWork;
 use overlay_core::lengths::in_32_bits;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
-use overlay_core::{Date, NodeId, PartitionId, Team};
+use overlay_core::{Date, NodeId, PartitionId};
 
-use super::bounds::{columns, core_time, cores, each_once, of_a_scan, of_a_zone, within_a_day};
-use crate::grpc_status::{malformed, micros, millis, time_left};
+use super::bounds::{cores, within_a_day};
+use crate::grpc_status::malformed;
 use crate::wire;
 
-pub(crate) fn names(nodes: &[NodeId]) -> Vec<String> {
+pub fn names(nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(NodeId::to_string).collect()
 }
 
-pub(crate) fn nodes(names: Vec<String>) -> Vec<NodeId> {
+pub fn nodes(names: Vec<String>) -> Vec<NodeId> {
     names.iter().map(|name| NodeId::from(name.as_str())).collect()
 }
 
-pub(crate) fn partition_ref(id: &PartitionId) -> wire::PartitionRef {
+pub fn partition_ref(id: &PartitionId) -> wire::PartitionRef {
     wire::PartitionRef { day: id.date.days(), digest: id.digest.to_be_bytes().to_vec() }
 }
 
-pub(crate) fn partition_id(partition: Option<wire::PartitionRef>) -> Result<PartitionId, Failure> {
+pub fn partition_id(partition: Option<wire::PartitionRef>) -> Result<PartitionId, Failure> {
     let partition = partition.ok_or_else(|| malformed("a partition is not named"))?;
     let date = Date::of_unix_seconds(i64::from(partition.day) * 86_400)
         .ok_or_else(|| malformed(format!("day {} of a partition is beyond the calendar", partition.day)))?;
@@ -45,7 +38,7 @@ pub(crate) fn partition_id(partition: Option<wire::PartitionRef>) -> Result<Part
     Ok(PartitionId { date, digest: u128::from_be_bytes(digest) })
 }
 
-pub(crate) fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
+pub fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
     partitions.into_iter().map(|partition| partition_id(Some(partition))).collect()
 }
 
@@ -59,7 +52,7 @@ pub fn position<T: PartialEq>(table: &[T], value: &T) -> u32 {
 
 const STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
 
-pub(crate) fn announcement_to_wire(announcement: &Announcement) -> wire::Announcement {
+pub fn announcement_to_wire(announcement: &Announcement) -> wire::Announcement {
     wire::Announcement {
         origin: announcement.origin.to_string(),
         incarnation: announcement.incarnation,
@@ -98,12 +91,12 @@ pub(crate) fn known_to_wire(known: &KnownPartition) -> wire::KnownPartition {
     }
 }
 
-pub(crate) fn load_to_wire(load: Load) -> wire::Load {
+pub fn load_to_wire(load: Load) -> wire::Load {
     let Load { active, queued, capacity, service_ms } = load;
     wire::Load { active, queued, capacity, service_ms }
 }
 
-pub(crate) fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
+pub fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
     let wire::Load { active, queued, capacity, service_ms } = load;
     if !(service_ms.is_finite() && service_ms >= 0.0) {
         return Err(malformed(format!("{service_ms} ms is no time that work takes")));
@@ -117,7 +110,7 @@ pub(crate) fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
     clippy::disallowed_methods,
     reason = "the bound moves with the time of day, whatever the node's own clock says"
 )]
-pub(crate) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
+pub fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if number > incarnation_max(now) {
         let node: String = node.chars().take(64).collect();
@@ -126,7 +119,7 @@ pub(crate) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     Ok(number)
 }
 
-pub(crate) fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
+pub fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
     let incarnation = incarnation(announcement.incarnation, &announcement.origin)?;
     let state = STATES.get(announcement.state as usize);
     let load = load_from_wire(announcement.load.unwrap_or_default())?;

@@ -20,7 +20,7 @@ use overlay_core::{Date, NodeId, Role, Team};
 use crate::grpc_status::{malformed, micros};
 
 /// A domain type that protobuf messages represent as `W`.
-pub(super) trait Wire<W>: Sized {
+pub trait Wire<W>: Sized {
     /// Converts the value for sending.
     fn into_wire(self) -> W;
 

@@ -1,8 +1,9 @@
 //! Wire representation of node status and metrics.
 
 use overlay_core::api::failure::Failure;
-use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics, flow_metrics, node_metrics, peer_metrics};
+use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
+use overlay_core::{flow_metrics, node_metrics, peer_metrics};
 
 use super::{Wire, message, representation};
 use crate::wire;

@@ -17,7 +17,7 @@ use crate::chunk_message::ChunkMessage;
 use crate::grpc_status::{malformed, millis, time_left};
 use crate::wire;
 
-pub(crate) fn query_id(uid: &str) -> Result<QueryId, Failure> {
+pub fn query_id(uid: &str) -> Result<QueryId, Failure> {
     uid.parse().map_err(|_| {
         let shown: String = uid.chars().take(40).collect();
         Failure::new(Reason::BadUid, format!("{shown:?} is not a query's uid"))
@@ -85,7 +85,7 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
     }
 }
 
-pub(crate) fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure> {
+pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure> {
     let ask = match request.ask.ok_or_else(|| malformed("the query asks nothing: set range or sql"))? {
         wire::query_request::Ask::Sql(sql) => Ask::Sql(sql),
         wire::query_request::Ask::Range(range) => Ask::Range(filter_from_wire(range)?),
@@ -149,7 +149,7 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
     })
 }
 
-pub(crate) fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
+pub fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
     ChunkBatch {
         chunks: message.chunks.into_wire(),
         data: message.data,
@@ -175,7 +175,7 @@ pub(crate) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure
     })
 }
 
-pub(crate) fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryState) -> wire::ChunkReply {
+pub fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryState) -> wire::ChunkReply {
     let meta = message.chunks.first().copied();
     wire::ChunkReply {
         uid: id.to_string(),

@@ -10,7 +10,7 @@ use crate::grpc_status::malformed;
 use crate::services::{CopyPiece, FetchRequest};
 use crate::wire;
 
-pub(crate) fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchRequest {
+pub fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchRequest {
     wire::FetchRequest {
         path: names(request.path.nodes()),
         partition: Some(partition_ref(&request.partition)),
@@ -19,7 +19,7 @@ pub(crate) fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchReques
     }
 }
 
-pub(crate) fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<FetchRequest, Failure> {
+pub fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<FetchRequest, Failure> {
     let path = Path::try_from(nodes(request.path)).map_err(|error| malformed(error.to_string()))?;
     Ok(FetchRequest {
         path,
@@ -29,12 +29,12 @@ pub(crate) fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<Fet
     })
 }
 
-pub(crate) fn copy_piece_to_wire(piece: CopyPiece) -> wire::CopyPiece {
+pub fn copy_piece_to_wire(piece: CopyPiece) -> wire::CopyPiece {
     wire::CopyPiece { manifest: piece.head.unwrap_or_default(), checksum: xxh3_64(&piece.file), file: piece.file }
 }
 
 /// Fails if a bit of it is another than was sent.
-pub(crate) fn copy_piece_from_wire(piece: wire::CopyPiece) -> Result<CopyPiece, Failure> {
+pub fn copy_piece_from_wire(piece: wire::CopyPiece) -> Result<CopyPiece, Failure> {
     if xxh3_64(&piece.file) != piece.checksum {
         return Err(Failure::new(Reason::Damaged, "a piece of a copy is not what was sent"));
     }

@@ -9,7 +9,7 @@ use super::{Wire, message, representation};
 use crate::grpc_status::{malformed, millis, time_left};
 use crate::wire;
 
-pub(crate) fn trace_request_to_wire(request: TraceRequest) -> wire::TraceRequest {
+pub fn trace_request_to_wire(request: TraceRequest) -> wire::TraceRequest {
     let path = |order: &Order| wire::TracePath { nodes: names(order.path.nodes()) };
     wire::TraceRequest {
         hops: names(&request.hops),
@@ -18,7 +18,7 @@ pub(crate) fn trace_request_to_wire(request: TraceRequest) -> wire::TraceRequest
     }
 }
 
-pub(crate) fn trace_request_from_wire(request: wire::TraceRequest) -> Result<TraceRequest, Failure> {
+pub fn trace_request_from_wire(request: wire::TraceRequest) -> Result<TraceRequest, Failure> {
     let order = |path: wire::TracePath| {
         let path = Path::try_from(nodes(path.nodes)).map_err(|error| malformed(error.to_string()))?;
         Ok(Order { path, partitions: Vec::new() })

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use overlay_client::Client;
-use overlay_cluster::routing;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
 use overlay_ingest::airnow::generate::{GenerateOptions, Generated, generate};

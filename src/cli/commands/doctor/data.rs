@@ -1,6 +1,5 @@
 //! The data set and the cache of this host, for the teams of the nodes that run here.
 
-use overlay_cluster::routing;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_ingest::{Cache, Error};

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use overlay_cluster::routing;
 use overlay_core::NodeId;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};

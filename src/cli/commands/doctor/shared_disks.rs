@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_cluster::routing::{self, Replicas};
+use overlay_cluster::routing::Replicas;
 use overlay_core::NodeId;
 
 use super::finding::Finding;

@@ -44,7 +44,7 @@ const MAGIC: [u8; 4] = *b"ovp\x01";
 pub const BLOCK_ROWS_MAX: usize = 1 << 20;
 
 /// Rows on their way into a block, with what is the same for many of them kept once.
-pub(in crate::columnar) struct RowsByRun {
+pub(crate) struct RowsByRun {
     pub schema: SchemaRef,
     pub rows: usize,
     /// Rows of each run, all at least 1, together `rows`; empty if no column is by run.
@@ -53,7 +53,7 @@ pub(in crate::columnar) struct RowsByRun {
 }
 
 /// One column of [`RowsByRun`].
-pub(in crate::columnar) enum BlockColumn {
+pub(crate) enum BlockColumn {
     /// A value for each row.
     Rows(ArrayRef),
     /// A value for each run.
@@ -63,7 +63,7 @@ pub(in crate::columnar) enum BlockColumn {
 }
 
 /// Numbers that were found in a table and not looked up yet: most of them never need to be.
-pub(in crate::columnar) struct DictionaryCodes {
+pub(crate) struct DictionaryCodes {
     /// In ascending order; those that no row has may be among them.
     pub table: ArrayRef,
     /// For each row a place in the table; its length stands for no value.
@@ -101,7 +101,7 @@ impl RowsByRun {
 }
 
 /// Why rows are no block.
-pub(in crate::columnar) fn unfit(source: ArrowError) -> EncodeError {
+pub(crate) fn unfit(source: ArrowError) -> EncodeError {
     EncodeError { encoding: NAME, source }
 }
 

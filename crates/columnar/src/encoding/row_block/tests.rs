@@ -292,7 +292,7 @@ fn parts_of_several_blocks_are_one_batch() {
             parts.push(found.part(start..end));
             expected.push(block.to_batch().expect("readable").slice(start, end - start));
         }
-        let joined = join::batch(&parts, &schema).expect("one batch");
+        let joined = decode::batch(&parts, &schema).expect("one batch");
         let spelled_column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
             Some(_) => arrow::compute::cast(column, &arrow::datatypes::DataType::Utf8).expect("texts"),
             None => Arc::clone(column),

@@ -7,7 +7,7 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, FieldRef, SchemaRef};
 
 /// What a value takes as Arrow, if that is the same for all of its type.
-pub(in crate::columnar::encoding) fn arrow_fixed_bytes(data_type: &DataType) -> Option<u64> {
+pub(in crate::encoding) fn arrow_fixed_bytes(data_type: &DataType) -> Option<u64> {
     match data_type {
         DataType::Null => Some(0),
         DataType::Boolean => Some(1),
@@ -17,7 +17,7 @@ pub(in crate::columnar::encoding) fn arrow_fixed_bytes(data_type: &DataType) -> 
 }
 
 /// What each value takes as Arrow, with everything that lies within it.
-pub(in crate::columnar::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
+pub(in crate::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
     if let Some(bytes) = arrow_fixed_bytes(values.data_type()) {
         return vec![bytes; values.len()];
     }
@@ -81,7 +81,7 @@ fn items<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>, values: &ArrayRef) -> Ve
 
 /// What an Arrow stream says of a chunk beside its values: a place and padding for each of its buffers, and a message
 /// of its own for each dictionary.
-pub(in crate::columnar::encoding) fn arrow_frame_bytes(schema: &SchemaRef) -> u64 {
+pub(in crate::encoding) fn arrow_frame_bytes(schema: &SchemaRef) -> u64 {
     fn buffers(data_type: &DataType) -> u64 {
         match data_type {
             DataType::Dictionary(_, values) => 8 + buffers(values),

@@ -38,7 +38,7 @@ const BESIDE_ROW_BYTES: u64 = 256 << 10;
 pub const CHUNK_BYTES_MAX: u64 = ROW_BYTES_MAX + BESIDE_ROW_BYTES;
 /// What a portion aims at. Smaller: more to keep account of. Larger: a chunk that ends within one counts more of it
 /// than it has. It is what a batch of the table's rows takes.
-const PORTION_BYTES: u64 = 640 << 10;
+pub const PORTION_BYTES: u64 = 640 << 10;
 /// Rows of a block that take no more each, by its longest texts, are not looked at one by one.
 const ORDINARY_ROW_BYTES: u64 = 2 << 10;
 /// Where no text is, a word for it may be.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use overlay_cluster::routing::assignment::{Assignment, FailedPaths, Order, Snapshot, assign};
 use overlay_cluster::routing::forwarding::Forwarding;
-use overlay_cluster::routing::{self, DatasetId, Load};
+use overlay_cluster::routing::{DatasetId, Load};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::moment::Moment;

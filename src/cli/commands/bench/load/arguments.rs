@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use clap::{Args, Parser};
 use overlay_bench::schedule::WeightedChoice;
-use overlay_columnar::encoding;
 use overlay_core::Team;
 use overlay_core::api::request::Ask;
 use overlay_core::time_zone::TimeZone;
