@@ -1,7 +1,7 @@
 """Builds a wheel that contains the programs, so that `pip install FILE.whl` puts them on PATH.
 
-python3 dist/wheel.py VERSION MACHINE DIRECTORY OUT
-python3 dist/wheel.py --glibc PROGRAM        prints the oldest glibc that the program runs with
+python3 packaging/wheel.py VERSION MACHINE DIRECTORY OUT
+python3 packaging/wheel.py --glibc PROGRAM        prints the oldest glibc that the program runs with
 """
 
 import base64

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Tests the six services of contrib/container/compose.yaml without a container engine. Each runs in the image's root
+# Tests the six services of packaging/container/compose.yaml without a container engine. Each runs in the image's root
 # directory with its own network and mount namespaces and its own volume, as `docker compose config` specifies. The test
 # then kills and restarts the first service.
 #
-#   dist/image [PROGRAM_DIR] && tests/containers.sh
+#   packaging/image [PROGRAM_DIR] && tests/containers.sh
 #
 # PROGRAM_DIR contains overlay and overlay-ingest.
 #
@@ -12,7 +12,7 @@ set -euo pipefail
 project=$(cd "$(dirname "$0")/.." && pwd)
 image=$project/target/image/root
 overlay=$image/bin/overlay
-[ -x "$overlay" ] || { echo "the image directory is missing; run dist/image"; exit 1; }
+[ -x "$overlay" ] || { echo "the image directory is missing; run packaging/image"; exit 1; }
 compose=(docker compose)
 "${compose[@]}" version >/dev/null 2>&1 || compose=(docker-compose)
 "${compose[@]}" version >/dev/null || { echo "docker compose or docker-compose is required to parse the compose file"; exit 1; }
@@ -38,7 +38,7 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 # Write one line per service: its name, its environment variables, "--" and its command.
-"${compose[@]}" -f "$project/contrib/container/compose.yaml" config --format json | python3 -c '
+"${compose[@]}" -f "$project/packaging/container/compose.yaml" config --format json | python3 -c '
 import json, shlex, sys
 for name, service in json.load(sys.stdin)["services"].items():
     variables = [f"{key}={value}" for key, value in service["environment"].items()]

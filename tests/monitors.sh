@@ -82,7 +82,7 @@ echo "{global: {scrape_interval: 1s}, scrape_configs: [{job_name: overlay, stati
 port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
 prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-address "127.0.0.1:$port" 2>prometheus.log &
 scraper=$!
-python3 - "$project/contrib/grafana/overlay.json" "http://127.0.0.1:$port/api/v1/query" <<'CHECK'
+python3 - "$project/packaging/grafana/overlay.json" "http://127.0.0.1:$port/api/v1/query" <<'CHECK'
 import json, sys, time, urllib.parse, urllib.request
 def has_data(expression):
     try:

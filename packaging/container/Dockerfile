@@ -1,4 +1,4 @@
-# Contains only the programs and their shared libraries, so the build downloads nothing. `dist/image` assembles the
+# Contains only the programs and their shared libraries, so the build downloads nothing. `packaging/image` assembles the
 # build context, including this file.
 FROM scratch
 COPY root/ /

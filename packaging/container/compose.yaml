@@ -1,9 +1,9 @@
 # A six-node cluster without a configuration file. A starts the cluster. The others join through any node that the DNS
 # name `overlay` resolves to.
 #
-#   dist/image && docker build -t overlay target/image
-#   echo "OVERLAY_KEY=$(openssl rand -hex 32)" > contrib/container/.env
-#   docker compose -f contrib/container/compose.yaml up --detach
+#   packaging/image && docker build -t overlay target/image
+#   echo "OVERLAY_KEY=$(openssl rand -hex 32)" > packaging/container/.env
+#   docker compose -f packaging/container/compose.yaml up --detach
 #   overlay --leader 127.0.0.1:60051 status
 #
 # The cluster key authenticates members. A node uses OVERLAY_KEY only if it has no stored key. After `overlay key
