@@ -11,19 +11,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     let directory = "../../proto";
     println!("cargo:rerun-if-changed={directory}");
     let files = protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto"], [directory])?;
-    // For who asks the server which calls there are.
+    // The descriptors are served by gRPC reflection.
     fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), files.encode_to_vec())?;
-    // Rows are passed on as they came, not copied out of the message.
-    let rows = [
+    // Use `Bytes` for row data, so that it is forwarded without being copied out of the message.
+    let bytes_fields = [
         ".overlay.v1.ZoneAnswer.block",
         ".overlay.v1.ChunkReply.data",
         ".overlay.v1.CopyPiece.file",
         ".overlay.v1.PartitionPiece.file",
     ];
-    rows.iter()
+    bytes_fields
+        .iter()
         .fold(tonic_prost_build::configure(), |builder, path| builder.bytes(path))
         .extern_path(".overlay.v1.ChunkBatch", "crate::chunk_batch::ChunkBatch")
-        // In one order, so that the same message has the same bytes.
+        // Ordered maps make the encoding of a message deterministic.
         .btree_map(".")
         .codec_path("crate::codec::SizedCodec")
         .compile_fds(files)?;

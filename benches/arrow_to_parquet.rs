@@ -1,5 +1,5 @@
-//! How fast does a whole data set become a durable Parquet cache, parsing included? Each data set, all cores,
-//! everything synced; bytes of CSV a second.
+//! Measures the conversion of a complete dataset to a durable Parquet cache, including parsing and syncing. Runs on all
+//! cores, and reports CSV bytes per second.
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_core::DateRange;
@@ -11,9 +11,9 @@ pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to parquet");
     group.sample_size(10);
     for data in super::data::all() {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
         let options = RunOptions {
-            cache: folder.path().join("cache"),
+            cache: directory.path().join("cache"),
             range: DateRange::ALL,
             layout: Layout::default(),
             force: true,
@@ -21,7 +21,7 @@ pub fn bench(criterion: &mut Criterion) {
         let bytes = data.dataset.dates(DateRange::ALL).map(|date| data.dataset.csv_bytes(date)).sum();
         group.throughput(Throughput::Bytes(bytes));
         group.bench_function(BenchmarkId::new("durable", data.name), |bencher| {
-            bencher.iter(|| run(&data.dataset, &options, &progress::Silent).expect("it can be written"));
+            bencher.iter(|| run(&data.dataset, &options, &progress::Silent).expect("the cache is writable"));
         });
     }
     group.finish();

@@ -1,5 +1,5 @@
-//! How fast does one thread turn a day of CSV into a partition? Largest day of each data set; bytes of CSV and rows a
-//! second.
+//! Measures parsing the largest day of each dataset from CSV into a partition. Runs on one thread, and reports CSV
+//! bytes and rows per second.
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_ingest::parse_date;
@@ -9,7 +9,7 @@ pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to arrow");
     for data in super::data::all() {
         let date = data.largest_day();
-        let parse = || parse_date(&data.dataset, date, Layout::default()).expect("the files can be read");
+        let parse = || parse_date(&data.dataset, date, Layout::default()).expect("the CSV files are readable");
         let rows = parse().partition.stats.rows;
         for (unit, throughput) in
             [("bytes", Throughput::Bytes(data.dataset.csv_bytes(date))), ("rows", Throughput::Elements(rows))]

@@ -1,4 +1,4 @@
-//! The data sets that the benches read.
+//! The datasets that the benchmarks read.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -11,55 +11,56 @@ use overlay_ingest::schema::Layout;
 use overlay_ingest::{Cache, Dataset, Partition, progress};
 use serde_json::json;
 
-/// A data set with its Parquet cache.
-pub struct Data {
+/// A dataset and its Parquet cache.
+pub struct CachedDataset {
     pub name: &'static str,
     pub root: PathBuf,
     pub cache: PathBuf,
     pub dataset: Dataset,
 }
 
-impl Data {
-    fn open(name: &'static str, root: PathBuf, cache: PathBuf) -> Data {
-        let dataset = Dataset::open(&root).expect("a data set");
+impl CachedDataset {
+    fn open(name: &'static str, root: PathBuf, cache: PathBuf) -> CachedDataset {
+        let dataset = Dataset::open(&root).expect("the directory contains a dataset");
         let options =
             RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &progress::Silent).expect("it can be ingested");
-        Data { name, root, cache, dataset }
+        run(&dataset, &options, &progress::Silent).expect("the dataset can be ingested");
+        CachedDataset { name, root, cache, dataset }
     }
 
-    /// The day with the most bytes.
+    /// Returns the day with the most CSV bytes.
     pub fn largest_day(&self) -> Date {
         let dates = self.dataset.dates(DateRange::ALL);
-        dates.max_by_key(|date| self.dataset.csv_bytes(*date)).expect("a data set has a day")
+        dates.max_by_key(|date| self.dataset.csv_bytes(*date)).expect("the dataset has at least one day")
     }
 
-    /// That day in memory.
+    /// Loads the partition of the largest day.
     pub fn partition(&self) -> Partition {
-        let cache = Cache::open(&self.cache).expect("it was just made");
-        let entry = cache.manifest().partition(self.largest_day()).expect("the day is in it");
-        cache.load(entry).expect("the file is whole")
+        let cache = Cache::open(&self.cache).expect("the cache was built by `open`");
+        let entry = cache.manifest().partition(self.largest_day()).expect("the cache contains every day");
+        cache.load(entry).expect("the partition file is intact")
     }
 
-    /// Rows over all days.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
-        let cache = Cache::open(&self.cache).expect("it was just made");
+        let cache = Cache::open(&self.cache).expect("the cache was built by `open`");
         cache.manifest().partitions.iter().map(|entry| entry.rows).sum()
     }
 
-    /// One Leader that holds everything, or with `workers` a Leader, two team leaders and as many workers in a line.
+    /// Returns the configuration of a chain of nodes: a Leader followed by `workers` more, the first of which is the
+    /// team leader. With no workers, the Leader stores all data.
     pub fn config(&self, state_dir: &Path, workers: usize) -> Arc<Config> {
         let dates: Vec<Date> = self.dataset.dates(DateRange::ALL).collect();
         let (first, last) = (dates[0].to_string(), dates[dates.len() - 1].to_string());
         let mut ids = vec!["A".to_owned()];
         ids.extend((1..=workers).map(|number| format!("W{number}")));
-        let processes = ids.iter().enumerate().map(|(place, id)| {
+        let processes = ids.iter().enumerate().map(|(index, id)| {
             let neighbors: Vec<&String> =
-                [place.checked_sub(1), Some(place + 1)].into_iter().flatten().filter_map(|n| ids.get(n)).collect();
-            let role = ["leader", "team_leader", "worker"][place.min(2)];
+                [index.checked_sub(1), Some(index + 1)].into_iter().flatten().filter_map(|n| ids.get(n)).collect();
+            let role = ["leader", "team_leader", "worker"][index.min(2)];
             let mut process = json!({ "id": id, "role": role, "team": "all", "host": "127.0.0.1", "port": 0,
                 "neighbors": neighbors });
-            if place == 0 && workers == 0 {
+            if index == 0 && workers == 0 {
                 process["holds_data"] = json!(true);
             }
             (id.clone(), process)
@@ -72,36 +73,36 @@ impl Data {
             "state_dir": state_dir,
             "processes": processes.collect::<serde_json::Map<_, _>>(),
         });
-        Arc::new(Config::parse(config.to_string(), "the bench").expect("a sound configuration"))
+        Arc::new(Config::parse(config.to_string(), "the benchmark configuration").expect("the configuration is valid"))
     }
 }
 
-/// All data sets of this run.
-pub fn all() -> &'static [Data] {
-    static ALL: OnceLock<(tempfile::TempDir, Vec<Data>)> = OnceLock::new();
+/// Returns all datasets of this run, preparing them on first use.
+pub fn all() -> &'static [CachedDataset] {
+    static ALL: OnceLock<(tempfile::TempDir, Vec<CachedDataset>)> = OnceLock::new();
     let (_, all) = ALL.get_or_init(|| {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let small = made(folder.path().join("generated"), 4, 300);
-        let mut all = vec![Data::open("generated", small, folder.path().join("generated-cache"))];
-        let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let real = here.join("datasets/2020-fire");
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
+        let small = generate_if_missing(directory.path().join("generated"), 4, 300);
+        let mut all = vec![CachedDataset::open("generated", small, directory.path().join("generated-cache"))];
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let real = workspace.join("datasets/2020-fire");
         if real.is_dir() {
-            all.push(Data::open("2020-fire", real, folder.path().join("real-cache")));
+            all.push(CachedDataset::open("2020-fire", real, directory.path().join("real-cache")));
         }
         if std::env::var_os("OVERLAY_BENCH_LARGE").is_some() {
-            // 120 days, 13,500 sites, 12 hours of each day, some parameters a site: about 30 million rows.
-            let large = made(here.join("target/bench-large/generated"), 120, 13_500);
-            all.push(Data::open("large", large, here.join("target/bench-large/cache")));
+            // 120 days, 13,500 sites, 12 hours per day and several parameters per site: about 30 million rows.
+            let large = generate_if_missing(workspace.join("target/bench-large/generated"), 120, 13_500);
+            all.push(CachedDataset::open("large", large, workspace.join("target/bench-large/cache")));
         }
-        (folder, all)
+        (directory, all)
     });
     all
 }
 
-fn made(root: PathBuf, days: u32, sites: u32) -> PathBuf {
+fn generate_if_missing(root: PathBuf, days: u32, sites: u32) -> PathBuf {
     if !root.is_dir() {
         let options = GenerateOptions { days, sites, seed: 1, ..GenerateOptions::default() };
-        generate(&root, &options).expect("the data set can be written");
+        generate(&root, &options).expect("the dataset directory is writable");
     }
     root
 }

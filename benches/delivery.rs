@@ -1,5 +1,5 @@
-//! How fast do rows become chunks, and messages in each encoding, and rows again? Largest day of each data set, one
-//! thread; rows a second, and bytes of the message a second.
+//! Measures chunking, and encoding and decoding in each wire encoding. Runs on one thread over the largest day of each
+//! dataset, and reports rows and message bytes per second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +22,28 @@ pub fn bench(criterion: &mut Criterion) {
 
         let mut group = criterion.benchmark_group("chunking");
         group.throughput(Throughput::Elements(rows));
-        for line in chunking::STRATEGIES {
-            group.bench_function(BenchmarkId::new(line.name, data.name), |bencher| {
+        for strategy in chunking::STRATEGIES {
+            group.bench_function(BenchmarkId::new(strategy.name, data.name), |bencher| {
                 bencher.iter(|| {
                     let params = ChunkingParams {
-                        strategy: Arc::from((line.make)()),
+                        strategy: Arc::from((strategy.make)()),
                         estimate: rows,
                         limit: None,
                         base: 200,
                         chunk_rows_max: 65_536,
                         encoding: encoding::by_name(overlay_core::api::request::DEFAULT_ENCODING)
-                            .expect("in the table")
+                            .expect("the default encoding is registered")
                             .into(),
                     };
                     let mut result = ResultBuffer::new(partition.batch.schema(), params);
-                    zones.iter().for_each(|zone| result.append(zone.clone()).expect("its schema"));
+                    zones
+                        .iter()
+                        .for_each(|zone| result.append(zone.clone()).expect("the zone has the result's schema"));
                     result.finish();
                     let mut index = 0;
-                    while let ChunkState::Ready(_) = result.ask(index, Moment::after(Duration::from_micros(index))) {
+                    while let ChunkState::Ready(_) =
+                        result.read_chunk(index, Moment::after(Duration::from_micros(index)))
+                    {
                         index += 1;
                     }
                     index
@@ -49,27 +53,32 @@ pub fn bench(criterion: &mut Criterion) {
         group.finish();
 
         let mut group = criterion.benchmark_group("encoding");
-        let chunk = Chunk { index: 0, pieces: vec![zone.clone().into()], is_last: true };
-        for line in ENCODINGS {
-            let encoding = (line.make)();
-            let (bytes, metas) = encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("it is encoded");
+        let chunk = Chunk { index: 0, slices: vec![zone.clone().into()], is_last: true };
+        for entry in ENCODINGS {
+            let encoding = (entry.make)();
+            let (bytes, metas) =
+                encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("the chunk can be encoded");
             let bytes = bytes.joined();
             group.throughput(Throughput::Bytes(bytes.len() as u64));
-            group.bench_function(BenchmarkId::new(format!("{} write", line.name), data.name), |bencher| {
-                bencher.iter(|| encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("it is encoded"));
+            group.bench_function(BenchmarkId::new(format!("{} write", entry.name), data.name), |bencher| {
+                bencher.iter(|| {
+                    encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("the chunk can be encoded")
+                });
             });
-            group.bench_function(BenchmarkId::new(format!("{} read", line.name), data.name), |bencher| {
-                bencher.iter(|| encoding.decode(&bytes, &metas, &zone.schema()).expect("it is decoded"));
+            group.bench_function(BenchmarkId::new(format!("{} read", entry.name), data.name), |bencher| {
+                bencher.iter(|| encoding.decode(&bytes, &metas, &zone.schema()).expect("the message can be decoded"));
             });
         }
-        let bytes: bytes::Bytes = RowBlock::of_batch(zone).expect("it is packed").bytes().clone();
+        let bytes: bytes::Bytes = RowBlock::from_batch(zone).expect("the zone can be encoded").bytes().clone();
         group.throughput(Throughput::Bytes(bytes.len() as u64));
         group.bench_function(BenchmarkId::new("zone write", data.name), |bencher| {
-            bencher.iter(|| RowBlock::of_batch(zone).expect("it is packed"));
+            bencher.iter(|| RowBlock::from_batch(zone).expect("the zone can be encoded"));
         });
         group.bench_function(BenchmarkId::new("zone read", data.name), |bencher| {
             bencher.iter(|| {
-                RowBlock::open(bytes.clone(), &zone.schema()).and_then(|block| block.to_batch()).expect("a block")
+                RowBlock::open(bytes.clone(), &zone.schema())
+                    .and_then(|block| block.to_batch())
+                    .expect("the block can be decoded")
             });
         });
         group.finish();

@@ -1,22 +1,22 @@
-//! How fast does a node load a day from its Parquet file: checked, decoded, cut into zones, counted? Largest day of
-//! each data set, one thread; rows a second.
+//! Measures loading a partition from Parquet: verifying and decoding it, then building its zone maps and counts. Runs
+//! on one thread over the largest day of each dataset, and reports rows per second.
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay_engine::storage::store::HeldPartition;
+use overlay_engine::storage::store::MemoryPartition;
 use overlay_ingest::Cache;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("load from parquet");
     for data in super::data::all() {
-        let cache = Cache::open(&data.cache).expect("it was made before");
-        let entry = cache.manifest().partition(data.largest_day()).expect("the day is in it");
+        let cache = Cache::open(&data.cache).expect("the cache was built during setup");
+        let entry = cache.manifest().partition(data.largest_day()).expect("the cache contains every day");
         group.throughput(Throughput::Elements(entry.rows));
         group.bench_function(BenchmarkId::new("decode", data.name), |bencher| {
-            bencher.iter(|| cache.load(entry).expect("the file is whole"));
+            bencher.iter(|| cache.load(entry).expect("the partition file is intact"));
         });
-        let partition = cache.load(entry).expect("the file is whole");
+        let partition = cache.load(entry).expect("the partition file is intact");
         group.bench_function(BenchmarkId::new("zone maps and counts", data.name), |bencher| {
-            bencher.iter(|| HeldPartition::new(&partition));
+            bencher.iter(|| MemoryPartition::new(&partition));
         });
     }
     group.finish();

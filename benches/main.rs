@@ -1,9 +1,12 @@
-//! The benches: one question a module, its data set and unit in its first line. `cargo bench --profile dist`.
+//! Criterion microbenchmarks, one topic per module. Run them with `cargo bench --profile dist`.
 //!
-//! Compare ratios within one run; what peers take for the same work is `benches/peers.py`'s question. The data are a
-//! generated set, made anew; the real one as well, where it lies in `datasets/2020-fire`; and with
-//! OVERLAY_BENCH_LARGE=1 a generated one of about 30 million rows, because what fits into a cache tells little of what
-//! does not. That one is kept in `target/`, takes about 6 GB and some minutes to make.
+//! Compare ratios only within one run. `benches/peers.py` compares Overlay with other engines. The benchmarks use:
+//!
+//! - a small generated dataset, created for each run;
+//! - the real dataset, if `datasets/2020-fire` exists;
+//! - with `OVERLAY_BENCH_LARGE=1`, a generated dataset of about 30 million rows, because data that fits in a cache is
+//!   not representative of data that does not. It is kept in `target/`, needs about 6 GB and takes a few minutes to
+//!   create.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -19,7 +22,7 @@ mod whole_cluster;
 
 use criterion::{criterion_group, criterion_main};
 
-/// As in the program itself.
+/// The same allocator as in `overlay`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
-//! How fast do ready messages cross one connection, by a pipe within this process and by TCP on loopback? 64 messages
-//! of 1 MiB, and one of 100 bytes; bytes a second, and the time of one call.
+//! Measures sending prepared messages over one connection, through an in-process pipe and over loopback TCP. Reports
+//! the throughput of 64 messages of 1 MiB, and the latency of one message of 100 bytes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{AnswerHead, LeftOutDays, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::ScanStream;
@@ -39,17 +39,17 @@ use overlay_transport::connector::{Caller, Connection, Connector, Incoming, Shar
 use overlay_transport::listener::tcp_incoming;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{
-    AddOutcome, ClientService, ClientServices, CopyStream, DatasetAddition, DatasetEdit, DatasetService, FetchRequest,
-    Hello, HelloAnswer, JoinOffer, KeyRotation, LeaveOutcome, LogRequest, MemberService, News, NewsAnswer, SharedNews,
-    UploadedPiece, Welcome,
+    AddOutcome, AnnounceResponse, AnnouncementBatch, ClientService, ClientServices, DatasetAddition, DatasetEdit,
+    DatasetService, FetchRequest, Hello, HelloResponse, JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome,
+    LogRequest, MemberService, ReplicaStream, SharedStateUpdate, UploadFragment,
 };
 use tokio::sync::mpsc;
 
 const MESSAGES: usize = 64;
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Streams the same messages to everybody: index 0 asks for the large ones, any other for the small one.
-struct Ready {
+/// A stub service that streams fixed messages: the large ones from index 0, and the small one from any other index.
+struct FixedMessages {
     large: Bytes,
     small: Bytes,
 }
@@ -67,12 +67,12 @@ fn message(data: &Bytes) -> Result<ChunkMessage, Failure> {
     })
 }
 
-fn not_here<T>() -> Result<T, Failure> {
-    Err(Failure::new(Reason::Engine, "only streams are answered"))
+fn unsupported<T>() -> Result<T, Failure> {
+    Err(Failure::new(Reason::Engine, "this stub only serves chunks and streams"))
 }
 
 #[async_trait]
-impl CallerTrust for Ready {
+impl CallerTrust for FixedMessages {
     async fn check_host(&self, _: IpAddr) -> Result<(), Failure> {
         Ok(())
     }
@@ -83,17 +83,17 @@ impl CallerTrust for Ready {
 }
 
 #[async_trait]
-impl ClientService for Ready {
+impl ClientService for FixedMessages {
     async fn submit(&self, _: QuerySpec, _: &str) -> Result<QueryHandle, Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn chunk(&self, _: QueryId, _: u64, _: Option<u64>) -> Result<ChunkMessage, Failure> {
         message(&self.small)
     }
 
-    async fn head(&self, _: QueryId) -> Result<AnswerHead, Failure> {
-        not_here()
+    async fn head(&self, _: QueryId) -> Result<ResultHeader, Failure> {
+        unsupported()
     }
 
     fn stream(
@@ -110,57 +110,57 @@ impl ClientService for Ready {
     fn abandon(&self, _: QueryId) {}
 
     async fn cancel(&self, _: QueryId) -> Result<QueryState, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn bill_sent(&self, _: QueryId, _: u64) {}
 
     async fn compute(&self, _: QueryId, _: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn query_status(&self, _: QueryId) -> Result<QueryStatus, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn tables(&self) -> Vec<(String, SchemaRef)> {
-        unreachable!("the bench asks for no tables")
+        unreachable!("the benchmark does not request tables")
     }
 
     fn number_parameters(&self, _: &str) -> Result<(String, usize), Failure> {
-        not_here()
+        unsupported()
     }
 
     fn bind_parameters(&self, _: &str, _: &RecordBatch) -> Result<String, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn node_status(&self) -> NodeStatus {
-        unreachable!("the bench asks for no status")
+        unreachable!("the benchmark does not request the status")
     }
 
-    fn left_out(&self) -> Vec<LeftOutDays> {
-        unreachable!("the bench asks for no days")
+    fn unassigned_days(&self) -> Vec<UnassignedDays> {
+        unreachable!("the benchmark does not request unassigned days")
     }
 
     fn data_version(&self) -> Result<Option<u128>, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn metrics(&self) -> Metrics {
-        unreachable!("the bench asks for no metrics")
+        unreachable!("the benchmark does not request metrics")
     }
 
     async fn forward(&self, _: Duration) -> Trace {
-        unreachable!("the bench asks for no trace")
+        unreachable!("the benchmark does not request a trace")
     }
 
     fn logs(&self, _: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn control(&self, _: Option<&str>) -> Result<String, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn shutdown(&self, _: bool) {}
@@ -170,98 +170,98 @@ struct NoPeers;
 
 #[async_trait]
 impl PeerService for NoPeers {
-    async fn hello(&self, _: Hello) -> Result<HelloAnswer, Failure> {
-        not_here()
+    async fn hello(&self, _: Hello) -> Result<HelloResponse, Failure> {
+        unsupported()
     }
 
-    fn announce(&self, _: News) -> Result<NewsAnswer, Failure> {
-        not_here()
+    fn announce(&self, _: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
+        unsupported()
     }
 
     fn scan(&self, _: ScanRequest) -> Result<ScanStream, Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn trace(&self, _: TraceRequest) -> Result<TraceHop, Failure> {
-        not_here()
+        unsupported()
     }
 
-    async fn fetch(&self, _: FetchRequest) -> Result<CopyStream, Failure> {
-        not_here()
+    async fn fetch(&self, _: FetchRequest) -> Result<ReplicaStream, Failure> {
+        unsupported()
     }
 
-    fn list_copies(&self) -> Vec<PartitionId> {
+    fn list_replicas(&self) -> Vec<PartitionId> {
         Vec::new()
     }
 
     async fn replicate(&self, _: PartitionId) -> Result<bool, Failure> {
-        not_here()
+        unsupported()
     }
 
-    async fn delete_copy(&self, _: PartitionId) -> Result<bool, Failure> {
-        not_here()
+    async fn delete_replica(&self, _: PartitionId) -> Result<bool, Failure> {
+        unsupported()
     }
 
-    fn exchange_shared(&self, _: SharedNews) -> SharedNews {
-        SharedNews::default()
+    fn exchange_shared(&self, _: SharedStateUpdate) -> SharedStateUpdate {
+        SharedStateUpdate::default()
     }
 }
 
 #[async_trait]
 impl DatasetService for NoPeers {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn offer(&self, _: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        not_here()
+        unsupported()
     }
 
-    async fn upload(&self, _: UploadedPiece) -> Result<u64, Failure> {
-        not_here()
+    async fn upload(&self, _: UploadFragment) -> Result<u64, Failure> {
+        unsupported()
     }
 
     async fn add(&self, _: DatasetAddition) -> Result<AddOutcome, Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn edit(&self, _: &str, _: DatasetEdit, _: ChangeId) -> Result<u32, Failure> {
-        not_here()
+        unsupported()
     }
 
-    async fn download(&self, _: PartitionId) -> Result<CopyStream, Failure> {
-        not_here()
+    async fn download(&self, _: PartitionId) -> Result<ReplicaStream, Failure> {
+        unsupported()
     }
 }
 
 #[async_trait]
 impl MemberService for NoPeers {
     fn create_token(&self) -> Result<String, Failure> {
-        not_here()
+        unsupported()
     }
 
-    async fn join(&self, _: JoinOffer) -> Result<Welcome, Failure> {
-        not_here()
+    async fn join(&self, _: JoinOffer) -> Result<JoinAcceptance, Failure> {
+        unsupported()
     }
 
     async fn leave(&self, _: &NodeId, _: bool) -> Result<LeaveOutcome, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn revoke_tokens(&self) -> Result<u32, Failure> {
-        not_here()
+        unsupported()
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
-        not_here()
+        unsupported()
     }
 
     fn change_key(&self, _: KeyStep, _: &str) -> Result<(), Failure> {
-        not_here()
+        unsupported()
     }
 }
 
-/// Dials by handing the other end to the listener.
+/// A connector that creates an in-memory pipe and passes its other end to the listener.
 struct Pipe(mpsc::UnboundedSender<io::Result<Connection>>);
 
 impl Connector for Pipe {
@@ -276,8 +276,8 @@ impl Connector for Pipe {
 }
 
 pub fn bench(criterion: &mut Criterion) {
-    let runtime = tokio::runtime::Runtime::new().expect("threads can be started");
-    let _within = runtime.enter();
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");
+    let _runtime_guard = runtime.enter();
     let mut group = criterion.benchmark_group("transport");
     for name in ["pipe", "loopback"] {
         let (incoming, connector, address): (Incoming, SharedConnector, String) = if name == "pipe" {
@@ -285,23 +285,24 @@ pub fn bench(criterion: &mut Criterion) {
             let incoming = stream::poll_fn(move |context| receiver.poll_recv(context)).boxed();
             (incoming, Arc::new(Pipe(sender)), "pipe".to_owned())
         } else {
-            let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
-            let address = listener.local_addr().expect("it is bound").to_string();
+            let listener =
+                runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a loopback port is free");
+            let address = listener.local_addr().expect("the listener is bound").to_string();
             (tcp_incoming(listener, ConnectionLimiter::new(10)), Arc::new(Tcp), address)
         };
-        let ready = Arc::new(Ready { large: vec![7; MESSAGE_BYTES].into(), small: vec![7; 100].into() });
+        let service = Arc::new(FixedMessages { large: vec![7; MESSAGE_BYTES].into(), small: vec![7; 100].into() });
         let access = AccessControl {
             key: ClusterKey::default(),
-            trust: Arc::clone(&ready) as _,
+            trust: Arc::clone(&service) as _,
             host_name: String::new(),
-            front_rejection: |_, _| None,
+            frontend_rejection: |_, _| None,
         };
         let (_health, serving) = serve(
             incoming,
             Arc::new(NoPeers),
             ClientServices {
-                direct: Arc::clone(&ready) as _,
-                any_node: ready,
+                direct: Arc::clone(&service) as _,
+                any_node: service,
                 datasets: Arc::new(NoPeers),
                 members: Arc::new(NoPeers),
             },
@@ -312,12 +313,12 @@ pub fn bench(criterion: &mut Criterion) {
         let server = runtime.spawn(serving);
         let node = Mutex::new(NodeConnection::new(connector, address, ClusterKey::default()));
         let read = |from: u64| {
-            let node = node.lock().expect("nobody panics here").clone();
+            let node = node.lock().expect("the mutex is not poisoned").clone();
             runtime.block_on(async move {
-                let mut stream = node.stream(QueryId(1), from, None).await.expect("it answers");
+                let mut stream = node.stream(QueryId(1), from, None).await.expect("the stream opens");
                 let mut bytes = 0;
                 while let Some(message) = stream.next().await {
-                    bytes += message.expect("it arrives whole").data.len();
+                    bytes += message.expect("the message arrives intact").data.len();
                 }
                 bytes
             })

@@ -1,5 +1,5 @@
-//! How long does a query take over a Leader, a team leader and two workers in a line? Each data set, all nodes in this
-//! process, over TCP; the time of a count and of one row, and rows of the answer a second.
+//! Measures queries on a chain of a Leader, a team leader and two workers, all in this process and connected over TCP.
+//! Reports the latency of a count and of a single row, and result rows per second.
 
 use std::time::Duration;
 
@@ -7,19 +7,19 @@ use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay::node::Node;
 use overlay::node::runtime::environment::Environment;
 use overlay_client::Client;
-use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 
-fn spec(ask: Ask) -> QuerySpec {
-    QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::of(ask) }
+fn spec(query: QueryKind) -> QuerySpec {
+    QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::new(query) }
 }
 
-async fn ask(client: &Client, ask: Ask) -> u64 {
-    let mut answer = client.open(spec(ask)).await.expect("the Leader takes it");
+async fn count_rows(client: &Client, query: QueryKind) -> u64 {
+    let mut reader = client.open(spec(query)).await.expect("the Leader admits the query");
     let mut rows = 0;
-    while let Some(batch) = answer.next().await {
-        rows += batch.expect("it is answered").num_rows() as u64;
+    while let Some(batch) = reader.next().await {
+        rows += batch.expect("the query succeeds").num_rows() as u64;
     }
-    assert!(answer.footer().is_some(), "an answer has a footer");
+    assert!(reader.footer().is_some(), "a complete result has a footer");
     rows
 }
 
@@ -34,35 +34,35 @@ async fn wait_until_ready(client: &Client) {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("the nodes do not get ready");
+    panic!("the nodes did not become ready");
 }
 
 pub fn bench(criterion: &mut Criterion) {
-    let runtime = tokio::runtime::Runtime::new().expect("threads can be started");
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");
     let mut group = criterion.benchmark_group("whole cluster");
     group.sample_size(20);
     for data in super::data::all() {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let config = data.config(folder.path(), 3);
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
+        let config = data.config(directory.path(), 3);
         let nodes: Vec<Node> = runtime.block_on(async {
             let mut nodes = Vec::new();
             for id in config.processes.keys() {
-                nodes.push(Node::start(config.clone(), id, Environment::system()).await.expect("it starts"));
+                nodes.push(Node::start(config.clone(), id, Environment::system()).await.expect("the node starts"));
             }
             nodes
         });
-        let leader = nodes.first().expect("A comes first").address();
+        let leader = nodes.first().expect("the Leader is the first node").address();
         let client = runtime.block_on(async { Client::new(leader) });
         runtime.block_on(wait_until_ready(&client));
 
         let condition = "FROM observations WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35";
-        let sql = |text: String| Ask::Sql(text);
+        let sql = |text: String| QueryKind::Sql(text);
         for (name, text) in
             [("count", format!("SELECT count(*) {condition}")), ("one row", format!("SELECT * {condition} LIMIT 1"))]
         {
             group.throughput(Throughput::Elements(1));
             group.bench_function(BenchmarkId::new(name, data.name), |bencher| {
-                bencher.iter(|| runtime.block_on(ask(&client, sql(text.clone()))));
+                bencher.iter(|| runtime.block_on(count_rows(&client, sql(text.clone()))));
             });
         }
         let range = RangeFilter {
@@ -71,10 +71,10 @@ pub fn bench(criterion: &mut Criterion) {
             max: Some(35.0),
             ..RangeFilter::default()
         };
-        let rows = runtime.block_on(ask(&client, Ask::Range(range.clone())));
+        let rows = runtime.block_on(count_rows(&client, QueryKind::Range(range.clone())));
         group.throughput(Throughput::Elements(rows));
         group.bench_function(BenchmarkId::new("rows", data.name), |bencher| {
-            bencher.iter(|| runtime.block_on(ask(&client, Ask::Range(range.clone()))));
+            bencher.iter(|| runtime.block_on(count_rows(&client, QueryKind::Range(range.clone()))));
         });
         runtime.block_on(async move { drop(nodes) });
     }

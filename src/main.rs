@@ -1,7 +1,7 @@
-//! The program `overlay`; see [`overlay::cli`].
+//! The `overlay` executable; see [`overlay::cli`].
 
-/// Scans allocate and free megabytes per query. The system's allocator hands them back and has them faulted in again by
-/// the next query, which costs more than the copying itself.
+/// Scans allocate and free megabytes per query. The system allocator returns that memory to the OS, and the page faults
+/// in the next query cost more than copying the data.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! The command line: what was typed, and together with the configuration file the job that it means.
+//! Parses the command line and combines it with the configuration file into a [`Command`].
 
 use std::path::PathBuf;
 
@@ -11,9 +11,9 @@ use overlay_ingest::run::RunOptions;
 
 use crate::config::{Config, ConfigError};
 
-/// Read the CSV files of a data set into checksummed Parquet partitions, one per UTC day.
+/// Convert the CSV files of a dataset into checksummed Parquet partitions, one per UTC day.
 ///
-/// Exit codes: 0 done, 1 failed, 2 usage or configuration, 3 done with rejected rows or refused files.
+/// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 success with rejected rows or files.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true, arg_required_else_help = true)]
 pub struct Arguments {
@@ -25,19 +25,20 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Generate {
-    /// Write a synthetic data set of the same format; the same arguments give the same bytes.
+    /// Write a synthetic dataset in the same format; the same arguments always produce the same files.
     Generate {
-        /// Folder of the new data set; it must not exist yet, or be empty.
+        /// Directory for the new dataset; it must be empty or not exist.
         dir: PathBuf,
-        /// Days from 20200810 on; 46 fill the dates of both shipped teams.
+        /// Number of days, starting on 2020-08-10; 46 cover the date ranges of both teams in the shipped configuration.
         #[arg(long, default_value_t = GenerateOptions::default().days)]
         days: u32,
-        /// Monitoring sites; a site measures one to six parameters, about 18 rows a day.
+        /// Number of monitoring sites; each measures one to six parameters and has about 18 rows per day.
         #[arg(long, default_value_t = GenerateOptions::default().sites)]
         sites: u32,
+        /// Seed for the random number generator.
         #[arg(long, default_value_t = GenerateOptions::default().seed)]
         seed: u64,
-        /// A file for each hour; else for every other one, as the 2020 fire season has. A NowCast needs all of them.
+        /// Write a file for every hour, as NowCast requires, instead of every other hour as in the 2020 fire season.
         #[arg(long)]
         every_hour: bool,
     },
@@ -45,44 +46,44 @@ enum Generate {
 
 #[derive(Debug, Args)]
 struct Ingest {
-    /// Folder of the data set: DATASET_DIR/data/YYYYMMDD/YYYYMMDD-HH.csv.
+    /// Directory of the dataset, with files named DATASET_DIR/data/YYYYMMDD/YYYYMMDD-HH.csv.
     dataset_dir: Option<PathBuf>,
     /// Configuration file for teams and the cache directory [default: overlay.json or configs/one_host.json, here or in a parent directory].
     #[arg(long, env = "OVERLAY_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Only the days of this team of the configuration file.
+    /// Ingest only the days of this team, as defined in the configuration file.
     #[arg(long)]
     team: Option<String>,
-    /// Only this day and later ones (YYYY-MM-DD or YYYYMMDD).
+    /// First day to ingest (YYYY-MM-DD or YYYYMMDD).
     #[arg(long, value_name = "DATE")]
     from: Option<Date>,
-    /// Only this day and earlier ones (YYYY-MM-DD or YYYYMMDD).
+    /// Last day to ingest (YYYY-MM-DD or YYYYMMDD).
     #[arg(long, value_name = "DATE")]
     to: Option<Date>,
-    /// Folder of the Parquet cache [default: the configuration's for this data set, else DATASET_DIR/.overlay].
+    /// Directory of the Parquet cache [default: the one configured for this dataset, or DATASET_DIR/.overlay].
     #[arg(long, value_name = "DIR")]
     cache: Option<PathBuf>,
-    /// Read every day of the range again, and start over if the manifest cannot be used.
+    /// Parse every day in the range again, and rebuild the cache if its manifest is unusable.
     #[arg(long)]
     force: bool,
-    /// Threads that parse; 0 means one per core.
+    /// Number of parser threads; 0 means one per core.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=1024))]
     threads: u16,
-    /// Print the receipt as JSON, with every file.
+    /// Print the report as JSON, with an entry for every file.
     #[arg(long)]
     json: bool,
 }
 
-/// What to do.
+/// The action that the command line requests.
 pub enum Command {
     Generate { dir: PathBuf, options: GenerateOptions },
     Ingest(Job),
 }
 
-/// A run, ready to start.
+/// An ingest run with all of its settings resolved.
 pub struct Job {
     pub dataset: PathBuf,
-    /// What the configuration calls the data set; else its folder's name counts.
+    /// The dataset's name in the configuration. If `None`, the directory name is used.
     pub name: Option<String>,
     pub options: RunOptions,
     pub teams: Vec<Team>,
@@ -90,21 +91,21 @@ pub struct Job {
     pub json: bool,
 }
 
-/// The arguments mean nothing, or nothing that can be done.
+/// The arguments or the configuration are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
-    #[error("no data set folder was given")]
+    #[error("missing argument: DATASET_DIR")]
     NoDataset,
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("there is no team {team:?}; known are: {known}")]
+    #[error("unknown team {team:?}; configured teams: {known}")]
     UnknownTeam { team: String, known: String },
-    #[error("no day is in the range from {from} to {to}")]
+    #[error("the date range from {from} to {to} is empty")]
     EmptyRange { from: Date, to: Date },
 }
 
 impl Arguments {
-    /// Reads the configuration file too.
+    /// Resolves the arguments to a command, reading the configuration file if necessary.
     pub fn command(self) -> Result<Command, UsageError> {
         match self.generate {
             Some(Generate::Generate { dir, days, sites, seed, every_hour }) => {
@@ -139,7 +140,7 @@ impl Ingest {
 fn team_range(teams: &[Team], name: &str) -> Result<DateRange, UsageError> {
     teams.iter().find(|team| team.name == name).map(|team| team.range).ok_or_else(|| {
         let known: Vec<&str> = teams.iter().map(|team| team.name.as_str()).collect();
-        let known = if known.is_empty() { "none (no configuration file names any)".into() } else { known.join(", ") };
+        let known = if known.is_empty() { "none (no configuration file defines any)".into() } else { known.join(", ") };
         UsageError::UnknownTeam { team: name.to_owned(), known }
     })
 }

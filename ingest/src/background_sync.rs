@@ -1,8 +1,9 @@
-//! Waiting for the disk on threads of its own, while others compute.
+//! Syncs files on background threads, so that parsing continues while they wait for the disk.
 //!
-//! A sync takes a millisecond or a hundred, and nothing of it is work. Several at once let the file system write its
-//! journal once for all of them. Invariant: when [`finishing`] ends well, every file that was sent is on disk under its
-//! name.
+//! A sync takes between 1 and 100 ms and uses no CPU. Concurrent syncs also let the file system commit its journal once
+//! for all of them.
+//!
+//! Invariant: when [`with_background_sync`] succeeds, every submitted file is durable and has its final name.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -10,43 +11,44 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-use crate::cache_writer::Written;
+use crate::cache_writer::UnsyncedFile;
 use crate::error::Error;
 
-/// Threads that wait for the disk.
-const WAITING_MAX: usize = 4;
+/// The number of sync threads.
+const SYNC_THREADS: usize = 4;
 
-/// Files, still open, that may wait for one of the threads. Beyond that the sender waits.
-const SENT_MAX: usize = 16;
+/// The maximum number of open files that may wait for a sync thread. Senders block when the queue is full.
+const QUEUED_FILES_MAX: usize = 16;
 
-/// Where files go once they are written.
-pub(crate) struct Finish(SyncSender<Written>);
+/// The queue of written files that still need to be synced and renamed.
+pub(crate) struct SyncQueue(SyncSender<UnsyncedFile>);
 
-impl Finish {
-    pub(crate) fn send(&self, file: Written) {
-        self.0.send(file).expect("the receiver outlives the work that sends");
+impl SyncQueue {
+    pub(crate) fn send(&self, file: UnsyncedFile) {
+        self.0.send(file).expect("the receiver outlives the sender");
     }
 }
 
-/// Runs `work` and finishes the files that it sends. The first error is given: that of `work`, else that of a file.
-pub(crate) fn finishing(work: impl FnOnce(&Finish) -> Result<(), Error>) -> Result<(), Error> {
-    let (sender, receiver) = sync_channel(SENT_MAX);
+/// Runs `work` and finishes every file that it submits. Returns the error of `work` if it fails, otherwise the first
+/// error of a file.
+pub(crate) fn with_background_sync(work: impl FnOnce(&SyncQueue) -> Result<(), Error>) -> Result<(), Error> {
+    let (sender, receiver) = sync_channel(QUEUED_FILES_MAX);
     let receiver = Mutex::new(receiver);
     thread::scope(|scope| {
-        let waiting: Vec<_> = (0..WAITING_MAX).map(|_| scope.spawn(|| finish_all(&receiver))).collect();
-        // The sender goes with the work, and without a sender the threads end.
-        let worked = work(&Finish(sender));
-        let finished = waiting.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        worked.and(finished.fold(Ok(()), Result::and))
+        let threads: Vec<_> = (0..SYNC_THREADS).map(|_| scope.spawn(|| finish_all(&receiver))).collect();
+        // The sender is dropped when `work` returns, which stops the threads.
+        let work_result = work(&SyncQueue(sender));
+        let finished = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        work_result.and(finished.fold(Ok(()), Result::and))
     })
 }
 
-fn finish_all(receiver: &Mutex<Receiver<Written>>) -> Result<(), Error> {
+fn finish_all(receiver: &Mutex<Receiver<UnsyncedFile>>) -> Result<(), Error> {
     let mut finished = Ok(());
     loop {
         let file = receiver.lock().recv();
         let Ok(file) = file else { return finished };
-        // One that fails fails the run, but the sender must not be left waiting.
+        // One failure fails the run, but keep draining the queue so that senders do not block.
         finished = finished.and(file.finish());
     }
 }

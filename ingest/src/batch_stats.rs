@@ -8,7 +8,7 @@ use arrow::datatypes::{
 };
 use overlay_core::stats::{Bounds, ColumnStats, PARAMETERS_MAX, PartitionStats};
 
-use crate::schema::LISTED;
+use crate::schema::LISTED_COLUMNS;
 
 /// Returns the statistics of a batch. A column without a non-null value has no bounds. Distinct strings are listed only
 /// for the low-cardinality columns that the schema names.
@@ -21,7 +21,9 @@ pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
         DataType::Timestamp(TimeUnit::Second, _) => {
             bounds::<TimestampSecondType, i64>(column).map(ColumnStats::Integers)
         }
-        DataType::Dictionary(..) if LISTED.contains(&field.name().as_str()) => distinct(column).map(ColumnStats::Texts),
+        DataType::Dictionary(..) if LISTED_COLUMNS.contains(&field.name().as_str()) => {
+            distinct(column).map(ColumnStats::Texts)
+        }
         _ => None,
     });
     PartitionStats::new(batch.num_rows() as u64, columns.collect())
@@ -30,42 +32,43 @@ pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
 fn bounds<A: ArrowPrimitiveType<Native: PartialOrd>, T: From<A::Native>>(array: &ArrayRef) -> Option<Bounds<T>> {
     let array: &PrimitiveArray<A> = array.as_primitive();
     let values = array.values();
-    let found = match array.nulls() {
+    let bounds = match array.nulls() {
         None => bounds_of(values, None),
-        Some(nulls) => nulls.valid_slices().fold(None, |found, (start, end)| bounds_of(&values[start..end], found)),
+        Some(nulls) => nulls.valid_slices().fold(None, |bounds, (start, end)| bounds_of(&values[start..end], bounds)),
     }?;
-    Some(Bounds { min: found.min.into(), max: found.max.into() })
+    Some(Bounds { min: bounds.min.into(), max: bounds.max.into() })
 }
 
-/// The bounds of values without NaN, and of what was found before. Eight of each at once, so that one comparison need
-/// not wait for the one before.
-fn bounds_of<T: PartialOrd + Copy>(values: &[T], found: Option<Bounds<T>>) -> Option<Bounds<T>> {
-    let found = found.or_else(|| values.first().map(|&first| Bounds { min: first, max: first }))?;
-    let (mut min, mut max) = ([found.min; 8], [found.max; 8]);
+/// Extends `initial` to cover `values`, which must not contain NaN. Eight independent lanes let the comparisons run in
+/// parallel.
+fn bounds_of<T: PartialOrd + Copy>(values: &[T], initial: Option<Bounds<T>>) -> Option<Bounds<T>> {
+    let initial = initial.or_else(|| values.first().map(|&first| Bounds { min: first, max: first }))?;
+    let (mut min, mut max) = ([initial.min; 8], [initial.max; 8]);
     let widen = |value: T, min: &mut T, max: &mut T| {
         *min = if value < *min { value } else { *min };
         *max = if value > *max { value } else { *max };
     };
-    let (eights, rest) = values.as_chunks::<8>();
-    for eight in eights {
-        for ((value, min), max) in eight.iter().zip(&mut min).zip(&mut max) {
+    let (groups, rest) = values.as_chunks::<8>();
+    for group in groups {
+        for ((value, min), max) in group.iter().zip(&mut min).zip(&mut max) {
             widen(*value, min, max);
         }
     }
     for value in rest {
         widen(*value, &mut min[0], &mut max[0]);
     }
-    let [mut least, mut greatest] = [min[0], max[0]];
+    let [mut overall_min, mut overall_max] = [min[0], max[0]];
     for value in min.into_iter().chain(max) {
-        widen(value, &mut least, &mut greatest);
+        widen(value, &mut overall_min, &mut overall_max);
     }
-    Some(Bounds { min: least, max: greatest })
+    Some(Bounds { min: overall_min, max: overall_max })
 }
 
 fn distinct(array: &ArrayRef) -> Option<Arc<[String]>> {
     let array = array.as_dictionary::<Int32Type>();
     let values = array.values().as_string::<i32>();
-    // A dictionary lists only what is used (see `crate::dictionary`), but a slice of a batch keeps it whole.
+    // A canonical dictionary has no unused values (see `crate::airnow::dictionary`), but a slice of a batch keeps all
+    // of them.
     let mut used = vec![false; values.len()];
     for &key in array.keys().values() {
         used[key as usize] = true;
@@ -96,15 +99,15 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_those_of_a_plain_loop() {
+    fn bounds_match_a_simple_loop() {
         let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1_048_576);
         let mut random = fastrand::Rng::with_seed(seed);
         for case in 0..5000 {
             let values: Vec<Option<f64>> = (0..random.usize(0..40))
                 .map(|_| (random.u8(0..4) > 0).then(|| f64::from(random.i32(-1000..1000)) / 10.0))
                 .collect();
-            let expected = values.iter().flatten().fold(None, |found: Option<Bounds<f64>>, &value| {
-                let Bounds { min, max } = found.unwrap_or(Bounds { min: value, max: value });
+            let expected = values.iter().flatten().fold(None, |current: Option<Bounds<f64>>, &value| {
+                let Bounds { min, max } = current.unwrap_or(Bounds { min: value, max: value });
                 Some(Bounds { min: value.min(min), max: value.max(max) })
             });
             let array: ArrayRef = Arc::new(Float64Array::from(values.clone()));

@@ -1,4 +1,4 @@
-//! A committed cache, opened to load partitions from it. Whether it is up to date is asked of its manifest.
+//! Loads partitions from a committed cache. Use [`Manifest::check_fresh`] to test whether the cache is up to date.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,44 +6,47 @@ use std::path::{Path, PathBuf};
 use overlay_core::plural::plural;
 
 use crate::error::Error;
-use crate::manifest::{Manifest, PartitionEntry, other_layout_version, path_in};
+use crate::manifest::{Manifest, PartitionEntry, layout_version_error, manifest_path};
 use crate::parquet_file::decode;
 use crate::partition::Partition;
 use crate::partition_file::PartitionFile;
 use crate::schema::LAYOUT_VERSION;
 
-/// The Parquet cache of a data set, as it was committed last.
+/// The Parquet cache of a dataset, as of its last commit.
 #[derive(Debug, Clone)]
 pub struct Cache {
-    folder: PathBuf,
+    dir: PathBuf,
     manifest: Manifest,
 }
 
 impl Cache {
-    /// Reads the manifest and nothing else. [`Error::NoCache`] if nothing was committed in this folder;
-    /// [`Error::OtherLayout`] if another version of this program made it.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Cache, Error> {
-        let folder = folder.into();
-        let manifest = Manifest::read(&folder)?;
+    /// Opens a cache by reading only its manifest.
+    ///
+    /// # Errors
+    /// [`Error::NoCache`] if nothing was committed in this directory; [`Error::LayoutMismatch`] if the cache has
+    /// another layout version.
+    pub fn open(dir: impl Into<PathBuf>) -> Result<Cache, Error> {
+        let dir = dir.into();
+        let manifest = Manifest::read(&dir)?;
         if manifest.layout_version != LAYOUT_VERSION {
-            return Err(other_layout_version(path_in(&folder), manifest.layout_version));
+            return Err(layout_version_error(manifest_path(&dir), manifest.layout_version));
         }
-        Ok(Cache { folder, manifest })
+        Ok(Cache { dir, manifest })
     }
 
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Reads a partition's file and checks that its bytes are those that were committed; nothing is decoded.
-    /// [`Error::CorruptPartition`] names what differs.
+    /// Checks that a partition's file matches the manifest, without decoding it. Fails with [`Error::CorruptPartition`]
+    /// if it does not.
     pub fn verify(&self, entry: &PartitionEntry) -> Result<(), Error> {
         self.read(entry).map(drop)
     }
 
-    /// The file's bytes, of the length and digest in the manifest.
+    /// Reads a partition's file and checks its length and digest against the manifest.
     pub(crate) fn read(&self, entry: &PartitionEntry) -> Result<Vec<u8>, Error> {
-        let path = self.folder.join(&entry.file);
+        let path = self.dir.join(&entry.file);
         let bytes = fs::metadata(&path).map_err(Error::io("open", &path))?.len();
         check_length(entry, &path, bytes)?;
         let file = fs::read(&path).map_err(Error::io("read", &path))?;
@@ -51,15 +54,15 @@ impl Cache {
         Ok(file)
     }
 
-    /// Loads a partition. The file's length and digest are checked before a byte of it is decoded, its rows and
-    /// columns after; [`Error::CorruptPartition`] names what differs.
+    /// Loads a partition. The file's length and digest are checked before decoding, and its row count and columns
+    /// afterwards. Fails with [`Error::CorruptPartition`] on any mismatch.
     pub fn load(&self, entry: &PartitionEntry) -> Result<Partition, Error> {
         let file = self.read(entry)?;
-        let corrupt = |reason: String| Error::CorruptPartition { path: self.folder.join(&entry.file), reason };
+        let corrupt = |reason: String| Error::CorruptPartition { path: self.dir.join(&entry.file), reason };
         let batch = decode(file).map_err(corrupt)?;
         if batch.num_rows() as u64 != entry.rows {
             return Err(corrupt(format!(
-                "it has {}, the manifest says {}",
+                "it has {}, but the manifest lists {}",
                 plural(batch.num_rows(), "row"),
                 entry.rows
             )));
@@ -73,11 +76,11 @@ impl Cache {
         })
     }
 
-    /// Opens a partition to read it in pieces. Its file is read whole once and compared with the manifest, like
-    /// [`Cache::load`] does; nothing is decoded but its footer.
+    /// Opens a partition for partial reads. Like [`Cache::load`], this reads the whole file once to verify it, but it
+    /// decodes only the footer.
     pub fn open_partition(&self, entry: &PartitionEntry) -> Result<PartitionFile, Error> {
         let file = self.read(entry)?;
-        PartitionFile::new(self.folder.join(&entry.file), file, entry.rows, self.manifest.zone_rows)
+        PartitionFile::new(self.dir.join(&entry.file), file, entry.rows, self.manifest.zone_rows)
     }
 }
 
@@ -85,16 +88,16 @@ fn check_length(entry: &PartitionEntry, path: &Path, bytes: u64) -> Result<(), E
     if bytes == entry.file_bytes {
         return Ok(());
     }
-    let reason = format!("it has {bytes} bytes, the manifest says {}", entry.file_bytes);
+    let reason = format!("it has {bytes} bytes, but the manifest lists {}", entry.file_bytes);
     Err(Error::CorruptPartition { path: path.to_owned(), reason })
 }
 
-/// Whether this is the file that the manifest means; [`Error::CorruptPartition`] says what differs.
+/// Checks a file's length and digest against its manifest entry. Fails with [`Error::CorruptPartition`] on a mismatch.
 pub(crate) fn check_file(entry: &PartitionEntry, path: &Path, file: &[u8]) -> Result<(), Error> {
     check_length(entry, path, file.len() as u64)?;
     if blake3::hash(file).to_hex().as_str() == entry.file_digest {
         return Ok(());
     }
-    let reason = "its digest is not the one in the manifest".to_owned();
+    let reason = "its digest does not match the manifest".to_owned();
     Err(Error::CorruptPartition { path: path.to_owned(), reason })
 }

@@ -1,8 +1,12 @@
-//! Writing to a cache's folder so that a kill at any moment leaves the old cache or the new one.
+//! Crash-safe writes to a cache directory: a crash at any point leaves either the old cache or the new one.
 //!
-//! Files are named by their content, written under a temporary name, synced and renamed; then the folder is synced;
-//! then the manifest is renamed; only then are files removed that it does not name. So a file that a manifest names
-//! is never written to again, and what a killed run left behind is in nobody's way until the next run sweeps it.
+//! 1. Each file is written under a temporary name, synced, and renamed to a name derived from its content.
+//! 2. The directory is synced.
+//! 3. The manifest is replaced by an atomic rename.
+//! 4. Files that the new manifest does not list are removed.
+//!
+//! A file that a manifest lists is thus never modified. Leftovers of an interrupted run are harmless, and the next run
+//! removes them.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -12,60 +16,60 @@ use overlay_core::PartitionId;
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older_manifest};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
 
 const LOCK_NAME: &str = "_lock";
-/// What a cache had besides before its files had underscores.
+/// The names of the metadata files in older caches, which had no underscore prefix.
 const OLDER_NAMES: [&str; 2] = ["manifest.json", "lock"];
 const TEMPORARY: &str = ".tmp";
 
-/// The right to write to a cache. One at a time, over all processes, until it is dropped.
+/// Exclusive write access to a cache, across all processes. Dropping it releases the lock.
 pub(crate) struct CacheWriter {
-    folder: PathBuf,
+    dir: PathBuf,
     disk: Disk,
-    /// Holds the lock; the system lets go of it when the process ends, however it ends.
+    /// The locked file. The operating system releases the lock when the process exits, even after a crash.
     lock: File,
 }
 
 impl Drop for CacheWriter {
     fn drop(&mut self) {
-        // Closing is not enough: a child process on its way from fork to exec holds the open file as well. If it fails,
-        // closing does the rest.
+        // Closing is not enough, because a child process between fork and exec shares the open file. If unlocking
+        // fails, closing still releases the lock eventually.
         let _ = self.lock.unlock();
     }
 }
 
 impl CacheWriter {
-    /// Makes the folder if needed. [`Error::CacheInUse`] if another run is writing to it.
-    pub(crate) fn open(folder: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
-        create_folder(folder, disk)?;
-        let path = folder.join(LOCK_NAME);
+    /// Creates the directory if necessary and locks it. Fails with [`Error::CacheInUse`] if another run holds the lock.
+    pub(crate) fn open(dir: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
+        create_dir(dir, disk)?;
+        let path = dir.join(LOCK_NAME);
         let lock = disk.allow(FileChange::Write, &path).and_then(|()| File::create(&path));
         let lock = lock.map_err(Error::io("create", &path))?;
         match lock.try_lock() {
-            Ok(()) => Ok(CacheWriter { folder: folder.to_owned(), disk: disk.clone(), lock }),
-            Err(TryLockError::WouldBlock) => Err(Error::CacheInUse(folder.to_owned())),
+            Ok(()) => Ok(CacheWriter { dir: dir.to_owned(), disk: disk.clone(), lock }),
+            Err(TryLockError::WouldBlock) => Err(Error::CacheInUse(dir.to_owned())),
             Err(TryLockError::Error(source)) => Err(Error::Io { action: "lock", path, source }),
         }
     }
 
-    /// Writes a file that the next manifest will name, once [`Written::finish`] has put it on disk.
-    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<Written, Error> {
-        let path = self.folder.join(name);
-        let temporary = self.folder.join(format!("{name}{TEMPORARY}"));
+    /// Writes a file under a temporary name. Call [`UnsyncedFile::finish`] before committing a manifest that lists it.
+    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<UnsyncedFile, Error> {
+        let path = self.dir.join(name);
+        let temporary = self.dir.join(format!("{name}{TEMPORARY}"));
         let write = || {
             self.disk.allow(FileChange::Write, &path)?;
             let mut file = File::create(&temporary)?;
             file.write_all(bytes)?;
             Ok(file)
         };
-        let file = write().map_err(|error| not_written(&temporary, &path, error))?;
-        Ok(Written { file, temporary, path, disk: self.disk.clone() })
+        let file = write().map_err(|error| discard_failed_write(&temporary, &path, error))?;
+        Ok(UnsyncedFile { file, temporary, path, disk: self.disk.clone() })
     }
 
-    /// Writes all rejects as one file; none, and nothing on disk, if there are none.
+    /// Writes the rejects file. Writes nothing and returns `None` if `bytes` is empty.
     pub(crate) fn write_rejects(&self, rows: u64, bytes: &[u8]) -> Result<Option<RejectsFile>, Error> {
         if bytes.is_empty() {
             return Ok(None);
@@ -76,24 +80,26 @@ impl CacheWriter {
         Ok(Some(RejectsFile { file, rows, bytes: bytes.len() as u64, digest }))
     }
 
-    /// The point of commit. Everything the manifest names was written and finished, now or in an earlier run.
+    /// Commits the cache by replacing its manifest. Every file that it lists must have been finished, in this run or an
+    /// earlier one.
     pub(crate) fn commit(&self, manifest: &Manifest) -> Result<(), Error> {
-        sync_folder(&self.folder, &self.disk)?;
-        let path = self.folder.join(FILE_NAME);
-        self.disk.replace(&path, &manifest.text()).map_err(Error::io("write", &path))
+        sync_dir(&self.dir, &self.disk)?;
+        let path = self.dir.join(FILE_NAME);
+        self.disk.replace(&path, &manifest.to_bytes()).map_err(Error::io("write", &path))
     }
 
-    /// Removes what runs left behind and the committed manifest does not name. Touches only names that this program
-    /// gives: the folder is the user's.
+    /// Removes files that the committed manifest does not list. Only names that this program generates are removed,
+    /// because the directory may also contain the user's files.
     pub(crate) fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
-        let list = || Error::io("list", &self.folder);
-        let (has_older, named) = (has_older(&self.folder), manifest.file_names());
-        for entry in fs::read_dir(&self.folder).map_err(list())? {
+        let list = || Error::io("list", &self.dir);
+        let (has_older, listed) = (has_older_manifest(&self.dir), manifest.file_names());
+        for entry in fs::read_dir(&self.dir).map_err(list())? {
             let entry = entry.map_err(list())?;
             let name = entry.file_name();
-            let is_left =
-                |name: &str| is_ours(name) && !named.contains(name) || has_older && OLDER_NAMES.contains(&name);
-            if name.to_str().is_some_and(is_left) {
+            let is_obsolete = |name: &str| {
+                is_generated_name(name) && !listed.contains(name) || has_older && OLDER_NAMES.contains(&name)
+            };
+            if name.to_str().is_some_and(is_obsolete) {
                 let path = entry.path();
                 let removed = self.disk.allow(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
                 removed.map_err(Error::io("remove", &path))?;
@@ -103,17 +109,17 @@ impl CacheWriter {
     }
 }
 
-/// A file that may not have reached the disk, under its temporary name.
-#[must_use = "a file that is not finished is not there"]
-pub(crate) struct Written {
+/// A file that still has its temporary name and may not be durable yet.
+#[must_use = "the file is not durable or visible until `finish` is called"]
+pub(crate) struct UnsyncedFile {
     file: File,
     temporary: PathBuf,
     path: PathBuf,
     disk: Disk,
 }
 
-impl Written {
-    /// Waits until the file is on disk, and gives it its name.
+impl UnsyncedFile {
+    /// Syncs the file and renames it to its final name.
     pub(crate) fn finish(self) -> Result<(), Error> {
         let finish = || {
             self.disk.allow(FileChange::Sync, &self.path)?;
@@ -121,18 +127,21 @@ impl Written {
             self.disk.allow(FileChange::Rename, &self.path)?;
             fs::rename(&self.temporary, &self.path)
         };
-        finish().map_err(|error| not_written(&self.temporary, &self.path, error))
+        finish().map_err(|error| discard_failed_write(&self.temporary, &self.path, error))
     }
 }
 
-/// What is there of a file that could not be written takes the space that others need.
-fn not_written(temporary: &Path, path: &Path, error: io::Error) -> Error {
+/// Removes a partially written file to free its disk space, and returns the write error.
+fn discard_failed_write(temporary: &Path, path: &Path, error: io::Error) -> Error {
     let _ = fs::remove_file(temporary);
     Error::io("write", path)(error)
 }
 
-/// A partition's file, and what a manifest says of it; rejected rows apart.
-pub(crate) fn encoded(partition: &Partition, sources: Vec<SourceEntry>) -> Result<(PartitionEntry, Vec<u8>), Error> {
+/// Encodes a partition as Parquet. Returns its manifest entry, without rejects, and the file's bytes.
+pub(crate) fn encode_partition(
+    partition: &Partition,
+    sources: Vec<SourceEntry>,
+) -> Result<(PartitionEntry, Vec<u8>), Error> {
     let Partition { id, batch, zone_rows, csv_bytes, stats } = partition;
     let file = encode(batch, *zone_rows).map_err(|source| Error::Encode { date: id.date, source })?;
     let file_digest = blake3::hash(&file).to_hex().to_string();
@@ -150,45 +159,47 @@ pub(crate) fn encoded(partition: &Partition, sources: Vec<SourceEntry>) -> Resul
     Ok((entry, file))
 }
 
-/// The name of a partition's file. It has the digest of the file besides the id, which names only the rows: another
-/// release of the encoder may write the same rows otherwise, and must not write over a file that is in use.
+/// Returns the name of a partition's file.
+///
+/// The ID identifies only the rows, so the name also includes the file's digest. Another release of the encoder may
+/// produce different bytes for the same rows and must not overwrite a file that is in use.
 pub(crate) fn partition_file_name(id: PartitionId, file_digest: &str) -> String {
     format!("{id}.{}.parquet", &file_digest[..16])
 }
 
-fn is_ours(name: &str) -> bool {
-    // What an interrupted commit leaves: a dot, the manifest's name, a dot, random characters.
-    let left_manifest = name.strip_prefix('.').and_then(|name| name.strip_prefix(FILE_NAME)).is_some();
+fn is_generated_name(name: &str) -> bool {
+    // An interrupted commit leaves a file named `.`, the manifest's name, `.` and random characters.
+    let is_temporary_manifest = name.strip_prefix('.').and_then(|name| name.strip_prefix(FILE_NAME)).is_some();
     let name = name.strip_suffix(TEMPORARY).unwrap_or(name);
     let is_digest = |text: &str| text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let partition = name.strip_suffix(".parquet").and_then(|name| name.split_once('.'));
-    let beside = name.strip_prefix('_').unwrap_or(name);
-    let rejects = beside.strip_prefix("rejects-").and_then(|name| name.strip_suffix(".jsonl"));
+    let unprefixed = name.strip_prefix('_').unwrap_or(name);
+    let rejects = unprefixed.strip_prefix("rejects-").and_then(|name| name.strip_suffix(".jsonl"));
     // Earlier releases wrote an index of counts.
-    let counts = beside.strip_prefix("counts-").and_then(|name| name.strip_suffix(".bin"));
-    left_manifest
+    let counts = unprefixed.strip_prefix("counts-").and_then(|name| name.strip_suffix(".bin"));
+    is_temporary_manifest
         || partition.is_some_and(|(id, digest)| id.parse::<PartitionId>().is_ok() && is_digest(digest))
         || rejects.is_some_and(is_digest)
         || counts.is_some_and(is_digest)
 }
 
-/// Makes a folder, and those above it; fine if it is there.
-pub(crate) fn create_folder(folder: &Path, disk: &Disk) -> Result<(), Error> {
-    let created = disk.allow(FileChange::CreateFolder, folder).and_then(|()| fs::create_dir_all(folder));
-    created.map_err(Error::io("create the folder", folder))
+/// Creates a directory and its parents. Succeeds if it already exists.
+pub(crate) fn create_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
+    let created = disk.allow(FileChange::CreateDir, dir).and_then(|()| fs::create_dir_all(dir));
+    created.map_err(Error::io("create the directory", dir))
 }
 
-/// Names that were given in a folder outlast a loss of power from then on.
-pub(crate) fn sync_folder(folder: &Path, disk: &Disk) -> Result<(), Error> {
-    disk.sync_folder(folder).map_err(Error::io("sync", folder))
+/// Syncs a directory, so that its entries survive a power loss.
+pub(crate) fn sync_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
+    disk.sync_dir(dir).map_err(Error::io("sync", dir))
 }
 
 #[cfg(unix)]
-pub(crate) fn sync_names(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(crate) fn sync_names(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
-/// Elsewhere a folder cannot be opened as a file, and renames are journalled.
+/// On other platforms, a directory cannot be opened as a file, and renames are journaled.
 #[cfg(not(unix))]
 pub(crate) fn sync_names(_: &Path) -> io::Result<()> {
     Ok(())
@@ -199,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_names_are_swept() {
+    fn sweeps_only_generated_names() {
         let id = format!("20200810-{:032x}", 7);
         let ours = [
             format!("{id}.0123456789abcdef.parquet"),
@@ -219,7 +230,7 @@ mod tests {
             "notes.tmp",
             "20200810.parquet",
         ];
-        assert!(ours.iter().all(|name| is_ours(name)));
-        assert!(!others.iter().any(|name| is_ours(name)));
+        assert!(ours.iter().all(|name| is_generated_name(name)));
+        assert!(!others.iter().any(|name| is_generated_name(name)));
     }
 }

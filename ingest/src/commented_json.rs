@@ -1,20 +1,20 @@
-//! JSON as people write it in a configuration: with comments, and with a comma behind the last element.
+//! Supports comments and trailing commas in JSON configuration files.
 
-/// The same text as plain JSON. What JSON has not becomes blanks, so that every place keeps its line and column. A
-/// comment without an end stays, for the parser to refuse.
+/// Converts `text` to plain JSON by replacing comments and trailing commas with spaces, which preserves line and column
+/// numbers. An unterminated comment is left for the parser to reject.
 ///
 /// Comments are `// …` and `# …` to the end of the line, and `/* … */`.
 pub fn plain_json(text: &[u8]) -> Vec<u8> {
     let mut plain = text.to_vec();
-    // Of the last comma behind which nothing else came.
+    // The offset of the last comma, if no value has followed it yet.
     let mut comma: Option<usize> = None;
-    // Whether a value stands before it; `[,]` is no JSON in any way.
+    // Whether a value precedes the comma. `[,]` must remain invalid.
     let mut has_value = false;
-    let mut at = 0;
-    while let Some(&byte) = text.get(at) {
-        let rest = &text[at..];
+    let mut offset = 0;
+    while let Some(&byte) = text.get(offset) {
+        let rest = &text[offset..];
         let length = match byte {
-            b'"' => text_length(rest),
+            b'"' => string_length(rest),
             b'#' => line_length(rest),
             b'/' if rest.starts_with(b"//") => line_length(rest),
             b'/' if rest.starts_with(b"/*") => match rest.windows(2).skip(2).position(|end| end == b"*/") {
@@ -23,12 +23,12 @@ pub fn plain_json(text: &[u8]) -> Vec<u8> {
             },
             _ => 1,
         };
-        let end = at + length;
+        let end = offset + length;
         match byte {
             b'#' | b'/' if length > 1 || byte == b'#' => {
-                plain[at..end].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
+                plain[offset..end].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
             }
-            b',' => comma = has_value.then_some(at),
+            b',' => comma = has_value.then_some(offset),
             b'}' | b']' => {
                 if let Some(comma) = comma.take() {
                     plain[comma] = b' ';
@@ -39,19 +39,20 @@ pub fn plain_json(text: &[u8]) -> Vec<u8> {
             byte if byte.is_ascii_whitespace() => {}
             _ => (comma, has_value) = (None, true),
         }
-        at = end;
+        offset = end;
     }
     plain
 }
 
-/// Of a text in quotes, with them; of one without an end, all.
-fn text_length(text: &[u8]) -> usize {
-    let mut at = 1;
-    while let Some(byte) = text.get(at) {
+/// Returns the length of the string literal at the start of `text`, including quotes, or the whole length if it is
+/// unterminated.
+fn string_length(text: &[u8]) -> usize {
+    let mut offset = 1;
+    while let Some(byte) = text.get(offset) {
         match byte {
-            b'"' => return at + 1,
-            b'\\' => at += 2,
-            _ => at += 1,
+            b'"' => return offset + 1,
+            b'\\' => offset += 2,
+            _ => offset += 1,
         }
     }
     text.len()
@@ -66,12 +67,12 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(written: &str, expected: &str) {
-        assert_eq!(String::from_utf8(plain_json(written.as_bytes())).unwrap(), expected);
+    fn check(input: &str, expected: &str) {
+        assert_eq!(String::from_utf8(plain_json(input.as_bytes())).unwrap(), expected);
     }
 
     #[test]
-    fn what_json_has_not_becomes_blanks() {
+    fn blanks_comments_and_trailing_commas() {
         check("// é\n{}", "     \n{}");
         check("{ /* a\n */ \"a\": 1 } # b", "{     \n    \"a\": 1 }    ");
         check("{ \"a\": [1, 2, ], }", "{ \"a\": [1, 2  ]  }");
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_stays() {
+    fn leaves_other_text_unchanged() {
         for text in [
             r#"{ "a": "http://b/*\"//#,]", "c": [1, 2] }"#,
             "[,]",

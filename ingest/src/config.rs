@@ -1,6 +1,7 @@
-//! The little that ingest reads of a cluster's configuration file: the teams' days and where the cache is.
+//! Reads the parts of a cluster's configuration file that ingest needs: the teams' date ranges, and each dataset's name
+//! and cache directory.
 //!
-//! Everything else in it, and whether it is right, is the business of `overlay config check`.
+//! All other settings are ignored. `overlay config check` validates the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,20 +13,20 @@ use overlay_ingest::config_file::{PathBase, Project};
 use overlay_ingest::report::Team;
 use serde::Deserialize;
 
-/// The configuration, as far as ingest needs it.
+/// The subset of the configuration that ingest uses.
 #[derive(Debug, Default)]
 pub struct Config {
-    /// Those that own days, sorted by name.
+    /// The teams that have a date range, sorted by name.
     pub teams: Vec<Team>,
     datasets: Vec<DatasetPaths>,
 }
 
-/// The configuration file cannot be read or understood.
+/// The configuration file cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration file {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("the configuration file {} cannot be used", path.display())]
+    #[error("the configuration file {} is invalid", path.display())]
     Json { path: PathBuf, source: serde_json::Error },
 }
 
@@ -33,13 +34,13 @@ pub enum ConfigError {
 struct File {
     #[serde(default)]
     teams: BTreeMap<String, TeamDates>,
-    /// One of these two.
+    /// A configuration has either `dataset` or `datasets`.
     dataset: Option<DatasetPaths>,
     #[serde(default)]
     datasets: Vec<DatasetPaths>,
 }
 
-/// A team without dates owns no days: it is only billed.
+/// A team without dates stores no partitions and is only an account to which queries are charged.
 #[derive(Deserialize)]
 struct TeamDates {
     from: Option<Date>,
@@ -60,7 +61,7 @@ impl Config {
             return Ok(Config::default());
         };
         let text = fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let base = PathBase::of(path, &text);
+        let base = PathBase::for_file(path, &text);
         let resolve = |paths: DatasetPaths| DatasetPaths {
             root: paths.root.map(|root| base.resolve(&root)),
             cache: paths.cache.map(|cache| base.resolve(&cache)),
@@ -78,21 +79,21 @@ impl Config {
         })
     }
 
-    /// The cache's folder, if the configuration is about this data set.
+    /// Returns the configured cache directory of the dataset at this path, if any.
     pub fn cache_of(&self, dataset: &Path) -> Option<PathBuf> {
-        self.about(dataset)?.cache.clone()
+        self.find_dataset(dataset)?.cache.clone()
     }
 
-    /// The name of the data set, if the configuration is about it: the folder may have another one on each host.
+    /// Returns the configured name of the dataset at this path, if any. The directory name may differ between hosts.
     pub fn name_of(&self, dataset: &Path) -> Option<String> {
-        self.about(dataset)?.name.clone()
+        self.find_dataset(dataset)?.name.clone()
     }
 
-    fn about(&self, dataset: &Path) -> Option<&DatasetPaths> {
+    fn find_dataset(&self, dataset: &Path) -> Option<&DatasetPaths> {
         let dataset = dataset.canonicalize().ok()?;
-        let is_meant = |paths: &&DatasetPaths| {
+        let has_same_root = |paths: &&DatasetPaths| {
             paths.root.as_ref().and_then(|root| root.canonicalize().ok()).as_ref() == Some(&dataset)
         };
-        self.datasets.iter().find(is_meant)
+        self.datasets.iter().find(has_same_root)
     }
 }

@@ -1,6 +1,6 @@
-//! Locates a cluster's configuration file and the directory that its relative paths start from.
+//! Locates a cluster's configuration file and the base directory of its relative paths.
 //!
-//! Both programs use this module, so that they agree on where the data and the cache are.
+//! Both `overlay` and `overlay-ingest` use this module, so that they agree on where the data and the cache are.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -45,13 +45,13 @@ impl Project {
 /// as `/tmp` must not redirect commands.
 fn is_trusted(path: &Path) -> bool {
     #[cfg(unix)]
-    let owner = |path: &Path| path.metadata().ok().map(|found| std::os::unix::fs::MetadataExt::uid(&found));
+    let owner = |path: &Path| path.metadata().ok().map(|metadata| std::os::unix::fs::MetadataExt::uid(&metadata));
     #[cfg(not(unix))]
     let owner = |_: &Path| ();
     owner(path) == owner(Path::new("."))
 }
 
-/// The directory that the relative paths of a configuration file start from.
+/// The base directory of the relative paths in a configuration file.
 #[derive(Debug)]
 pub struct PathBase {
     directory: PathBuf,
@@ -64,7 +64,7 @@ impl PathBase {
     ///
     /// The base is the file's directory. If the nodes' state (or, before their first start, the data) exists only
     /// where version 0.1.0 looked for it, that location is kept: an empty state directory would look like data loss.
-    pub fn of(path: &Path, text: &[u8]) -> PathBase {
+    pub fn for_file(path: &Path, text: &[u8]) -> PathBase {
         let parent = path.parent().unwrap_or(Path::new(""));
         let grandparent = parent.parent().unwrap_or(Path::new(""));
         // The generated file of a node without a configuration describes the directory above it.
@@ -76,9 +76,13 @@ impl PathBase {
         let file: Value = serde_json::from_slice(&plain_json(text)).unwrap_or_default();
         let nodes = Path::new(file["state_dir"].as_str().unwrap_or(STATE_DIR)).join("nodes");
         let processes = file["processes"].as_object().into_iter().flatten();
-        let states = processes.flat_map(|(id, of)| [nodes.join(id), nodes.join(format!("{id}@{}", of["port"]))]);
+        let states =
+            processes.flat_map(|(id, process)| [nodes.join(id), nodes.join(format!("{id}@{}", process["port"]))]);
         let datasets = file["datasets"].as_array().into_iter().flatten().chain([&file["dataset"]]);
-        let data = datasets.flat_map(|of| [&of["root"], &of["cache"]]).filter_map(Value::as_str).map(PathBuf::from);
+        let data = datasets
+            .flat_map(|dataset| [&dataset["root"], &dataset["cache"]])
+            .filter_map(Value::as_str)
+            .map(PathBuf::from);
         for paths in [states.collect::<Vec<_>>(), data.collect()] {
             let exists_in =
                 |base: &PathBase| paths.iter().any(|path| path.is_relative() && base.resolve(path).exists());
@@ -92,7 +96,7 @@ impl PathBase {
         base
     }
 
-    /// Returns a path of the file as seen from the working directory; `configs/../data` becomes `data`.
+    /// Resolves a configured path relative to the working directory; `configs/../data` becomes `data`.
     pub fn resolve(&self, path: &Path) -> PathBuf {
         let (mut directory, mut rest) = (self.directory.clone(), path);
         while let Ok(below) = rest.strip_prefix("..")

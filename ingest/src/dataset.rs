@@ -1,11 +1,14 @@
-//! The tree of a data set: which files belong to which day, which are refused, which are ignored.
+//! Scans a dataset's directory tree and groups its files by day.
 //!
-//! `ROOT/data/YYYYMMDD/YYYYMMDD-HH.csv` is read; nothing else is. A CSV file in a folder that is no real date, and a
-//! symbolic link that leads out of the root, are *refused*: they look like data and are not taken. Whatever else lies
-//! under `data/`, and all that other programs leave behind in folders of their own, is *ignored*: listed and counted.
-//! What is in the files is not looked at here.
+//! Only `ROOT/data/YYYYMMDD/YYYYMMDD-HH.csv` is read. Other files under `data/` fall into two groups:
+//! - *Rejected* files look like data but cannot be used: CSV files in a directory whose name is not a valid date, and
+//!   symbolic links that lead outside the root. The manifest and the JSON report list them under `refused`.
+//! - *Ignored* files are all others, including those in directories that other programs create. They are listed and
+//!   counted.
 //!
-//! Invariant: the walk ends, reads nothing outside the root, and tells of every file under `data/` once.
+//! File contents are not examined here.
+//!
+//! Invariant: the scan terminates, reads nothing outside the root, and reports every file under `data/` exactly once.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirEntry, Metadata};
@@ -18,82 +21,83 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Why a file that looks like data was not read.
+/// The reason why a file that looks like data was rejected as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
-    /// Gzip bytes under a `.csv` name.
+pub enum FileRejection {
+    /// The file has a `.csv` name but is gzip-compressed.
     Gzip,
-    /// The folder's name is not a real date.
+    /// The directory's name is not a valid date.
     BadDirectoryName,
-    /// A symbolic link, of a file or a folder, to something outside the data set's folder, or to nothing.
+    /// The file or directory is a symbolic link that is dangling or leads outside the dataset's directory.
     SymlinkOutside,
-    /// Not one row, good or bad.
+    /// The file has no rows, valid or invalid.
     Empty,
-    /// A web page.
+    /// The file is an HTML page.
     Html,
-    /// What a service answers in the place of data.
+    /// The file is an error response from a web service.
     ApiError,
-    /// JSON, if it is no error.
+    /// The file is JSON other than an error response.
     Json,
-    /// XML, if it is neither a page nor an error.
+    /// The file is XML other than an HTML page or an error response.
     Xml,
-    /// Text of two bytes a character.
+    /// The file is encoded as UTF-16.
     Utf16,
-    /// Every row has the same number of fields, with something else than commas between them.
+    /// All rows have the same number of fields, but the delimiter is not a comma.
     OtherDelimiter,
-    /// Every row has the same number of fields, and it is not 13.
+    /// All rows have the same number of fields, but it is not 13.
     OtherColumns,
 }
 
-impl Refusal {
-    /// As it is written in JSON.
+impl FileRejection {
+    /// Returns the name used in JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Refusal::Gzip => "gzip",
-            Refusal::BadDirectoryName => "bad_directory_name",
-            Refusal::SymlinkOutside => "symlink_outside",
-            Refusal::Empty => "empty",
-            Refusal::Html => "html",
-            Refusal::ApiError => "api_error",
-            Refusal::Json => "json",
-            Refusal::Xml => "xml",
-            Refusal::Utf16 => "utf16",
-            Refusal::OtherDelimiter => "other_delimiter",
-            Refusal::OtherColumns => "other_columns",
+            FileRejection::Gzip => "gzip",
+            FileRejection::BadDirectoryName => "bad_directory_name",
+            FileRejection::SymlinkOutside => "symlink_outside",
+            FileRejection::Empty => "empty",
+            FileRejection::Html => "html",
+            FileRejection::ApiError => "api_error",
+            FileRejection::Json => "json",
+            FileRejection::Xml => "xml",
+            FileRejection::Utf16 => "utf16",
+            FileRejection::OtherDelimiter => "other_delimiter",
+            FileRejection::OtherColumns => "other_columns",
         }
     }
 
-    /// Whether this shows only in the file's text, not in its name or its first bytes.
-    pub(crate) fn is_of_text(self) -> bool {
-        !matches!(self, Refusal::Gzip | Refusal::BadDirectoryName | Refusal::SymlinkOutside)
+    /// Returns whether this reason is found only by parsing the file, rather than from its name or first bytes.
+    pub(crate) fn requires_parsing(self) -> bool {
+        !matches!(self, FileRejection::Gzip | FileRejection::BadDirectoryName | FileRejection::SymlinkOutside)
     }
 }
 
-/// A CSV file, or something refused in its place, as the walk saw it.
+/// A CSV file or a rejected entry, as found by the directory scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceFile {
-    /// Path below the data set's folder, with `/` on every system: `data/20200810/20200810-01.csv`.
+    /// The path relative to the dataset's directory, with `/` on every platform: `data/20200810/20200810-01.csv`.
     pub path: String,
     pub bytes: u64,
-    /// Modification time in nanoseconds of Unix time; 0 where the file system has none.
+    /// The modification time in nanoseconds since the Unix epoch, or 0 if the file system does not record one.
     pub modified_ns: i64,
-    pub refused: Option<Refusal>,
+    pub refused: Option<FileRejection>,
 }
 
 impl SourceFile {
-    /// The hour of the day that the file is named after; `None` for a folder that was refused.
+    /// Returns the hour of the day in the file's name, or `None` for a rejected directory.
     pub(crate) fn hour(&self) -> Option<u16> {
         self.path.strip_suffix(".csv")?.rsplit_once('-')?.1.parse().ok()
     }
 }
 
-/// A data set's folder, walked once.
+/// A snapshot of a dataset's directory tree.
 #[derive(Debug, Clone)]
 pub struct Dataset {
-    /// The folder's name unless [`Dataset::named`] otherwise; part of every partition's id.
+    /// The dataset's name, which is part of every partition ID. It is the directory name unless set with
+    /// [`Dataset::with_name`].
     pub name: String,
-    /// The folder as it was given.
+    /// The directory as passed to [`Dataset::open`].
     pub root: PathBuf,
     days: BTreeMap<Date, Vec<SourceFile>>,
     refused: Vec<SourceFile>,
@@ -101,36 +105,36 @@ pub struct Dataset {
 }
 
 impl Dataset {
-    /// Walks the tree. Refused by name: a folder that does not exist, has no `data/`, or holds no CSV.
+    /// Scans the tree at `root`. Fails if the directory does not exist, has no `data/` or contains no CSV files.
     pub fn open(root: impl Into<PathBuf>) -> Result<Dataset, Error> {
         let root = root.into();
         let real_root = match root.canonicalize() {
             Ok(path) if path.is_dir() => path,
-            Ok(_) => return Err(Error::NotAFolder(root)),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NoSuchFolder(root)),
+            Ok(_) => return Err(Error::NotADirectory(root)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NoSuchDirectory(root)),
             Err(source) => return Err(Error::Io { action: "open", path: root, source }),
         };
         let data = root.join("data");
         if !data.is_dir() {
-            return Err(Error::NoDataFolder(root));
+            return Err(Error::NoDataDirectory(root));
         }
         let mut walk = Walk { real_root: &real_root, days: BTreeMap::new(), refused: Vec::new(), ignored: Vec::new() };
         if walk.leads_outside(&data) {
-            walk.refused.push(refused_link("data".into(), &data)?);
+            walk.refused.push(rejected_link("data".into(), &data)?);
         } else {
-            walk.data_folder(&data)?;
+            walk.scan_data_dir(&data)?;
         }
         let Walk { days, refused, ignored, .. } = walk;
         let has_csv = days.values().any(|files| !files.is_empty()) || !refused.is_empty();
         if !has_csv {
             return Err(Error::NoCsv { root, ignored: ignored.len() });
         }
-        Ok(Dataset { name: folder_name(&root, &real_root), root, days, refused, ignored })
+        Ok(Dataset { name: dir_name(&root, &real_root), root, days, refused, ignored })
     }
 
-    /// The same under another name: partitions are named after the data set, which must have one name on every host,
-    /// while its folder may be called anything.
-    pub fn named(mut self, name: &str) -> Dataset {
+    /// Overrides the dataset's name. Partition IDs depend on it, so it must be the same on every host even if the
+    /// directory names differ.
+    pub fn with_name(mut self, name: &str) -> Dataset {
         self.name = name.to_owned();
         self
     }
@@ -143,35 +147,35 @@ impl Dataset {
         });
     }
 
-    /// The days in the range that have a file, in order.
+    /// Returns the days in `range` that have at least one file, in ascending order.
     pub fn dates(&self, range: DateRange) -> impl Iterator<Item = Date> {
         self.days.keys().copied().filter(move |&date| range.contains(date))
     }
 
-    /// The files of a day, sorted by path; empty if there is no such day.
+    /// Returns the files of a day, sorted by path. Empty if the day does not exist.
     pub fn files(&self, date: Date) -> &[SourceFile] {
         self.days.get(&date).map_or(&[], Vec::as_slice)
     }
 
-    /// Bytes of a day's files that will be read.
+    /// Returns the total size of a day's files in bytes, excluding those that the scan rejected.
     pub fn csv_bytes(&self, date: Date) -> u64 {
         self.files(date).iter().filter(|file| file.refused.is_none()).map(|file| file.bytes).sum()
     }
 
-    /// Refused files that belong to no day, sorted by path.
-    pub fn undated_refused(&self) -> &[SourceFile] {
+    /// Returns the rejected files that belong to no day, sorted by path.
+    pub fn undated_rejected(&self) -> &[SourceFile] {
         &self.refused
     }
 
-    /// Paths below the data set's folder of files under `data/` that are no CSV of a day, sorted.
+    /// Returns the sorted paths of the ignored files, relative to the dataset's directory.
     pub fn ignored(&self) -> &[String] {
         &self.ignored
     }
 }
 
-/// The last name of the path as given, so that a link `2020-fire -> /mnt/disk7` keeps its name; of the real folder if
-/// the path ends in `..`.
-fn folder_name(root: &Path, real_root: &Path) -> String {
+/// Returns the last component of `root` without resolving links, so that a link `2020-fire -> /mnt/disk7` keeps its
+/// name. If the path ends in `..`, uses the resolved directory's name.
+fn dir_name(root: &Path, real_root: &Path) -> String {
     let absolute = std::path::absolute(root).unwrap_or_else(|_| real_root.to_owned());
     let name = absolute.file_name().or(real_root.file_name()).unwrap_or("dataset".as_ref());
     name.to_string_lossy().into_owned()
@@ -185,68 +189,77 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn data_folder(&mut self, data: &Path) -> Result<(), Error> {
+    fn scan_data_dir(&mut self, data: &Path) -> Result<(), Error> {
         for (name, entry) in sorted_entries(data)? {
             let path = entry.path();
-            let below = format!("data/{name}");
+            let relative = format!("data/{name}");
             // A day has one directory name. With two spellings, its rows could be read twice.
             let date = name.parse::<Date>().ok().filter(|date| date.to_string() == name);
             if is_link(&entry) && self.leads_outside(&path) {
                 match date {
-                    Some(date) => self.days.entry(date).or_default().push(refused_link(below, &path)?),
-                    None => self.refused.push(refused_link(below, &path)?),
+                    Some(date) => self.days.entry(date).or_default().push(rejected_link(relative, &path)?),
+                    None => self.refused.push(rejected_link(relative, &path)?),
                 }
             } else if !path.is_dir() {
-                self.ignored.push(below);
+                self.ignored.push(relative);
             } else if let Some(date) = date {
-                self.day_folder(&path, &below, date)?;
-            } else if is_leftover(&name) {
-                self.strange_folder(&path, &below, None)?;
+                self.scan_day_dir(&path, &relative, date)?;
+            } else if is_system_dir(&name) {
+                self.scan_other_dir(&path, &relative, None)?;
             } else {
-                self.strange_folder(&path, &below, Some(Refusal::BadDirectoryName))?;
+                self.scan_other_dir(&path, &relative, Some(FileRejection::BadDirectoryName))?;
             }
         }
         Ok(())
     }
 
-    fn day_folder(&mut self, folder: &Path, below: &str, date: Date) -> Result<(), Error> {
-        for (name, entry) in sorted_entries(folder)? {
+    fn scan_day_dir(&mut self, dir: &Path, relative_dir: &str, date: Date) -> Result<(), Error> {
+        for (name, entry) in sorted_entries(dir)? {
             let path = entry.path();
-            let below = format!("{below}/{name}");
-            let named = is_hourly_name(&name, date);
-            if named && is_link(&entry) && self.leads_outside(&path) {
-                self.days.entry(date).or_default().push(refused_link(below, &path)?);
+            let relative = format!("{relative_dir}/{name}");
+            let has_hourly_name = is_hourly_name(&name, date);
+            if has_hourly_name && is_link(&entry) && self.leads_outside(&path) {
+                self.days.entry(date).or_default().push(rejected_link(relative, &path)?);
                 continue;
             }
-            // Follows links, which lead inside from here on; a folder or a pipe of the right name is no file.
+            // This follows links, which by now are known to stay inside the root. A directory or pipe with a valid name
+            // is not a data file.
             match fs::metadata(&path) {
-                Ok(metadata) if named && metadata.is_file() => {
-                    self.days.entry(date).or_default().push(source_file(below, &metadata, None));
+                Ok(metadata) if has_hourly_name && metadata.is_file() => {
+                    self.days.entry(date).or_default().push(source_file(relative, &metadata, None));
                 }
-                Ok(metadata) if metadata.is_dir() && !is_link(&entry) => self.strange_folder(&path, &below, None)?,
-                Err(source) if named => return Err(Error::Io { action: "look at", path, source }),
-                _ => self.ignored.push(below),
+                Ok(metadata) if metadata.is_dir() && !is_link(&entry) => self.scan_other_dir(&path, &relative, None)?,
+                Err(source) if has_hourly_name => {
+                    return Err(Error::Io { action: "read the metadata of", path, source });
+                }
+                _ => self.ignored.push(relative),
             }
         }
         Ok(())
     }
 
-    /// A folder that is no day's: its CSV files are refused, if so told, and the others ignored, at any depth. Links
-    /// are not followed, so the walk ends.
-    fn strange_folder(&mut self, folder: &Path, below: &str, refusal: Option<Refusal>) -> Result<(), Error> {
-        let mut open = vec![(folder.to_owned(), below.to_owned())];
-        while let Some((folder, below)) = open.pop() {
-            for (name, entry) in sorted_entries(&folder)? {
+    /// Recursively scans a directory that is not a day's. CSV files are rejected if `rejection` is set, and all other
+    /// files are ignored. Links are not followed, so the scan terminates.
+    fn scan_other_dir(
+        &mut self,
+        dir: &Path,
+        relative_dir: &str,
+        rejection: Option<FileRejection>,
+    ) -> Result<(), Error> {
+        let mut pending = vec![(dir.to_owned(), relative_dir.to_owned())];
+        while let Some((dir, relative_dir)) = pending.pop() {
+            for (name, entry) in sorted_entries(&dir)? {
                 let path = entry.path();
-                let below = format!("{below}/{name}");
-                let metadata = fs::symlink_metadata(&path).map_err(Error::io("look at", &path))?;
-                let is_csv = Path::new(&name).extension().is_some_and(|end| end.eq_ignore_ascii_case("csv"));
+                let relative = format!("{relative_dir}/{name}");
+                let metadata = fs::symlink_metadata(&path).map_err(Error::io("read the metadata of", &path))?;
+                let is_csv =
+                    Path::new(&name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
                 if metadata.is_dir() {
-                    open.push((path, below));
-                } else if is_csv && refusal.is_some() {
-                    self.refused.push(source_file(below, &metadata, refusal));
+                    pending.push((path, relative));
+                } else if is_csv && rejection.is_some() {
+                    self.refused.push(source_file(relative, &metadata, rejection));
                 } else {
-                    self.ignored.push(below);
+                    self.ignored.push(relative);
                 }
             }
         }
@@ -258,22 +271,22 @@ impl Walk<'_> {
     }
 }
 
-/// Whether other programs make folders of this name beside data, with copies of it or of what they know of it.
-fn is_leftover(folder: &str) -> bool {
+/// Returns whether other programs create directories with this name for their own copies or metadata.
+fn is_system_dir(name: &str) -> bool {
     const NAMES: [&str; 4] = ["__MACOSX", "__pycache__", "lost+found", "System Volume Information"];
-    folder.starts_with(['.', '@', '$']) || NAMES.contains(&folder)
+    name.starts_with(['.', '@', '$']) || NAMES.contains(&name)
 }
 
 fn is_link(entry: &DirEntry) -> bool {
     entry.file_type().is_ok_and(|kind| kind.is_symlink())
 }
 
-fn refused_link(below: String, link: &Path) -> Result<SourceFile, Error> {
-    let metadata = fs::symlink_metadata(link).map_err(Error::io("look at", link))?;
-    Ok(source_file(below, &metadata, Some(Refusal::SymlinkOutside)))
+fn rejected_link(relative: String, link: &Path) -> Result<SourceFile, Error> {
+    let metadata = fs::symlink_metadata(link).map_err(Error::io("read the metadata of", link))?;
+    Ok(source_file(relative, &metadata, Some(FileRejection::SymlinkOutside)))
 }
 
-fn source_file(path: String, metadata: &Metadata, refused: Option<Refusal>) -> SourceFile {
+fn source_file(path: String, metadata: &Metadata, refused: Option<FileRejection>) -> SourceFile {
     let modified_ns = metadata.modified().ok().map_or(0, |time| match time.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
@@ -286,10 +299,11 @@ fn is_hourly_name(name: &str, date: Date) -> bool {
     hour.is_some_and(|hour| hour.len() == 2 && hour.bytes().all(|b| b.is_ascii_digit()) && hour < "24")
 }
 
-/// Names that are not UTF-8 are shown with replacement characters; they can never be a day or an hour.
-fn sorted_entries(folder: &Path) -> Result<Vec<(String, DirEntry)>, Error> {
-    let read = Error::io("list", folder);
-    let entries: std::io::Result<Vec<DirEntry>> = fs::read_dir(folder).and_then(Iterator::collect);
+/// Lists a directory, sorted by name. Names that are not UTF-8 get replacement characters, so they never match a day or
+/// an hour.
+fn sorted_entries(dir: &Path) -> Result<Vec<(String, DirEntry)>, Error> {
+    let read = Error::io("list", dir);
+    let entries: std::io::Result<Vec<DirEntry>> = fs::read_dir(dir).and_then(Iterator::collect);
     let mut named: Vec<(String, DirEntry)> =
         entries.map_err(read)?.into_iter().map(|entry| (entry.file_name().to_string_lossy().into(), entry)).collect();
     named.sort_by(|a, b| a.0.cmp(&b.0));

@@ -1,7 +1,9 @@
-//! What changes files. Whatever is to outlast a process, in a cache, in copies and in a node's state, is let through
-//! here first, so that a test may have a disk that is full, or whose machine loses its power between any two changes.
+//! A fault-injection hook for changes to the file system.
 //!
-//! Reading stays with the system: what was written has a digest, and damage is found by it.
+//! Every persistent change to a cache, a replica or a node's state goes through [`Disk`] first. Tests can thus simulate
+//! a full disk, or a power loss between any two changes.
+//!
+//! Reads are not intercepted, because written data has a digest that detects corruption.
 
 use std::fmt;
 use std::fs::File;
@@ -13,14 +15,14 @@ use atomic_write_file::AtomicWriteFile;
 
 use crate::cache_writer::sync_names;
 
-/// A change that is about to happen.
+/// A file system change that is about to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileChange {
-    /// A folder is made, or is there already.
-    CreateFolder,
-    /// A file is made, or written to.
+    /// A directory is created, unless it already exists.
+    CreateDir,
+    /// A file is created or written to.
     Write,
-    /// What was written is to outlast a loss of power.
+    /// Written data is flushed so that it survives a power loss.
     Sync,
     Rename,
     Remove,
@@ -28,28 +30,30 @@ pub enum FileChange {
 
 type Gate = dyn Fn(FileChange, &Path) -> io::Result<()> + Send + Sync;
 
-/// A disk; by default that of this machine, which lets everything through.
+/// A handle to the file system. The default allows every change.
 #[derive(Clone, Default)]
 pub struct Disk(Option<Arc<Gate>>);
 
 impl Disk {
-    /// One that does only what `gate` lets through; its error is what the system is taken to have said.
+    /// Creates a disk that performs only the changes that `gate` allows. An error from `gate` is treated as an
+    /// operating system error.
     pub fn gated(gate: impl Fn(FileChange, &Path) -> io::Result<()> + Send + Sync + 'static) -> Disk {
         Disk(Some(Arc::new(gate)))
     }
 
-    /// To be called before each change, which must not happen if this fails.
+    /// Checks whether a change is allowed. Call this before each change, and do not make the change if it fails.
     pub fn allow(&self, change: FileChange, path: &Path) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |gate| gate(change, path))
     }
 
-    /// Names that were given in a folder outlast a loss of power from then on.
-    pub fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.allow(FileChange::Sync, folder)?;
-        sync_names(folder)
+    /// Syncs a directory, so that its entries survive a power loss.
+    pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.allow(FileChange::Sync, dir)?;
+        sync_names(dir)
     }
 
-    /// Gives a file this content: all of it, or it stays what it was, also if the machine loses its power.
+    /// Atomically replaces a file's content. After an error or a power loss, the file has either its old or its new
+    /// content.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.allow(FileChange::Write, path)?;
         let mut file = AtomicWriteFile::open(path)?;

@@ -1,4 +1,4 @@
-//! What can go wrong outside a row. A bad row is no error: it is a line of the rejects file.
+//! Errors of ingest runs and cache reads. An invalid row is not an error; it is recorded in the rejects file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,52 +6,53 @@ use std::path::{Path, PathBuf};
 use overlay_core::Date;
 use overlay_core::plural::plural;
 
-/// Why a run, or the loading of a partition, was refused or failed. [`Error::hint`] says what to do about it.
+/// An error from an ingest run or from loading a partition. [`Error::hint`] suggests a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the data set folder {} does not exist", .0.display())]
-    NoSuchFolder(PathBuf),
-    #[error("{} is not a folder", .0.display())]
-    NotAFolder(PathBuf),
-    #[error("{} has no data/ folder", .0.display())]
-    NoDataFolder(PathBuf),
+    #[error("the dataset directory {} does not exist", .0.display())]
+    NoSuchDirectory(PathBuf),
+    #[error("{} is not a directory", .0.display())]
+    NotADirectory(PathBuf),
+    #[error("{} has no data/ directory", .0.display())]
+    NoDataDirectory(PathBuf),
     #[error(
-        "{} holds no CSV: no file data/YYYYMMDD/YYYYMMDD-HH.csv ({} of other names)",
+        "{} contains no CSV files named data/YYYYMMDD/YYYYMMDD-HH.csv (ignored {} with other names)",
         root.display(), plural(ignored, "file")
     )]
     NoCsv { root: PathBuf, ignored: usize },
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
-    /// The CSV files of one day are more than one partition can index. Nothing of the run is committed.
-    #[error("the CSV files of {date} have {bytes} bytes; one day may have {limit}")]
+    /// The CSV files of one day exceed the size that a partition can index. The run commits nothing.
+    #[error("the CSV files of {date} total {bytes} bytes; the limit per day is {limit} bytes")]
     DayTooLarge { date: Date, bytes: u64, limit: u64 },
-    /// Nothing was ever committed here. A reader may parse the CSV files instead.
-    #[error("there is no cache in {}: it has no _manifest.json", .0.display())]
+    /// No cache was ever committed in this directory. A reader may parse the CSV files instead.
+    #[error("no cache found in {}: _manifest.json is missing", .0.display())]
     NoCache(PathBuf),
     #[error("the manifest {} cannot be used: {reason}", path.display())]
     BadManifest { path: PathBuf, reason: String },
-    #[error("the cache {} was made for {found}; this run is for {wanted}", path.display())]
-    OtherLayout { path: PathBuf, found: String, wanted: String },
-    /// Never replaced without being told to: the other data set's nodes may be reading it.
-    #[error("the cache {} was made for data set {found:?}; this run is for data set {wanted:?}", path.display())]
-    OtherDataset { path: PathBuf, found: String, wanted: String },
-    #[error("another overlay-ingest is writing to the cache {}", .0.display())]
+    #[error("the cache {} was built for {found}, but this run requires {wanted}", path.display())]
+    LayoutMismatch { path: PathBuf, found: String, wanted: String },
+    /// The cache belongs to another dataset. It is replaced only with `--force`, because that dataset's nodes may be
+    /// reading it.
+    #[error("the cache {} was built for dataset {found:?}, but this run is for dataset {wanted:?}", path.display())]
+    DatasetMismatch { path: PathBuf, found: String, wanted: String },
+    #[error("another overlay-ingest process is writing to the cache {}", .0.display())]
     CacheInUse(PathBuf),
-    /// The cache is older than its CSV files.
+    /// The CSV files have changed since the cache was built.
     #[error("the cache is not up to date: {path} {difference}")]
     StaleCache { path: String, difference: &'static str },
-    /// The bytes on disk are not those that were committed. Never decoded, never answered from.
+    /// A file differs from the committed one. It is never decoded or used for queries.
     #[error("the partition file {} is corrupt: {reason}", path.display())]
     CorruptPartition { path: PathBuf, reason: String },
-    /// Files of a day were listed under one name and read under another.
-    #[error("the CSV files of {date} changed while they were in use")]
+    /// A day's files changed after they were listed or first read.
+    #[error("the CSV files of {date} changed while they were being read")]
     FilesChanged { date: Date },
     #[error("cannot encode the partition of {date} as Parquet")]
     Encode { date: Date, source: parquet::errors::ParquetError },
-    /// A data set is generated into a folder of its own.
-    #[error("{} is not empty", .0.display())]
+    /// The output directory must be empty or not exist.
+    #[error("the directory {} is not empty", .0.display())]
     NotEmpty(PathBuf),
-    #[error("cannot generate a data set of {} and {}: {reason}", plural(days, "day"), plural(sites, "site"))]
+    #[error("cannot generate a dataset of {} and {}: {reason}", plural(days, "day"), plural(sites, "site"))]
     Generate { days: u32, sites: u32, reason: String },
 }
 
@@ -60,14 +61,14 @@ impl Error {
         move |source| Error::Io { action, path: path.to_owned(), source }
     }
 
-    /// Whether it only says that there is no data set, or no cache of it, in a place.
-    pub fn is_absence(&self) -> bool {
-        matches!(self, Error::NoSuchFolder(_) | Error::NoDataFolder(_) | Error::NoCsv { .. } | Error::NoCache(_))
+    /// Returns whether the error only means that the dataset or its cache does not exist.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::NoSuchDirectory(_) | Error::NoDataDirectory(_) | Error::NoCsv { .. } | Error::NoCache(_))
     }
 
-    /// Whether it says that a file is not what was written, or is gone: reading it again is of no use. A system that is
-    /// out of memory or descriptors says nothing of the file.
-    pub fn is_damage(&self) -> bool {
+    /// Returns whether a file is corrupt or missing, so that reading it again will not help. Running out of memory or
+    /// file descriptors does not count.
+    pub fn is_corruption(&self) -> bool {
         match self {
             Error::CorruptPartition { .. } | Error::BadManifest { .. } => true,
             Error::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
@@ -75,26 +76,29 @@ impl Error {
         }
     }
 
-    /// What to type or change next, where that is known.
+    /// Returns a suggested remedy, if there is one.
     pub fn hint(&self) -> Option<&'static str> {
         Some(match self {
-            Error::NoSuchFolder(_) | Error::NotAFolder(_) => {
-                "give the folder of a data set, or make one: overlay-ingest generate DIR"
+            Error::NoSuchDirectory(_) | Error::NotADirectory(_) => {
+                "pass the directory of a dataset, or create one with: overlay-ingest generate DIR"
             }
-            Error::NoDataFolder(_) | Error::NoCsv { .. } => {
-                "a data set is a folder with data/YYYYMMDD/YYYYMMDD-HH.csv; make one: overlay-ingest generate DIR"
+            Error::NoDataDirectory(_) | Error::NoCsv { .. } => {
+                "a dataset is a directory with files named data/YYYYMMDD/YYYYMMDD-HH.csv; create one with: \
+                     overlay-ingest generate DIR"
             }
-            Error::NoCache(_) | Error::StaleCache { .. } => "run overlay-ingest on the data set's folder",
-            Error::OtherLayout { .. } => {
-                "run overlay-ingest on the data set's folder, for all days: it makes the cache anew"
+            Error::NoCache(_) | Error::StaleCache { .. } => "run overlay-ingest on the dataset's directory",
+            Error::LayoutMismatch { .. } => {
+                "run overlay-ingest on the dataset's directory without a date range to rebuild the cache"
             }
-            Error::OtherDataset { .. } => "give another folder with --cache, or replace this cache with --force",
+            Error::DatasetMismatch { .. } => {
+                "choose another directory with --cache, or replace this cache with --force"
+            }
             Error::BadManifest { .. } | Error::CorruptPartition { .. } => {
-                "run overlay-ingest with --force: it reads the CSV files again"
+                "run overlay-ingest with --force to rebuild the cache from the CSV files"
             }
-            Error::FilesChanged { .. } => "start it again once the files are whole",
-            Error::NotEmpty(_) => "give a folder that does not exist yet, or remove what is in it",
-            Error::CacheInUse(_) => "wait until it has ended, or give another folder with --cache",
+            Error::FilesChanged { .. } => "retry when the files are no longer being written",
+            Error::NotEmpty(_) => "choose a directory that does not exist yet, or empty this one",
+            Error::CacheInUse(_) => "wait for it to finish, or choose another directory with --cache",
             Error::DayTooLarge { .. } | Error::Io { .. } | Error::Encode { .. } | Error::Generate { .. } => {
                 return None;
             }

@@ -1,24 +1,42 @@
-//! Bytes of CSV to partitions: the only code that reads the data set's text.
+//! Converts a dataset's hourly CSV files into typed, checksummed Parquet partitions, one per UTC day.
 //!
-//! The journey of a row:
+//! This is the only crate that parses the CSV files. It builds on `overlay-core`, Arrow and Parquet, and deliberately
+//! has no knowledge of networks, nodes or queries.
 //!
-//! 1. [`dataset`] walks the tree and says which files belong to which day, which are refused and which are ignored.
-//! 2. `records` cuts a file into records, and `csv` a record into 13 fields, or says why it cannot.
-//! 3. `row` decodes the fields into typed values, or says why it cannot; `number` and `dictionary` are its hands.
-//!    Most rows take a short cut past 2 and 3: `series` recognises them by what their site says every hour.
-//! 4. `day_files` reads the files of one day, [`partition`] names the result by what it was made from; `sorted` puts
-//!    the rows into one total order. `other_content` says what a file is that has no row at all.
-//! 5. `parquet_file` writes it and reads it back, [`partition_file`] in pieces; [`rejects`] keeps every row that was
-//!    not taken.
-//! 6. [`manifest`] is the one point of commit; [`run`] decides what must be redone; [`cache`] loads what was committed;
-//!    [`replicas`] are caches of one day each. All that they change on disk, [`disk`] lets through.
+//! A row passes through these stages:
 //!
-//! [`merge`] combines two partitions of one day by row key, for writes to a running cluster.
+//! 1. [`dataset`] scans the directory tree, groups files by day, and lists rejected and ignored files.
+//! 2. [`airnow`] splits files into records and fields, validates them, and sorts the rows by the key in [`schema`].
+//!    [`rejects`] records the rows that are not accepted.
+//! 3. [`partition`] derives the partition's ID from its source files.
+//! 4. [`run`] decides which days to parse again and writes them as Parquet. Replacing the [`manifest`] is the single
+//!    commit point. [`progress`] and [`report`] describe the run to the user.
+//! 5. [`cache`] loads committed partitions, and [`partition_file`] reads parts of them.
 //!
-//! [`airnow::air_quality`] says what concentrations mean: for generated rows, and for the functions of queries.
+//! [`replicas`] stores each replica of a node as a one-day cache. [`merge`] combines two partitions of one day by row
+//! key, for writes to a running cluster. All changes to caches and replicas go through [`disk`]. [`config_file`] and
+//! [`commented_json`] locate and preprocess the configuration file. [`airnow::air_quality`] computes the Air Quality
+//! Index for generated rows and for SQL functions.
 //!
-//! Invariant: every record is either a row of a partition or a rejected row with a reason, never both and never
-//! neither; and a day has one row for each site, parameter and time. Nothing here knows of networks, nodes or queries.
+//! Invariants: every record is either a row of a partition or a rejected row with a reason, never both. A day has at
+//! most one row for each site, parameter and timestamp.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+//! use overlay_ingest::{Dataset, Layout, parse_date};
+//!
+//! let dir = tempfile::tempdir()?;
+//! let options = GenerateOptions { days: 1, sites: 5, ..GenerateOptions::default() };
+//! let generated = generate(dir.path(), &options)?;
+//!
+//! let dataset = Dataset::open(dir.path())?;
+//! let parsed = parse_date(&dataset, options.from, Layout::default())?;
+//! assert_eq!(parsed.partition.batch.num_rows() as u64, generated.rows);
+//! assert!(parsed.rejects.is_empty());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 pub mod airnow;
 mod background_sync;
@@ -45,12 +63,12 @@ pub mod schema;
 pub use airnow::csv_export::CsvTree;
 pub use batch_stats::batch_stats;
 pub use cache::Cache;
-pub use dataset::{Dataset, Refusal, SourceFile};
+pub use dataset::{Dataset, FileRejection, SourceFile};
 pub use disk::Disk;
 pub use error::Error;
 pub use manifest::{Manifest, PartitionEntry, SourceEntry};
 pub use partition::{Parsed, Partition, identify_date, parse_date};
 pub use partition_file::PartitionFile;
-pub use rejects::{Place, Reason, Reject};
-pub use replicas::{CopiedCache, Copies, CopyHead, PartitionCopy};
+pub use rejects::{Reason, Reject, RowLocation};
+pub use replicas::{CacheBuilder, PartitionReplica, ReplicaManifest, ReplicaStore};
 pub use schema::{LAYOUT_VERSION, Layout, ZONE_ROWS, observations};

@@ -1,7 +1,10 @@
-//! `overlay-ingest`: arguments in, one run, a receipt out.
+//! The `overlay-ingest` program: parses the arguments, runs the ingest and prints a report.
 //!
-//! Exit codes: 0 done; 1 failed, nothing committed; 2 usage or configuration; 3 done, but the cache holds rejected
-//! rows or refused files.
+//! Exit codes:
+//! - 0: success
+//! - 1: failure; nothing was committed
+//! - 2: usage or configuration error
+//! - 3: success, but the cache records rejected rows or files
 
 mod arguments;
 mod config;
@@ -14,7 +17,7 @@ use clap::Parser;
 use overlay_core::plural::plural;
 use overlay_ingest::airnow::generate::generate_with;
 use overlay_ingest::progress::Bar;
-use overlay_ingest::report::Receipt;
+use overlay_ingest::report::IngestReport;
 use overlay_ingest::run::run;
 use overlay_ingest::{Dataset, Error};
 
@@ -24,7 +27,8 @@ const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 const REJECTS: u8 = 3;
 
-/// Where nobody can be told of a failure there is nothing else to do; that of the standard library panics.
+/// Like the standard `eprintln!`, but ignores write errors instead of panicking, since they cannot be reported
+/// anywhere.
 macro_rules! eprintln {
     ($($text:tt)*) => {{
         let _ = writeln!(std::io::stderr().lock(), $($text)*);
@@ -34,50 +38,51 @@ macro_rules! eprintln {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match arguments.command() {
-        Ok(Command::Generate { dir, options }) => generate_with(&dir, &options, &Bar::new()).map(|made| {
-            let megabytes = made.bytes as f64 / 1e6;
+        Ok(Command::Generate { dir, options }) => generate_with(&dir, &options, &Bar::new()).map(|generated| {
+            let megabytes = generated.bytes as f64 / 1e6;
             print(&format!(
                 "{}, {}, {megabytes:.1} MB in {}\n",
-                plural(made.files, "file"),
-                plural(made.rows, "row"),
+                plural(generated.files, "file"),
+                plural(generated.rows, "row"),
                 dir.display()
             ));
             ExitCode::SUCCESS
         }),
         Ok(Command::Ingest(job)) => ingest(&job),
         Err(error) => {
-            report(&error, Some("overlay-ingest --help"));
+            print_error(&error, Some("overlay-ingest --help"));
             return ExitCode::from(USAGE);
         }
     };
     outcome.unwrap_or_else(|error| {
-        report(&error, error.hint());
+        print_error(&error, error.hint());
         ExitCode::from(FAILED)
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "the program says how long it took")]
+#[expect(clippy::disallowed_methods, reason = "the report includes the elapsed wall-clock time")]
 fn ingest(job: &Job) -> Result<ExitCode, Error> {
     let start = Instant::now();
     let mut dataset = Dataset::open(&job.dataset)?;
     if let Some(name) = &job.name {
-        dataset = dataset.named(name);
+        dataset = dataset.with_name(name);
     }
-    // A pool that cannot be built is one that exists already: nobody before us could have made it.
+    // This fails only if the global pool already exists, and nothing has created it yet.
     let _ = rayon::ThreadPoolBuilder::new().num_threads(job.threads).build_global();
     let outcome = run(&dataset, &job.options, &Bar::new())?;
     let seconds = start.elapsed().as_secs_f64();
-    let receipt = Receipt::of(&dataset, &job.options.cache, &outcome, job.options.range, &job.teams, seconds);
+    let report = IngestReport::new(&dataset, &job.options.cache, &outcome, job.options.range, &job.teams, seconds);
     if job.json {
-        let json = serde_json::to_string_pretty(&receipt).expect("a struct of plain values with text keys");
+        let json = serde_json::to_string_pretty(&report).expect("the report has only plain values and string keys");
         print(&format!("{json}\n"));
     } else {
-        print(&receipt.to_string());
+        print(&report.to_string());
     }
-    Ok(if outcome.manifest.holds_rejects() { ExitCode::from(REJECTS) } else { ExitCode::SUCCESS })
+    Ok(if outcome.manifest.has_rejects() { ExitCode::from(REJECTS) } else { ExitCode::SUCCESS })
 }
 
-/// To stdout. A reader that has seen enough is no failure; a full disk is told of, though the cache is committed.
+/// Writes to stdout. A broken pipe is ignored. Other errors, such as a full disk, are printed, although the cache is
+/// already committed.
 fn print(text: &str) {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
@@ -86,7 +91,7 @@ fn print(text: &str) {
     }
 }
 
-fn report(error: &dyn std::error::Error, hint: Option<&str>) {
+fn print_error(error: &dyn std::error::Error, hint: Option<&str>) {
     eprintln!("error: {error}");
     let mut cause = error.source();
     while let Some(error) = cause {

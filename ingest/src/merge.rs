@@ -13,7 +13,7 @@ use overlay_core::row_counts::RowCounts;
 
 use crate::error::Error;
 use crate::parquet_file::canonical_column;
-use crate::replicas::PartitionCopy;
+use crate::replicas::PartitionReplica;
 use crate::schema::{COLUMN_COUNT, ROW_ORDER, observations};
 
 /// The partition that holds the result of a merge.
@@ -24,7 +24,7 @@ pub enum Merged {
     /// The incoming partition has exactly these rows.
     Incoming,
     /// A new partition with rows from both.
-    New(Box<PartitionCopy>),
+    New(Box<PartitionReplica>),
 }
 
 /// Inserts the rows of `incoming` into `existing`, updating rows with the same key. With `replace`, existing rows whose
@@ -33,7 +33,11 @@ pub enum Merged {
 /// # Errors
 /// [`Error::CorruptPartition`] if a file cannot be decoded; [`Error::DayTooLarge`] if the result exceeds
 /// [`DAY_BYTES_MAX`] of CSV.
-pub fn merge(existing: &PartitionCopy, incoming: &PartitionCopy, replace: bool) -> Result<(Merged, RowCounts), Error> {
+pub fn merge(
+    existing: &PartitionReplica,
+    incoming: &PartitionReplica,
+    replace: bool,
+) -> Result<(Merged, RowCounts), Error> {
     let date = incoming.id().date;
     let failed = |error: ArrowError| Error::Encode { date, source: error.into() };
     let batches = [existing.rows()?, incoming.rows()?];
@@ -107,7 +111,7 @@ mod tests {
     type Readings = BTreeMap<(&'static str, u8, u8), i16>;
 
     /// Parses the readings from CSV text, which is the oracle for a merged partition.
-    fn parsed(readings: &Readings) -> PartitionCopy {
+    fn parsed(readings: &Readings) -> PartitionReplica {
         let root = tempfile::tempdir().unwrap();
         let day = root.path().join("data/20200810");
         fs::create_dir_all(&day).unwrap();
@@ -117,9 +121,10 @@ mod tests {
             )
         };
         fs::write(day.join("20200810-00.csv"), readings.iter().map(line).collect::<String>()).unwrap();
-        let copy = PartitionCopy::of_csv(&Dataset::open(root.path()).unwrap(), "20200810".parse().unwrap()).unwrap();
-        assert_eq!(copy.entry().rows, readings.len() as u64);
-        copy
+        let replica =
+            PartitionReplica::from_csv(&Dataset::open(root.path()).unwrap(), "20200810".parse().unwrap()).unwrap();
+        assert_eq!(replica.entry().rows, readings.len() as u64);
+        replica
     }
 
     #[test]
@@ -149,7 +154,7 @@ mod tests {
             let (outcome, result) = match merged {
                 Merged::Existing => (0, existing),
                 Merged::Incoming => (1, incoming),
-                Merged::New(copy) => (2, *copy),
+                Merged::New(replica) => (2, *replica),
             };
             outcomes[outcome] += 1;
             let expected = parsed(&expected);

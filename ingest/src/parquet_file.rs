@@ -1,7 +1,9 @@
-//! A partition as a Parquet file: written, and read back only if it is the file that was written.
+//! Encodes and decodes partitions as Parquet files.
 //!
-//! arrow-rs writes no page checksums and trusts what it reads, so the digest of the whole file stands between the disk
-//! and the decoder. Invariant: what is read equals what was written, types and dictionaries too.
+//! arrow-rs writes no page checksums and trusts its input, so callers must verify the digest of the whole file before
+//! decoding it.
+//!
+//! Invariant: decoding returns exactly the encoded batch, including its types and dictionaries.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -19,24 +21,24 @@ use parquet::file::metadata::SortingColumn;
 use parquet::file::properties::WriterProperties;
 
 use crate::airnow::dictionary::canonical;
-use crate::schema::{ROW_ORDER, in_file, is_of_file, observations};
+use crate::schema::{ROW_ORDER, is_file_schema, observations, parquet_schema};
 
-/// Values that a column's writer takes at once, where a zone is a multiple of that.
-const VALUES_AT_ONCE: usize = 1024;
+/// The number of values passed to a column writer at a time, if the zone size is a multiple of it.
+const WRITE_BATCH_VALUES: usize = 1024;
 
-/// The file's bytes: one row group, pages that end where zones end, zstd, statistics, the order of the rows, and the
-/// Arrow schema in its metadata, so that dictionaries come back as dictionaries.
+/// Encodes a batch as one zstd-compressed row group whose pages end at zone boundaries. The file includes statistics,
+/// the sort order and the Arrow schema, so that dictionary columns are restored as dictionaries.
 pub(crate) fn encode(batch: &RecordBatch, zone_rows: usize) -> Result<Vec<u8>, ParquetError> {
-    // A page can only end where values were handed to the column's writer.
-    let at_once = if zone_rows.is_multiple_of(VALUES_AT_ONCE) { VALUES_AT_ONCE } else { zone_rows };
+    // A page can end only at the end of a write batch.
+    let write_batch_size = if zone_rows.is_multiple_of(WRITE_BATCH_VALUES) { WRITE_BATCH_VALUES } else { zone_rows };
     let properties = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
         .set_max_row_group_row_count(Some(batch.num_rows().max(1)))
         .set_data_page_row_count_limit(zone_rows)
-        .set_write_batch_size(at_once)
+        .set_write_batch_size(write_batch_size)
         .set_sorting_columns(Some(ROW_ORDER.map(ascending).to_vec()))
         .build();
-    let batch = with_types_of(batch, &in_file())?;
+    let batch = with_types_of(batch, &parquet_schema())?;
     let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties))?;
     writer.write(&batch)?;
     writer.into_inner()
@@ -46,38 +48,38 @@ fn ascending(column_idx: i32) -> SortingColumn {
     SortingColumn { column_idx, descending: false, nulls_first: false }
 }
 
-/// The same rows, times in the unit of the schema.
+/// Converts the batch's timestamps to the units of `schema`.
 fn with_types_of(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
     let columns = batch.columns().iter().zip(schema.fields());
-    let columns = columns.map(|(column, field)| in_unit_of(column, field.data_type())).collect::<Result<_, _>>()?;
+    let columns = columns.map(|(column, field)| cast_time_unit(column, field.data_type())).collect::<Result<_, _>>()?;
     RecordBatch::try_new(Arc::clone(schema), columns)
 }
 
-/// The same values: times in the unit of this type, if it is one of times, and everything else as it is.
-pub(crate) fn in_unit_of(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Converts a timestamp column to the unit of `data_type`. Returns other columns unchanged.
+pub(crate) fn cast_time_unit(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
         DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _) => cast(column, data_type),
         _ => Ok(Arc::clone(column)),
     }
 }
 
-/// The rows of a file whose digest was checked, or why they cannot be had.
+/// Decodes a file whose digest has been verified. On failure, returns a description of the problem.
 pub(crate) fn decode(file: Vec<u8>) -> Result<RecordBatch, String> {
-    // A decoder's panic is a corrupt file, not a dead process.
+    // Report a decoder panic as a corrupt file instead of crashing the process.
     let decoded = catch_unwind(AssertUnwindSafe(|| decode_batches(file.into())));
     let batch = decoded.map_err(|_| "the Parquet decoder panicked".to_owned())?.map_err(|error| error.to_string())?;
-    if !is_of_file(&batch.schema()) {
-        return Err("its columns are not those of observations".into());
+    if !is_file_schema(&batch.schema()) {
+        return Err("its columns do not match the observations schema".into());
     }
     let schema = observations();
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
-        let column = in_unit_of(column, field.data_type()).ok()?;
+        let column = cast_time_unit(column, field.data_type()).ok()?;
         canonical_column(&column)
     });
     let columns = columns.collect::<Option<Vec<_>>>();
     columns
         .and_then(|columns| RecordBatch::try_new(Arc::clone(&schema), columns).ok())
-        .ok_or_else(|| "it has nulls, or keys without a value, where there can be none".into())
+        .ok_or_else(|| "it has nulls in a non-nullable column or invalid dictionary keys".into())
 }
 
 fn decode_batches(file: Bytes) -> Result<RecordBatch, ParquetError> {

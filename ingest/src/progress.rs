@@ -1,24 +1,25 @@
-//! How far a run is: told to whoever listens, drawn as a bar if that is a terminal.
+//! Progress reporting for ingest runs, with a progress bar for terminals.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use overlay_core::plural::plural;
 
-/// Hears of every file that is done. Called from several threads at once.
+/// Receives progress updates. Methods may be called from several threads concurrently.
 pub trait Progress: Sync {
-    /// What there is to read.
+    /// Reports the total number of files and bytes to read.
     fn start(&self, _files: u64, _bytes: u64) {}
-    /// A file is done: its bytes and the rows taken from it.
+    /// Reports a finished file, with its size and number of accepted rows.
     fn file_done(&self, _bytes: u64, _rows: u64) {}
-    /// Everything is read and written; the commit follows.
+    /// Reports that all files are read and written. The commit follows.
     fn finish(&self) {}
 }
 
-/// Nobody listens.
+/// Discards all progress updates.
 pub struct Silent;
 
 impl Progress for Silent {}
 
-/// A bar on stderr: files, rows, MB/s and the time left. Draws nothing if stderr is no terminal.
+/// A progress bar on stderr that shows files, rows, MB/s and the remaining time. It is hidden if stderr is not a
+/// terminal.
 pub struct Bar {
     bar: ProgressBar,
     count: parking_lot::Mutex<Count>,
@@ -35,7 +36,7 @@ impl Bar {
     pub fn new() -> Bar {
         let bar = ProgressBar::new(0);
         let template = "{bar:32} {msg}  {decimal_bytes_per_sec}  {eta} left";
-        bar.set_style(ProgressStyle::with_template(template).expect("the template is a constant"));
+        bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
         Bar { bar, count: parking_lot::Mutex::default() }
     }
 

@@ -1,24 +1,27 @@
-//! The rows that were not taken: why, and how they are kept.
+//! Rejected rows: the reasons, and the format of the rejects file.
 //!
-//! A rejects file is JSON Lines: one object per row with `file` (path below the data set's folder), `line` (from 1; of
-//! several lines the first), `reason`, and the row's bytes without their line end as `raw`, or as `raw_hex` where they
-//! are not UTF-8. A duplicate has the place of the row that was `taken`. Of a row of more than [`RAW_BYTES_MAX`] the
-//! beginning is kept, and its length as `bytes`.
+//! The rejects file is JSON Lines with one object per row:
+//! - `file`: the path relative to the dataset's directory.
+//! - `line`: the number of the row's first line, from 1.
+//! - `reason`: see [`Reason`].
+//! - `raw`: the row without its line ending, or `raw_hex` if it is not UTF-8.
+//! - `taken`: for a duplicate, the location of the accepted row.
+//! - `bytes`: the full length of a row that was truncated to [`RAW_BYTES_MAX`].
 //!
-//! However much of a file is no data, what is kept of it is bounded: its first [`LISTED_ROWS_MAX`] rejected rows, or
-//! [`LISTED_BYTES_MAX`] of them. The others are counted, in one object per reason with the first one's `line` and the number
-//! of `rows`. They stand in the CSV file, as all do.
+//! The output per source file is limited to the first [`LISTED_ROWS_MAX`] rows or [`LISTED_BYTES_MAX`] bytes. Further
+//! rows are summarized in one object per reason, with the first `line` and the number of `rows`. They can still be
+//! found in the CSV file.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// Why a row was rejected. A row has the first reason, in this order, that applies anywhere in it.
+/// The reason why a row was rejected. If several apply, the first in this order is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// Longer than any row can be whose fields are accepted.
+    /// The record is longer than any row with valid fields can be.
     RecordTooLong,
     /// A quoted field is never closed, or has text after its closing quote.
     UnterminatedQuote,
@@ -26,27 +29,28 @@ pub enum Reason {
     FieldTooLong,
     NulByte,
     InvalidUtf8,
-    /// Fewer than 13 fields.
+    /// The row has fewer than 13 fields.
     MissingFields,
-    /// More than 13 fields.
+    /// The row has more than 13 fields.
     ExtraFields,
     /// The first field is the word "latitude".
     Header,
-    /// `utc` is not a real time written `yyyy-MM-ddTHH:mm`.
+    /// `utc` is not a valid time in the format `yyyy-MM-ddTHH:mm`.
     BadTimestamp,
-    /// `utc` is on another day than the folder says.
+    /// `utc` is not on the day that the directory is named after.
     WrongDay,
-    /// A numeric field is empty or no number, or `aqi` or `category` is no whole number.
+    /// A numeric field is empty or malformed, or `aqi` or `category` is not an integer.
     BadNumber,
-    /// A number is infinite, not a number, or too large for 64 bits.
+    /// A number is infinite, NaN or too large for a 64-bit float.
     NotFinite,
-    /// Latitude beyond ±90, longitude beyond ±180, `aqi` beyond 16 or `category` beyond 8 bits.
+    /// The latitude exceeds ±90, the longitude exceeds ±180, `aqi` does not fit in 16 bits, or `category` does not fit
+    /// in 8 bits.
     OutOfRange,
     /// An accepted row of the same day has the same `full_aqs_id`, `parameter` and `utc`.
     Duplicate,
 }
 
-/// The longest field that is accepted, in bytes, without quotes and with `""` counted once.
+/// The maximum length of a field in bytes, excluding its enclosing quotes and counting `""` as one byte.
 pub const FIELD_BYTES_MAX: usize = 1 << 20;
 
 impl fmt::Display for Reason {
@@ -70,49 +74,48 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Bytes of a rejected row that are kept. The rows of 2020 have 219 at most.
+/// The number of bytes of a rejected row that are recorded. The longest row of the 2020 data has 219.
 pub const RAW_BYTES_MAX: usize = 4096;
 
-/// Rejected rows of one file that are kept as they are: more than an hour has. Fewer bound the rejects file more
-/// closely, but show less of a file whose rows are all rejected.
+/// The maximum number of rejected rows listed individually per file, which is more than an hour normally has. A lower
+/// limit would shrink the rejects file but show less of a file whose rows are all rejected.
 pub const LISTED_ROWS_MAX: usize = 5000;
 
-/// Bytes that the rows of one file may take in the rejects file.
+/// The maximum number of bytes that one file's rows may take in the rejects file.
 pub const LISTED_BYTES_MAX: usize = 1 << 20;
 
-/// The place of a row.
+/// The location of a row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Place {
-    /// Path below the data set's folder.
+pub struct RowLocation {
+    /// The path relative to the dataset's directory.
     pub file: String,
-    /// Line in the file, from 1.
+    /// The line number, from 1.
     pub line: u64,
 }
 
-/// One rejected row, or several that are only counted.
+/// One rejected row, or a summary of several rows with the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reject {
-    /// Where it is; of several the first.
-    pub place: Place,
+    /// The location of the row, or of the first row of a summary.
+    pub location: RowLocation,
     pub reason: Reason,
-    /// Of a duplicate: the row that has its place.
-    pub taken: Option<Place>,
-    /// The row without its line end, and without a byte order mark before it; at most [`RAW_BYTES_MAX`] of it, and
-    /// nothing of rows that are only counted.
+    /// For a duplicate, the location of the accepted row with the same key.
+    pub original: Option<RowLocation>,
+    /// The first [`RAW_BYTES_MAX`] bytes of the row, without a byte order mark or line ending. Empty for a summary.
     pub raw: Vec<u8>,
-    /// Bytes that the row has.
+    /// The full length of the row in bytes.
     pub bytes: u64,
-    /// 1, or how many are counted here.
+    /// The number of rows that this entry represents; 1 unless it is a summary.
     pub rows: u64,
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct RejectJson<'a> {
     #[serde(flatten)]
-    place: &'a Place,
+    place: &'a RowLocation,
     reason: Reason,
     #[serde(skip_serializing_if = "Option::is_none")]
-    taken: Option<&'a Place>,
+    taken: Option<&'a RowLocation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rows: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -126,35 +129,38 @@ struct Written<'a> {
 /// Appends the rows as JSON Lines.
 pub fn write_lines(rejects: &[Reject], out: &mut Vec<u8>) {
     for reject in rejects {
-        let cut = reject.bytes > reject.raw.len() as u64;
-        // A row has bytes; those that are only counted have none left.
+        let is_truncated = reject.bytes > reject.raw.len() as u64;
+        // A real row is never empty, so an empty `raw` identifies a summary.
         let is_row = !reject.raw.is_empty();
-        let raw = text_of(&reject.raw, cut);
-        let written = Written {
-            place: &reject.place,
+        let raw = as_utf8(&reject.raw, is_truncated);
+        let json = RejectJson {
+            place: &reject.location,
             reason: reject.reason,
-            taken: reject.taken.as_ref(),
+            taken: reject.original.as_ref(),
             rows: (!is_row).then_some(reject.rows),
-            bytes: (is_row && cut).then_some(reject.bytes),
+            bytes: (is_row && is_truncated).then_some(reject.bytes),
             raw: raw.filter(|_| is_row),
             raw_hex: (is_row && raw.is_none()).then(|| hex(&reject.raw)),
         };
-        serde_json::to_writer(&mut *out, &written).expect("a struct of plain values written to memory");
+        serde_json::to_writer(&mut *out, &json).expect("serializing plain values to memory cannot fail");
         out.push(b'\n');
     }
 }
 
-/// The bytes as text, if they are text; one that was cut may end within a character, which is left out.
-fn text_of(raw: &[u8], cut: bool) -> Option<&str> {
+/// Returns `raw` as a string if it is valid UTF-8. If it was truncated in the middle of a character, that character is
+/// dropped.
+fn as_utf8(raw: &[u8], is_truncated: bool) -> Option<&str> {
     match std::str::from_utf8(raw) {
         Ok(text) => Some(text),
-        Err(error) if cut && error.error_len().is_none() => std::str::from_utf8(&raw[..error.valid_up_to()]).ok(),
+        Err(error) if is_truncated && error.error_len().is_none() => {
+            std::str::from_utf8(&raw[..error.valid_up_to()]).ok()
+        }
         Err(_) => None,
     }
 }
 
-/// The rejected rows of one file: the first [`LISTED_ROWS_MAX`] rows or [`LISTED_BYTES_MAX`] bytes as they are, the
-/// others counted by reason.
+/// The rejected rows of one file. The first [`LISTED_ROWS_MAX`] rows or [`LISTED_BYTES_MAX`] bytes are listed, and the
+/// rest are counted by reason.
 pub(crate) struct RejectList {
     file: String,
     listed: Vec<Reject>,
@@ -167,51 +173,51 @@ impl RejectList {
         RejectList { file: file.to_owned(), listed: Vec::new(), bytes: 0, counted: BTreeMap::new() }
     }
 
-    /// `start` is all of the row, or [`RAW_BYTES_MAX`] of its `bytes`.
-    pub(crate) fn push(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, taken: Option<Place>) {
+    /// Adds a rejected row of `bytes` bytes. `start` is the whole row or at least its first [`RAW_BYTES_MAX`] bytes.
+    pub(crate) fn push(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
         let raw = &start[..start.len().min(RAW_BYTES_MAX)];
-        self.bytes = self.bytes.saturating_add(written_bytes(raw));
+        self.bytes = self.bytes.saturating_add(json_bytes(raw));
         if self.listed.len() < LISTED_ROWS_MAX && self.bytes <= LISTED_BYTES_MAX {
-            let place = Place { file: self.file.clone(), line };
-            self.listed.push(Reject { place, reason, taken, raw: raw.to_vec(), bytes, rows: 1 });
+            let location = RowLocation { file: self.file.clone(), line };
+            self.listed.push(Reject { location, reason, original, raw: raw.to_vec(), bytes, rows: 1 });
             return;
         }
         let counted = self.counted.entry(reason).or_insert_with(|| {
-            let place = Place { file: self.file.clone(), line };
-            Reject { place, reason, taken: None, raw: Vec::new(), bytes: 0, rows: 0 }
+            let location = RowLocation { file: self.file.clone(), line };
+            Reject { location, reason, original: None, raw: Vec::new(), bytes: 0, rows: 0 }
         });
         counted.rows += 1;
-        counted.place.line = counted.place.line.min(line);
+        counted.location.line = counted.location.line.min(line);
     }
 
-    /// Those that are kept as they are, in the order in which they were found.
+    /// Returns the individually listed rows, in insertion order.
     pub(crate) fn listed(&self) -> &[Reject] {
         &self.listed
     }
 
-    /// In the order of lines; what was only counted comes last.
+    /// Returns the listed rows in line order, followed by the summaries.
     pub(crate) fn into_rejects(mut self) -> impl Iterator<Item = Reject> {
-        self.listed.sort_by_key(|reject| reject.place.line);
+        self.listed.sort_by_key(|reject| reject.location.line);
         self.listed.into_iter().chain(self.counted.into_values())
     }
 }
 
-/// What these bytes take in JSON; as hexadecimal digits if they are no text.
-fn written_bytes(raw: &[u8]) -> usize {
+/// Returns an upper bound on the size of `raw` in JSON, as a string or, if it is not UTF-8, as hexadecimal digits.
+fn json_bytes(raw: &[u8]) -> usize {
     if std::str::from_utf8(raw).is_err() {
         return 2 * raw.len();
     }
-    let written = |byte: &u8| match byte {
+    let escaped_len = |byte: &u8| match byte {
         0..b' ' => 6,
         b'"' | b'\\' | 0x80.. => 2,
         _ => 1,
     };
-    raw.iter().map(written).sum()
+    raw.iter().map(escaped_len).sum()
 }
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
@@ -224,38 +230,42 @@ mod tests {
         list.push(line, text, text.len() as u64, reason, None);
     }
 
-    fn written(list: RejectList) -> Vec<String> {
+    fn json_lines(list: RejectList) -> Vec<String> {
         let mut out = Vec::new();
         write_lines(&list.into_rejects().collect::<Vec<_>>(), &mut out);
         String::from_utf8(out).unwrap().lines().map(str::to_owned).collect()
     }
 
     #[test]
-    fn text_is_kept_as_text_and_other_bytes_as_hex() {
+    fn writes_utf8_as_string_and_other_bytes_as_hex() {
         let mut list = RejectList::new("f");
         push(&mut list, 4, b"a\xff\x00", Reason::NulByte);
-        list.push(3, "a\"\0é".as_bytes(), 5, Reason::Duplicate, Some(Place { file: "g".into(), line: 7 }));
+        list.push(3, "a\"\0é".as_bytes(), 5, Reason::Duplicate, Some(RowLocation { file: "g".into(), line: 7 }));
         let expected = [
             "{\"file\":\"f\",\"line\":3,\"reason\":\"duplicate\",\"taken\":{\"file\":\"g\",\"line\":7},\
              \"raw\":\"a\\\"\\u0000é\"}",
             "{\"file\":\"f\",\"line\":4,\"reason\":\"nul_byte\",\"raw_hex\":\"61ff00\"}",
         ];
-        assert_eq!(written(list), expected);
+        assert_eq!(json_lines(list), expected);
     }
 
     #[test]
-    fn a_long_row_is_kept_in_part_and_many_rows_in_number() {
+    fn truncates_long_rows_and_summarizes_excess_rows() {
         let mut list = RejectList::new("f");
         push(&mut list, 1, "é".repeat(RAW_BYTES_MAX).as_bytes(), Reason::MissingFields);
         push(&mut list, 2, format!("x{}", "é".repeat(RAW_BYTES_MAX)).as_bytes(), Reason::MissingFields);
         for line in 3..1_000_003 {
             push(&mut list, line, b"\0", Reason::NulByte);
         }
-        let lines = written(list);
+        let lines = json_lines(list);
         assert_eq!(lines.len(), LISTED_ROWS_MAX + 1);
-        for (line, (bytes, kept)) in lines.iter().zip([(8192, 4096), (8193, 4095)]) {
+        for (line, (bytes, raw_len)) in lines.iter().zip([(8192, 4096), (8193, 4095)]) {
             let value: serde_json::Value = serde_json::from_str(line).unwrap();
-            assert_eq!((value["bytes"].as_u64(), value["raw"].as_str().unwrap().len()), (Some(bytes), kept), "{line}");
+            assert_eq!(
+                (value["bytes"].as_u64(), value["raw"].as_str().unwrap().len()),
+                (Some(bytes), raw_len),
+                "{line}"
+            );
         }
         let expected =
             format!("{{\"file\":\"f\",\"line\":5001,\"reason\":\"nul_byte\",\"rows\":{}}}", 1_000_002 - 5000);
@@ -263,17 +273,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_bounded_whatever_the_bytes_are() {
+    fn output_is_bounded_for_any_input() {
         for byte in [b'x', b'"', 0, 0xff] {
             let mut list = RejectList::new("f");
             (1..10_000).for_each(|line| push(&mut list, line, &[byte; 2000], Reason::MissingFields));
-            let bytes: usize = written(list).iter().map(String::len).sum();
+            let bytes: usize = json_lines(list).iter().map(String::len).sum();
             assert!(bytes < LISTED_BYTES_MAX + (1 << 17), "{bytes} bytes of {byte}");
         }
     }
 
     #[test]
-    fn a_reason_is_printed_as_it_is_written_to_json() {
+    fn reason_display_matches_json() {
         for reason in [Reason::RecordTooLong, Reason::UnterminatedQuote, Reason::NotFinite, Reason::Duplicate] {
             assert_eq!(serde_json::to_string(&reason).unwrap(), format!("\"{reason}\""));
         }

@@ -1,5 +1,5 @@
-//! What a run says at its end, for people and as JSON. Numbers are those of the run's range, also for days that were
-//! up to date and not read again.
+//! The report printed at the end of a run, as text or JSON. It covers the run's whole date range, including days that
+//! were already up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,28 +9,28 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, date_summary};
 use serde::Serialize;
 
-use crate::dataset::{Dataset, Refusal};
+use crate::dataset::{Dataset, FileRejection};
 use crate::manifest::{SourceEntry, is_zero};
 use crate::rejects::Reason;
 use crate::run::Outcome;
 
-/// Paths of refused or ignored files printed to people; JSON has them all.
+/// The maximum number of paths per list in the text report. The JSON report lists all of them.
 const PATHS_SHOWN: usize = 20;
 
-/// A team and its days.
+/// A team and its date range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Team {
     pub name: String,
     pub range: DateRange,
 }
 
-/// The end of a run. Its JSON form is `{"files": {path: ...}, "totals": {...}, "ignored": [path]}`.
+/// The report of a run. Its JSON format is `{"files": {path: ...}, "totals": {...}, "ignored": [path]}`.
 #[derive(Debug, Clone, Serialize)]
-pub struct Receipt {
+pub struct IngestReport {
     pub files: BTreeMap<String, FileReport>,
     pub totals: Totals,
     pub ignored: Vec<String>,
-    /// Why the cache was made anew, if one was there that could not be used.
+    /// The reason why an existing cache was unusable and had to be rebuilt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_over: Option<String>,
     #[serde(skip)]
@@ -41,30 +41,30 @@ pub struct Receipt {
     teams: Vec<Team>,
 }
 
-/// What became of one file.
+/// The result of ingesting one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FileReport {
     pub rows_in: u64,
     pub ok: u64,
-    /// Of these, rows of another hour than the one that the file is named after.
+    /// The number of accepted rows whose hour differs from the one in the file's name.
     #[serde(skip_serializing_if = "is_zero")]
     pub other_hour: u64,
     pub rejected: u64,
     pub reasons: BTreeMap<Reason, u64>,
-    pub refused: Option<Refusal>,
-    /// What a file says or has that was refused for its text.
+    pub refused: Option<FileRejection>,
+    /// Details for a file that was rejected because of its content, such as the error message in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_for: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Totals {
-    /// CSV files, refused ones included.
+    /// The number of CSV files, including rejected ones.
     pub files: u64,
-    /// Records, blank lines apart: `ok + rejected`.
+    /// The number of records, excluding blank lines: `ok + rejected`.
     pub rows_in: u64,
     pub ok: u64,
-    /// Of these, rows of another hour than the one that their file is named after.
+    /// The number of accepted rows whose hour differs from the one in their file's name.
     #[serde(skip_serializing_if = "is_zero")]
     pub other_hour: u64,
     pub rejected: u64,
@@ -72,36 +72,37 @@ pub struct Totals {
     pub refused: u64,
     pub ignored: u64,
     pub partitions: u64,
-    /// Partitions that were read again in this run.
+    /// The number of partitions rebuilt in this run.
     pub redone: u64,
-    /// Rows in and bytes of the partitions that were read again: what `seconds` were spent on.
+    /// The records of the rebuilt partitions. With `csv_bytes_read`, this is the work that `seconds` measures.
     pub rows_read: u64,
     pub csv_bytes_read: u64,
     pub csv_bytes: u64,
     pub parquet_bytes: u64,
     pub seconds: f64,
-    /// Rows of each team's days.
+    /// The number of rows in each team's date range.
     pub teams: BTreeMap<String, u64>,
-    /// Rows of each day that is in the dates of no team, where there are teams: no cluster of them answers with these.
+    /// The number of rows of each day outside every team's date range, if there are teams. Queries on that cluster do
+    /// not return these rows.
     pub no_team: BTreeMap<Date, u64>,
-    /// The rejects of the whole cache, also of days outside the range; none if it has none.
+    /// The rejects file of the whole cache, including days outside the range, if there is one.
     pub rejects_file: Option<PathBuf>,
 }
 
-impl Receipt {
-    /// Of a run over `range` that took so many seconds.
-    pub fn of(
+impl IngestReport {
+    /// Builds the report of a run over `range` that took `seconds`.
+    pub fn new(
         dataset: &Dataset,
         cache: &Path,
         outcome: &Outcome,
         range: DateRange,
         teams: &[Team],
         seconds: f64,
-    ) -> Receipt {
+    ) -> IngestReport {
         let manifest = &outcome.manifest;
         let partitions: Vec<_> = manifest.partitions(range).collect();
         let sources = partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
-        let files: BTreeMap<_, _> = sources.map(|source| (source.path.clone(), FileReport::of(source))).collect();
+        let files: BTreeMap<_, _> = sources.map(|source| (source.path.clone(), FileReport::new(source))).collect();
         let sum = |number: fn(&FileReport) -> u64| files.values().map(number).sum();
         let mut reasons = BTreeMap::new();
         for (&reason, rows) in files.values().flat_map(|file| &file.reasons) {
@@ -109,8 +110,8 @@ impl Receipt {
         }
         let rows_in =
             |days: DateRange| partitions.iter().filter(|entry| days.contains(entry.id.date)).map(|e| e.rows).sum();
-        let is_of_no_team = |date| !teams.is_empty() && !teams.iter().any(|team| team.range.contains(date));
-        let left_out = partitions.iter().filter(|entry| entry.rows > 0 && is_of_no_team(entry.id.date));
+        let is_unassigned = |date| !teams.is_empty() && !teams.iter().any(|team| team.range.contains(date));
+        let unassigned = partitions.iter().filter(|entry| entry.rows > 0 && is_unassigned(entry.id.date));
         let redone_dates: BTreeSet<_> = outcome.redone.iter().collect();
         let redone = || partitions.iter().filter(|entry| redone_dates.contains(&entry.id.date));
         let totals = Totals {
@@ -130,10 +131,10 @@ impl Receipt {
             parquet_bytes: partitions.iter().map(|entry| entry.file_bytes).sum(),
             seconds,
             teams: teams.iter().map(|team| (team.name.clone(), rows_in(team.range))).collect(),
-            no_team: left_out.map(|entry| (entry.id.date, entry.rows)).collect(),
+            no_team: unassigned.map(|entry| (entry.id.date, entry.rows)).collect(),
             rejects_file: manifest.rejects.as_ref().map(|rejects| cache.join(&rejects.file)),
         };
-        Receipt {
+        IngestReport {
             files,
             totals,
             ignored: dataset.ignored().to_vec(),
@@ -144,17 +145,17 @@ impl Receipt {
         }
     }
 
-    /// A line for each refused file.
-    fn refused(&self) -> impl Iterator<Item = String> {
+    /// Returns one line of text per rejected file.
+    fn rejected_file_lines(&self) -> impl Iterator<Item = String> {
         self.files.iter().filter_map(|(path, file)| {
-            let why = file.refused_for.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-            Some(format!("{:<20}  {path}{why}", file.refused?.name()))
+            let suffix = file.refused_for.as_ref().map(|detail| format!(": {detail}")).unwrap_or_default();
+            Some(format!("{:<20}  {path}{suffix}", file.refused?.name()))
         })
     }
 }
 
 impl FileReport {
-    fn of(source: &SourceEntry) -> FileReport {
+    fn new(source: &SourceEntry) -> FileReport {
         FileReport {
             rows_in: source.rows_in,
             ok: source.ok,
@@ -167,12 +168,12 @@ impl FileReport {
     }
 }
 
-impl fmt::Display for Receipt {
+impl fmt::Display for IngestReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let totals = &self.totals;
         writeln!(f, "{} -> {}\n", self.dataset, self.cache.display())?;
-        if let Some(why) = &self.started_over {
-            writeln!(f, "The cache was made anew: {why}.\n")?;
+        if let Some(reason) = &self.started_over {
+            writeln!(f, "The cache was rebuilt: {reason}.\n")?;
         }
         writeln!(f, "  files       {:>11}   {} of CSV", count(totals.files), megabytes(totals.csv_bytes))?;
         let (ok, rejected) = (count(totals.ok), count(totals.rejected));
@@ -184,7 +185,7 @@ impl fmt::Display for Receipt {
         let per_second = |number: u64| (number as f64 / totals.seconds.max(1e-9)) as u64;
         let (rows, bytes) = (per_second(totals.rows_read), per_second(totals.csv_bytes_read));
         let rate = match totals.redone {
-            0 => "nothing had to be read".to_owned(),
+            0 => "no files needed parsing".to_owned(),
             _ => format!("{} rows/s, {}/s", count(rows), megabytes(bytes)),
         };
         writeln!(f, "  time        {:>9.2} s   {rate}", totals.seconds)?;
@@ -198,14 +199,18 @@ impl fmt::Display for Receipt {
         if !totals.no_team.is_empty() {
             let (rows, days) = (totals.no_team.values().sum(), date_summary::ranges(totals.no_team.keys().copied()));
             let noun = agree(rows, "row ", "rows");
-            writeln!(f, "  {:width$}  {:>11} {noun}   {}", "no team", count(rows), date_summary::named(&days))?;
-            writeln!(f, "  {:width$}  no answer has them: give these days to a team of the configuration", "")?;
+            writeln!(f, "  {:width$}  {:>11} {noun}   {}", "no team", count(rows), date_summary::format_ranges(&days))?;
+            writeln!(
+                f,
+                "  {:width$}  queries will not return these rows; assign these days to a team in the configuration",
+                ""
+            )?;
         }
         self.fmt_rejects(f)
     }
 }
 
-impl Receipt {
+impl IngestReport {
     fn fmt_rejects(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.totals.reasons.is_empty() {
             writeln!(f, "\nrejected rows")?;
@@ -219,10 +224,10 @@ impl Receipt {
         let other_hours = self.files.iter().filter(|(_, file)| file.other_hour > 0);
         let other_hours: Vec<String> =
             other_hours.map(|(path, file)| format!("{:>11}  {path}", count(file.other_hour))).collect();
-        list(f, "files with rows of other hours, which were taken", &other_hours)?;
-        let refused: Vec<String> = self.refused().collect();
-        list(f, "refused files", &refused)?;
-        // Refused files, which include empty ones, are already listed above.
+        list(f, "files with accepted rows from other hours", &other_hours)?;
+        let rejected_files: Vec<String> = self.rejected_file_lines().collect();
+        list(f, "rejected files", &rejected_files)?;
+        // Rejected files, which include empty ones, are already listed above.
         let without_rows = self.files.iter().filter(|(_, file)| file.ok == 0 && file.refused.is_none());
         let without_rows: Vec<String> = without_rows
             .map(|(path, file)| {
@@ -249,7 +254,7 @@ fn list(f: &mut fmt::Formatter<'_>, title: &str, lines: &[String]) -> fmt::Resul
     }
 }
 
-/// With a comma between thousands.
+/// Formats a number with commas as thousands separators.
 fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -1,31 +1,32 @@
-//! What a row is: the columns of `observations`, and how rows are laid out in zones.
+//! The schema of `observations` and the layout of rows in zones.
 //!
-//! Everything here is part of a partition's id: changing it makes every cache a different one.
+//! The schema and the layout are part of every partition ID, so changing them invalidates all caches.
 
 use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 
-/// The texts that tell sites apart, of which there are thousands.
+/// The string columns that identify a site. Each has thousands of distinct values.
 pub const SITE_COLUMNS: [&str; 3] = ["full_aqs_id", "aqs_id", "site_name"];
 
-/// Version of parser, order and layout. Raise it when equal bytes of CSV would give other rows or other zones.
+/// The version of the parser, sort order and layout. Increment it if the same CSV bytes would produce different rows or
+/// zones.
 pub const LAYOUT_VERSION: u32 = 3;
 
-/// Rows of a zone, the unit of scan, acceptance and retry. Fewer: finer pruning and quicker cancels, but more jobs
-/// and messages. More: the opposite.
+/// The number of rows in a zone, the unit of scanning, deduplication and retry. Smaller zones allow finer pruning and
+/// faster cancellation but need more jobs and messages.
 pub const ZONE_ROWS: usize = 8192;
 
-/// Columns of a record, and so fields of a line.
+/// The number of columns, and of fields in a CSV record.
 pub(crate) const COLUMN_COUNT: usize = 13;
 
-/// Columns of few different texts: statistics list them.
-pub(crate) const LISTED: [&str; 1] = ["parameter"];
+/// The low-cardinality string columns whose distinct values are listed in the statistics.
+pub(crate) const LISTED_COLUMNS: [&str; 1] = ["parameter"];
 
-/// The part of the layout that tests may lower.
+/// The layout parameters that tests may override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// Rows of every zone of a partition but the last; at least 1.
+    /// The number of rows in every zone of a partition except the last. Must be at least 1.
     pub zone_rows: usize,
 }
 
@@ -35,10 +36,10 @@ impl Default for Layout {
     }
 }
 
-/// The 13 columns of `observations`, in the order of the file.
+/// Returns the 13 columns of `observations`, in CSV order.
 ///
-/// Null stands for -999 and exists only in the four measured columns. Text is a dictionary: a day has six parameters
-/// and a few thousand sites.
+/// Only the four measured columns are nullable, and null replaces -999. Strings are dictionary-encoded, because a day
+/// has six parameters and a few thousand sites.
 pub fn observations() -> SchemaRef {
     static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
         let text = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
@@ -62,33 +63,38 @@ pub fn observations() -> SchemaRef {
     Arc::clone(&SCHEMA)
 }
 
-/// What a column of `observations` holds, in a line; empty for any other.
-pub fn meaning(column: &str) -> &'static str {
+/// Returns a one-line description of a column of `observations`, or an empty string for an unknown column.
+pub fn column_description(column: &str) -> &'static str {
     match column {
-        "latitude" | "longitude" => "degrees; of a monitor that moves, where it was last",
+        "latitude" | "longitude" => "degrees; for a mobile monitor, its last position",
         "utc" => "start of the hour, in UTC",
         "parameter" => "OZONE, PM2.5, PM10, NO2, SO2 or CO",
-        "concentration" => "what aqi is of: of particles and ozone the NowCast, never below 0; else the hour's value",
+        "concentration" => {
+            "value on which aqi is based: the NowCast (never negative) for particles and ozone, otherwise the hourly \
+             value"
+        }
         "unit" => "PPB, UG/M3 or PPM",
-        "raw_concentration" => "what was measured in the hour; for means, and beside other sources",
-        "aqi" => "Air Quality Index of concentration, by the breakpoints of its day; above 500 is real; none for CO",
+        "raw_concentration" => "value measured in the hour; use it for averages and to compare with other sources",
+        "aqi" => {
+            "Air Quality Index of concentration, by the breakpoints in effect that day; may exceed 500; null for CO"
+        }
         "category" => {
             "1 Good, 2 Moderate, 3 Unhealthy for Sensitive Groups, 4 Unhealthy, 5 Very Unhealthy, 6 Hazardous"
         }
-        "site_name" => "not unique: several sites may share one, and some have N/A",
-        "agency" => "who runs the site",
-        "aqs_id" => "the site's id, without the country in most cases",
-        "full_aqs_id" => "the key of a site: text, with zeros and letters",
+        "site_name" => "name of the site; not unique, and N/A for some sites",
+        "agency" => "agency that operates the site",
+        "aqs_id" => "site ID, usually without the country code",
+        "full_aqs_id" => "unique site ID; a string that may contain leading zeros and letters",
         _ => "",
     }
 }
 
-/// The order of a partition's rows, by the places of the columns: parameter, full_aqs_id, utc.
+/// The sort key of a partition as column indices: `parameter`, `full_aqs_id`, `utc`.
 pub(crate) const ROW_ORDER: [i32; 3] = [3, 12, 2];
 
-/// The same columns as they stand in a Parquet file. It has no times in seconds: what does not know Arrow's own schema,
-/// which is kept beside, would take them for plain numbers.
-pub(crate) fn in_file() -> SchemaRef {
+/// Returns the schema used in Parquet files, with timestamps in milliseconds. Parquet has no unit for seconds, so a
+/// reader that ignores the embedded Arrow schema would treat such timestamps as integers.
+pub(crate) fn parquet_schema() -> SchemaRef {
     static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
         let field = |field: &Arc<Field>| match field.data_type() {
             DataType::Timestamp(TimeUnit::Second, zone) => {
@@ -102,13 +108,13 @@ pub(crate) fn in_file() -> SchemaRef {
     Arc::clone(&SCHEMA)
 }
 
-/// Whether a file has these columns: as they are written now, or in seconds, as older ones have them.
-pub(crate) fn is_of_file(schema: &Schema) -> bool {
-    [in_file(), observations()].iter().any(|known| known.fields() == schema.fields())
+/// Returns whether `schema` is the current file schema or the older one with timestamps in seconds.
+pub(crate) fn is_file_schema(schema: &Schema) -> bool {
+    [parquet_schema(), observations()].iter().any(|supported| supported.fields() == schema.fields())
 }
 
-/// The schema as the text that goes into a partition's id. Written by hand from names, types and nullability, so that
-/// a new release of arrow, which may print types otherwise, does not rename every partition.
+/// Returns the description of the schema that is hashed into partition IDs. It is written by hand, so that an Arrow
+/// release that prints types differently does not change every ID.
 pub(crate) fn schema_text() -> &'static str {
     "latitude f64, longitude f64, utc timestamp(second, UTC), parameter text, concentration f64 null, unit text, \
      raw_concentration f64 null, aqi i16 null, category i8 null, site_name text, agency text, aqs_id text, \
@@ -120,10 +126,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_says_what_the_schema_says() {
+    fn schema_text_matches_schema() {
         let schema = observations();
-        assert!(schema.fields().iter().all(|field| !meaning(field.name()).is_empty()));
-        let by_name = ROW_ORDER.map(|place| schema.field(place as usize).name().as_str());
+        assert!(schema.fields().iter().all(|field| !column_description(field.name()).is_empty()));
+        let by_name = ROW_ORDER.map(|index| schema.field(index as usize).name().as_str());
         assert_eq!(by_name, ["parameter", "full_aqs_id", "utc"]);
         let written: Vec<String> = schema
             .fields()

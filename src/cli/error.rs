@@ -1,4 +1,4 @@
-//! Errors as people see them, and exit codes.
+//! User-facing errors and their exit codes.
 
 use std::fmt::Write as _;
 
@@ -7,44 +7,44 @@ pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::{agree, plural};
 
-/// An error with everything that is shown of it.
+/// An error with its exit code, causes and hint.
 #[derive(Debug)]
 pub struct CliError {
     pub exit: Exit,
-    what: String,
+    message: String,
     causes: Vec<String>,
     hint: Option<String>,
-    /// The last line, for an answer that broke off.
-    last: Option<String>,
+    /// A final line that reports how many rows were printed before the error.
+    trailer: Option<String>,
 }
 
 impl CliError {
-    /// An error without cause or hint.
-    pub fn new(exit: Exit, what: impl Into<String>) -> CliError {
-        CliError { exit, what: what.into(), causes: Vec::new(), hint: None, last: None }
+    /// Creates an error without a cause or hint.
+    pub fn new(exit: Exit, message: impl Into<String>) -> CliError {
+        CliError { exit, message: message.into(), causes: Vec::new(), hint: None, trailer: None }
     }
 
-    /// An error and what lies behind it.
-    pub fn caused(exit: Exit, what: impl Into<String>, error: &dyn std::error::Error) -> CliError {
+    /// Creates an error whose causes are `error` and its chain of sources.
+    pub fn caused(exit: Exit, message: impl Into<String>, error: &dyn std::error::Error) -> CliError {
         let mut causes = vec![error.to_string()];
         let mut source = error.source();
         while let Some(error) = source {
             causes.push(error.to_string());
             source = error.source();
         }
-        CliError { causes, ..CliError::new(exit, what) }
+        CliError { causes, ..CliError::new(exit, message) }
     }
 
-    /// The error itself is what there is to say.
-    pub fn of(exit: Exit, error: &dyn std::error::Error) -> CliError {
+    /// Creates an error whose message is that of `error`, with its sources as the causes.
+    pub fn from_error(exit: Exit, error: &dyn std::error::Error) -> CliError {
         let mut caused = CliError::caused(exit, "", error);
-        caused.what = caused.causes.remove(0);
+        caused.message = caused.causes.remove(0);
         caused
     }
 
-    /// What a node said, with the place where it happened.
+    /// Converts the failure of a call to `address`, including the node and route where it occurred.
     pub fn from_failure(failure: &Failure, address: &str) -> CliError {
-        // A connection that could not be made has no reason of ours.
+        // Connection failures have no Overlay reason code.
         let is_unreachable = failure.kind == FailureKind::Unavailable && failure.reason.is_none();
         let exit = match reason_of(failure) {
             _ if is_unreachable => Exit::UNREACHABLE,
@@ -54,65 +54,66 @@ impl CliError {
         if is_unreachable {
             return CliError {
                 causes: vec![failure.message.clone()],
-                hint: Some("is it running? start it with `overlay up`, look with `overlay doctor`".to_owned()),
-                ..CliError::new(exit, format!("no node can be reached at {address}"))
+                hint: Some("start the cluster with `overlay up`, or diagnose it with `overlay doctor`".to_owned()),
+                ..CliError::new(exit, format!("cannot reach a node at {address}"))
             };
         }
         let mut causes = Vec::new();
-        let mut place = String::new();
+        let mut location = String::new();
         if let Some(node) = &failure.node {
-            let _ = write!(place, "node {node}");
+            let _ = write!(location, "node {node}");
         }
         if !failure.route.is_empty() {
             let route = overlay_core::ids::names(&failure.route, " → ");
-            let _ = write!(place, "{}route {route}", if place.is_empty() { "" } else { ", " });
+            let _ = write!(location, "{}route {route}", if location.is_empty() { "" } else { ", " });
         }
-        if !place.is_empty() {
-            causes.push(format!("{} at {place} (asked through {address})", failure.kind.name()));
+        if !location.is_empty() {
+            causes.push(format!("{} at {location} (request sent to {address})", failure.kind.name()));
         }
-        // Where the message names them already, once is enough.
+        // Omit the dates if the message already lists them.
         if failure.dates.iter().any(|date| !failure.message.contains(date.as_str())) {
             causes.push(format!("dates: {}", failure.dates.join(" ")));
         }
         CliError { causes, hint: hint(failure), ..CliError::new(exit, failure.message.clone()) }
     }
 
-    /// With something to type.
+    /// Adds a hint, usually a command to run.
     pub fn hint(mut self, hint: impl Into<String>) -> CliError {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The error broke an answer off after so many rows: whatever it was, what stands on stdout is not the answer.
+    /// Records that `rows` rows were printed before the error. The output is incomplete, so any exit code other than
+    /// "interrupted" becomes a general failure.
     pub fn after_printing(mut self, rows: u64) -> CliError {
         if self.exit != Exit::INTERRUPTED {
             self.exit = Exit::FAILED;
         }
-        self.last = Some(format!("incomplete: {} {} printed", plural(rows, "row"), agree(rows, "was", "were")));
+        self.trailer = Some(format!("incomplete: {} {} printed", plural(rows, "row"), agree(rows, "was", "were")));
         self
     }
 
-    /// What it is and what lies behind it, without the hint.
-    pub fn on_one_line(&self) -> String {
-        std::iter::once(&self.what).chain(&self.causes).map(String::as_str).collect::<Vec<_>>().join(": ")
+    /// Formats the message and its causes on one line, without the hint.
+    pub fn to_single_line(&self) -> String {
+        std::iter::once(&self.message).chain(&self.causes).map(String::as_str).collect::<Vec<_>>().join(": ")
     }
 
-    /// Writes it to stderr.
+    /// Prints the error to stderr.
     pub fn print(&self) {
-        eprintln!("error: {}", self.what);
+        eprintln!("error: {}", self.message);
         for cause in &self.causes {
             eprintln!("caused by: {cause}");
         }
         if let Some(hint) = &self.hint {
             eprintln!("hint: {hint}");
         }
-        if let Some(last) = &self.last {
-            eprintln!("{last}");
+        if let Some(trailer) = &self.trailer {
+            eprintln!("{trailer}");
         }
     }
 }
 
-/// Where nobody of this release gave a reason, what the code alone says.
+/// Returns the failure's reason. If it has none that this release recognizes, infers one from the status code.
 fn reason_of(failure: &Failure) -> Option<Reason> {
     match (failure.reason.filter(|reason| *reason != Reason::Unlisted), failure.kind) {
         (None, FailureKind::DeadlineExceeded) => Some(Reason::Timeout),
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_without_a_reason_of_ours_ends_as_its_code_says() {
+    fn exit_code_follows_status_code_if_reason_is_unknown() {
         let exit = |failure: Failure| CliError::from_failure(&failure, "").exit;
         for (kind, expected) in [
             (FailureKind::Unavailable, Exit::UNREACHABLE),
@@ -140,10 +141,10 @@ mod tests {
             (FailureKind::InvalidArgument, Exit::USAGE),
             (FailureKind::Internal, Exit::FAILED),
         ] {
-            assert_eq!(exit(Failure::unexplained(kind, "")), expected, "{kind:?}");
-            // What another release knows is no connection that could not be made.
+            assert_eq!(exit(Failure::without_reason(kind, "")), expected, "{kind:?}");
+            // A reason from another release shows that a node responded, so this is not a connection failure.
             let expected = if kind == FailureKind::Unavailable { Exit::FAILED } else { expected };
-            let unlisted = Failure { reason: Some(Reason::Unlisted), ..Failure::unexplained(kind, "") };
+            let unlisted = Failure { reason: Some(Reason::Unlisted), ..Failure::without_reason(kind, "") };
             assert_eq!(exit(unlisted), expected, "{kind:?}");
         }
         assert_eq!(exit(Failure::new(Reason::QueueFull, "")), Exit::REFUSED);

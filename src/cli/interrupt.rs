@@ -1,8 +1,8 @@
-//! Ctrl-C, heard whatever the rest of the program waits for.
+//! Ctrl-C handling that works even if the rest of the program is blocked.
 //!
-//! A pipe whose reader waits takes no more, and the write to it blocks its thread: nobody there hears anything. So a
-//! thread of its own hears Ctrl-C, tells the others, and ends the program where they do not end it in time, or at the
-//! second one. The connection ends with the program, and with it a query that was asked with `cancel_on_disconnect`.
+//! A write to a full pipe blocks its thread, which then cannot react to a signal. A dedicated thread therefore waits
+//! for Ctrl-C and notifies the command. It exits the process if the command does not finish in time, or on a second
+//! Ctrl-C. Exiting closes the connection, which cancels any query submitted with `cancel_on_disconnect`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,83 +17,86 @@ use tokio::time::sleep;
 
 use super::error::{CliError, Exit};
 
-/// How long the rest of the program may take to hear of it: beyond that it is stuck. Who waits longer presses again.
-const HEARING_MAX: Duration = Duration::from_secs(1);
-/// How long the last words may take: stderr may be as stuck as stdout.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(200);
+/// Time for the command to notice the interrupt before it is considered stuck. It is short, because users would
+/// otherwise press Ctrl-C again.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed for the final message, since stderr may be blocked like stdout.
+const FINAL_MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Hears Ctrl-C from its making on, until the program ends.
+/// Listens for Ctrl-C from its creation until the process exits.
 pub struct Interrupt {
     pressed: watch::Receiver<bool>,
-    /// Somebody was told, and ends the program in order.
-    is_heard: Arc<AtomicBool>,
-    unfinished: Arc<Mutex<Option<PathBuf>>>,
+    /// Whether the command has noticed the interrupt and is shutting down.
+    is_acknowledged: Arc<AtomicBool>,
+    partial_file: Arc<Mutex<Option<PathBuf>>>,
 }
 
 impl Interrupt {
-    /// Who hears of it has `orderly_max` to end the program; the second Ctrl-C ends it at once.
-    pub fn listen(orderly_max: Duration) -> Result<Interrupt, CliError> {
-        let (tell, pressed) = watch::channel(false);
-        let interrupt = Interrupt { pressed, is_heard: Arc::default(), unfinished: Arc::default() };
-        let (is_heard, unfinished) = (Arc::clone(&interrupt.is_heard), Arc::clone(&interrupt.unfinished));
-        let cannot =
-            |error: std::io::Error| CliError::caused(Exit::FAILED, "the program cannot listen for Ctrl-C", &error);
-        // Not the command's own runtime, whose threads may be as busy as it is.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
+    /// Starts the listener thread. A command that notices the interrupt has `cleanup_timeout` to exit. A second Ctrl-C
+    /// exits immediately.
+    pub fn listen(cleanup_timeout: Duration) -> Result<Interrupt, CliError> {
+        let (sender, pressed) = watch::channel(false);
+        let interrupt = Interrupt { pressed, is_acknowledged: Arc::default(), partial_file: Arc::default() };
+        let (is_acknowledged, partial_file) =
+            (Arc::clone(&interrupt.is_acknowledged), Arc::clone(&interrupt.partial_file));
+        let setup_error =
+            |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot install the Ctrl-C handler", &error);
+        // Use a separate runtime, because the command's own threads may all be busy.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(setup_error)?;
         let listen = move || {
             runtime.block_on(async {
-                // Where it cannot be heard, the system ends the program by itself.
+                // Without a handler, the default signal action terminates the process.
                 if ctrl_c().await.is_err() {
                     return std::future::pending().await;
                 }
-                tell.send_replace(true);
-                let patience = async {
-                    sleep(HEARING_MAX).await;
-                    if is_heard.load(Ordering::Relaxed) {
-                        sleep(orderly_max).await;
+                sender.send_replace(true);
+                let grace_period = async {
+                    sleep(ACKNOWLEDGE_TIMEOUT).await;
+                    if is_acknowledged.load(Ordering::Relaxed) {
+                        sleep(cleanup_timeout).await;
                     }
                 };
                 tokio::select! {
                     _ = ctrl_c() => {}
-                    () = patience => {}
+                    () = grace_period => {}
                 }
             });
-            leave(&unfinished);
+            force_exit(&partial_file);
         };
-        std::thread::Builder::new().name("interrupt".to_owned()).spawn(listen).map_err(cannot)?;
+        std::thread::Builder::new().name("interrupt".to_owned()).spawn(listen).map_err(setup_error)?;
         Ok(interrupt)
     }
 
-    /// Waits for the first Ctrl-C, or returns at once if it was before. Who calls this ends the program then.
-    pub async fn heard(&self) {
+    /// Waits for the first Ctrl-C, or returns immediately if it was already pressed. The caller must then exit.
+    pub async fn wait(&self) {
         if self.pressed.clone().wait_for(|pressed| *pressed).await.is_err() {
             return std::future::pending().await;
         }
-        self.is_heard.store(true, Ordering::Relaxed);
+        self.is_acknowledged.store(true, Ordering::Relaxed);
     }
 
-    /// A file that is not whole yet, and must not stay if the program ends at once.
-    pub fn leave_without(&self, file: Option<&Path>) {
-        *self.unfinished.lock() = file.map(Path::to_path_buf);
+    /// Registers an incomplete file to delete on a forced exit.
+    pub fn remove_on_exit(&self, file: Option<&Path>) {
+        *self.partial_file.lock() = file.map(Path::to_path_buf);
     }
 }
 
-fn leave(unfinished: &Mutex<Option<PathBuf>>) {
-    let file = unfinished.lock().take();
-    let (tell, told) = mpsc::channel();
+fn force_exit(partial_file: &Mutex<Option<PathBuf>>) {
+    let file = partial_file.lock().take();
+    let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         if let Some(file) = file {
-            // If it got its name in the meantime it is whole.
+            // If the file was renamed in the meantime, it is complete and stays.
             let _ = fs::remove_file(file);
         }
-        eprintln!("error: interrupted; an answer that was being printed is not whole");
-        let _ = tell.send(());
+        eprintln!("error: interrupted; any result being printed is incomplete");
+        let _ = sender.send(());
     });
-    let _ = told.recv_timeout(LAST_WORDS_MAX);
+    let _ = receiver.recv_timeout(FINAL_MESSAGE_TIMEOUT);
     std::process::exit(i32::from(Exit::INTERRUPTED.0));
 }
 
-/// What a command ends with that heard it.
+/// Returns the error of an interrupted command.
 pub fn interrupted() -> CliError {
     CliError::new(Exit::INTERRUPTED, "interrupted")
 }

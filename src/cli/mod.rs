@@ -1,6 +1,13 @@
-//! The command line: one file a command, the forms of output, errors and exit codes.
+//! The command-line interface.
 //!
-//! stdout is data only. Progress, footers and errors go to stderr.
+//! Stdout carries only data. Progress, footers and errors go to stderr.
+//!
+//! - `arguments`, `help` and `commands` define and implement the commands.
+//! - `target` resolves the configuration and node that a command addresses.
+//! - `local_state` and `unconfigured` support clusters without a configuration file.
+//! - `spawn` starts and stops node processes.
+//! - `output`, `error` and `interrupt` handle results, errors and Ctrl-C.
+//! - [`support`] exports helpers for `overlay-devbench`.
 
 #[macro_use]
 mod stdout;
@@ -28,16 +35,16 @@ use crate::node::runtime::os;
 use arguments::NodeArgs;
 use commands::{Arguments, Command, ConfigCommand, ControlCommand, KeyCommand};
 
-/// Runs the program: a table of contents.
+/// Parses the command line, runs the command and returns its exit code.
 pub fn run() -> ExitCode {
-    os::without_huge_pages();
+    os::disable_huge_pages();
     let parsed = help::command().try_get_matches().and_then(|matches| {
         let is_config_default = matches.value_source("config") == Some(ValueSource::DefaultValue);
         Ok((Arguments::from_arg_matches(&matches)?, is_config_default))
     });
     let (mut arguments, is_config_default) = match parsed {
         Ok(parsed) => parsed,
-        // Help and version are no errors and go to stdout; the rest is usage, exit 2.
+        // Help and version go to stdout with exit code 0. Anything else is a usage error, with exit code 2.
         Err(error) => {
             let code = if error.use_stderr() { Exit::USAGE } else { Exit::OK };
             let _ = error.print();
@@ -54,7 +61,7 @@ pub fn run() -> ExitCode {
         arguments.common.config = file;
     }
     let common = &arguments.common;
-    let done = match arguments.command {
+    let outcome = match arguments.command {
         Command::Demo(demo) => commands::demo::run(&demo),
         Command::Node(node) => commands::node::run(common, &node),
         Command::JoinToken { revoke: false } => commands::members::token(common),
@@ -84,7 +91,7 @@ pub fn run() -> ExitCode {
         Command::Completions { shell } => commands::manual::completions(shell),
         Command::Man { folder } => commands::manual::man(folder.as_deref()),
     };
-    match done {
+    match outcome {
         Ok(exit) => exit.into(),
         Err(error) => {
             error.print();

@@ -1,4 +1,4 @@
-//! Starting and ending node processes of this machine.
+//! Starts and stops node processes on this host.
 
 use std::fs::File;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 
-use super::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, OverrideArgs};
+use super::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::local_state;
 use super::target::Target;
@@ -18,8 +18,8 @@ use crate::node::THREADS_VARIABLE;
 use crate::node::runtime::log::LOG_DIR;
 use crate::node::runtime::{os, state_dir};
 
-/// How long a node that was asked to end may take, above the time it gives to running queries.
-const END_MAX: Duration = Duration::from_secs(25);
+/// How long a node may take to stop. It exceeds the time that a node waits for running queries.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A node process that this program started.
 pub struct NodeProcess {
@@ -27,48 +27,56 @@ pub struct NodeProcess {
     pub child: Child,
 }
 
-/// What happens to a node when the program that started it ends, and be it by `kill -9`.
+/// Whether a node outlives the program that started it, even if that program is killed with `kill -9`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
-    /// It goes on.
-    ItsOwn,
-    /// It ends too: it sees that the pipe to its stdin is closed. For as long as it is to run, its [`Child`] is kept.
-    OfThisProgram,
+    /// The node keeps running.
+    Detached,
+    /// The node stops when the pipe to its stdin closes. Keep its [`Child`] for as long as it should run.
+    TiedToParent,
 }
 
-/// The processes of the configuration whose host is an address of this machine.
+/// Returns the configured nodes whose address belongs to this host.
 pub fn local_ids(target: &Target) -> Vec<NodeId> {
-    target.config.processes.values().filter(|process| is_here(process)).map(|process| process.id.clone()).collect()
+    target
+        .config
+        .processes
+        .values()
+        .filter(|process| is_on_this_host(process))
+        .map(|process| process.id.clone())
+        .collect()
 }
 
-/// Whether a process belongs on this machine. One that listens at all addresses does so where it can be dialled.
-pub fn is_here(process: &ProcessConfig) -> bool {
-    let (host, _) = process.listening();
+/// Returns whether a node belongs on this host. For a node that binds a wildcard address, its advertised address
+/// decides.
+pub fn is_on_this_host(process: &ProcessConfig) -> bool {
+    let (host, _) = process.bind_address();
     is_local(if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) { &process.host } else { host })
 }
 
-/// Whether an address belongs to this machine: a listener can be bound to it.
+/// Returns whether an address belongs to this host, by trying to bind it.
 fn is_local(host: &str) -> bool {
     (host, 0).to_socket_addrs().is_ok_and(|mut addresses| addresses.any(|address| TcpListener::bind(address).is_ok()))
 }
 
 /// Starts `overlay node --id ID` with the same configuration and overrides. Its stderr goes to `logs/ID.err`.
 pub fn start(
-    common: &Common,
+    common: &GlobalArgs,
     overrides: &OverrideArgs,
     target: &Target,
     id: &NodeId,
     lifetime: Lifetime,
 ) -> Result<NodeProcess, CliError> {
-    let failed = |what: &str, error: &std::io::Error| CliError::caused(Exit::FAILED, format!("{id}: {what}"), error);
-    let program = std::env::current_exe().map_err(|error| failed("this program cannot be found", &error))?;
+    let failed =
+        |message: &str, error: &std::io::Error| CliError::caused(Exit::FAILED, format!("{id}: {message}"), error);
+    let program = std::env::current_exe().map_err(|error| failed("cannot locate the overlay executable", &error))?;
     let project = local_state::project();
     std::fs::create_dir_all(project.directory.join(LOG_DIR))
-        .map_err(|error| failed("the folder logs cannot be made", &error))?;
-    let stderr = File::create(stderr_path(id)).map_err(|error| failed("its log cannot be written", &error))?;
+        .map_err(|error| failed("cannot create the log directory", &error))?;
+    let stderr = File::create(stderr_path(id)).map_err(|error| failed("cannot create the log file", &error))?;
     let mut command = Command::new(program);
     command.arg("node");
-    if common.names_configuration() {
+    if common.has_config_file() {
         let file = common.config.strip_prefix(&project.directory).unwrap_or(&common.config);
         command.arg("--config").arg(file).args(["--id", id.as_str()]);
     } else {
@@ -81,7 +89,7 @@ pub fn start(
         overrides.dataset_root = overrides.dataset_root.map(|root| std::path::absolute(&root).unwrap_or(root));
     }
     if target.config.limits.threads == 0 {
-        // One budget for the machine: its cores, shared among the nodes that run on it.
+        // Divide the host's cores evenly among its nodes.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let nodes = local_ids(target).len().max(1);
         command.env(THREADS_VARIABLE, (cores / nodes).max(1).to_string());
@@ -90,18 +98,19 @@ pub fn start(
         command.arg(flag).arg(value);
     }
     os::in_own_group(&mut command);
-    tie(&mut command, lifetime);
+    set_lifetime(&mut command, lifetime);
     command.stdout(Stdio::null()).stderr(stderr);
-    let child = command.spawn().map_err(|error| failed("it cannot be started", &error))?;
+    let child = command.spawn().map_err(|error| failed("cannot start the process", &error))?;
     Ok(NodeProcess { id: id.clone(), child })
 }
 
-/// Gives the node the stdin that its lifetime needs, and nothing that is said of one node alone: these are several.
-pub fn tie(command: &mut Command, lifetime: Lifetime) {
+/// Sets up stdin for the node's lifetime. Also removes the advertised address from the environment, because it applies
+/// to a single node and several may be started.
+pub fn set_lifetime(command: &mut Command, lifetime: Lifetime) {
     command.env_remove(ADVERTISE_VARIABLE);
     match lifetime {
-        Lifetime::ItsOwn => command.stdin(Stdio::null()),
-        Lifetime::OfThisProgram => command.arg("--while-stdin-open").stdin(Stdio::piped()),
+        Lifetime::Detached => command.stdin(Stdio::null()),
+        Lifetime::TiedToParent => command.arg("--while-stdin-open").stdin(Stdio::piped()),
     };
 }
 
@@ -123,36 +132,36 @@ fn stderr_path(id: &NodeId) -> PathBuf {
     local_state::project().directory.join(LOG_DIR).join(format!("{id}.err"))
 }
 
-/// What a process that ended said last.
-pub fn last_words(id: &NodeId) -> String {
-    let said = std::fs::read_to_string(stderr_path(id)).unwrap_or_default();
-    let lines: Vec<&str> = said.lines().filter(|line| !line.trim().is_empty()).collect();
+/// Returns the last six non-empty lines that a node wrote to stderr.
+pub fn stderr_tail(id: &NodeId) -> String {
+    let contents = std::fs::read_to_string(stderr_path(id)).unwrap_or_default();
+    let lines: Vec<&str> = contents.lines().filter(|line| !line.trim().is_empty()).collect();
     lines[lines.len().saturating_sub(6)..].join("\n  ")
 }
 
-/// A node whose state folder was removed still answers at its address.
-async fn end_without_folder(target: &Target, id: &NodeId) -> &'static str {
-    const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Stops a node whose state directory was removed but which still responds at its address.
+async fn stop_without_state_dir(target: &Target, id: &NodeId) -> &'static str {
+    const CALL_TIMEOUT: Duration = Duration::from_millis(500);
     let Ok(address) = target.address(id) else { return "was not running" };
-    let client = target.client_of(&address);
-    let pid = async || Some(client.status(LOOK_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
-    let answers = async || pid().await.is_some();
+    let client = target.client_for(&address);
+    let pid = async || Some(client.status(CALL_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
+    let is_responding = async || pid().await.is_some();
     let Some(reported) = pid().await else { return "was not running" };
-    match client.node().shutdown(true, LOOK_TIMEOUT).await {
+    match client.node().shutdown(true, CALL_TIMEOUT).await {
         Ok(()) => {}
         // The key was removed with the directory. Any program can report any process id, so it is verified first.
         Err(failure) if failure.reason == Some(Reason::ClusterKey) => {
-            if !is_node_process(reported, id) || os::ask_to_end(reported).is_err() {
-                return "did not end: its cluster key is not in this state directory; stop it with a signal";
+            if !is_node_process(reported, id) || os::terminate(reported).is_err() {
+                return "did not stop: its cluster key is not in this state directory; stop it with a signal";
             }
         }
         Err(_) => return "was not running",
     }
     let start = Instant::now();
-    while answers().await && start.elapsed() < END_MAX {
+    while is_responding().await && start.elapsed() < STOP_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    if answers().await { "did not end in time" } else { "ended" }
+    if is_responding().await { "did not stop in time" } else { "stopped" }
 }
 
 /// Returns whether the process was started as `node --id ID`.
@@ -162,41 +171,43 @@ fn is_node_process(pid: u32, id: &NodeId) -> bool {
         && arguments.windows(2).any(|pair| pair == ["--id", id.as_str()])
 }
 
-/// Asks processes to end, all at once, and waits until they have; kills what does not end.
-pub async fn end(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, &'static str)> {
+/// Stops the nodes concurrently and waits for them, killing any that exceed the timeout. Returns a description of each
+/// outcome.
+pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, &'static str)> {
     let local = &local_ids(target);
-    let asked = ids.iter().map(|id| async move {
+    let stops = ids.iter().map(|id| async move {
         let running = || state_dir::is_locked(&target.config, id);
         if !running() {
-            // Other hosts' processes are theirs to end.
-            let how = if local.contains(id) { end_without_folder(target, id).await } else { "was not running" };
-            return (id.clone(), how);
+            // Nodes on other hosts must be stopped from there.
+            let outcome = if local.contains(id) { stop_without_state_dir(target, id).await } else { "was not running" };
+            return (id.clone(), outcome);
         }
         let pid = || state_dir::local_pid(&target.config, id);
-        let asked = pid();
+        let original_pid = pid();
         if target.config.lessons {
-            // One that stands still could not end.
-            let _ = asked.map(|pid| os::pause(pid, false));
+            // A paused node cannot handle the shutdown request.
+            let _ = original_pid.map(|pid| os::pause(pid, false));
         }
         if let Ok(address) = target.address(id) {
-            let told = target.client_of(&address).node().shutdown(true, Duration::from_secs(2)).await;
-            // Who may end it otherwise needs no key. That it cannot be reached shows below: it keeps running.
-            if told.is_err_and(|failure| failure.reason == Some(Reason::ClusterKey)) {
-                let _ = asked.map(os::ask_to_end);
+            let response = target.client_for(&address).node().shutdown(true, Duration::from_secs(2)).await;
+            // Without the key, fall back to a signal. Any other failure is detected below, because the node keeps
+            // running.
+            if response.is_err_and(|failure| failure.reason == Some(Reason::ClusterKey)) {
+                let _ = original_pid.map(os::terminate);
             }
         }
         let start = Instant::now();
-        while running() && start.elapsed() < END_MAX {
+        while running() && start.elapsed() < STOP_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if !running() {
-            return (id.clone(), "ended");
+            return (id.clone(), "stopped");
         }
-        // Another may have been started meanwhile, and the number of the first may be anybody's by now.
-        match pid().filter(|pid| Some(*pid) == asked).map(os::kill) {
-            Some(Ok(())) => (id.clone(), "did not end in time and was killed"),
-            _ => (id.clone(), "did not end in time"),
+        // The node may have been restarted meanwhile, and the original pid may now belong to another process.
+        match pid().filter(|pid| Some(*pid) == original_pid).map(os::kill) {
+            Some(Ok(())) => (id.clone(), "did not stop in time and was killed"),
+            _ => (id.clone(), "did not stop in time"),
         }
     });
-    futures::future::join_all(asked).await
+    futures::future::join_all(stops).await
 }

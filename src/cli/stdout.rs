@@ -1,8 +1,8 @@
-//! `print!`, `eprint!` and their like of the command line.
+//! Replacements for `print!`, `eprint!` and their variants that never panic.
 //!
-//! Those of the standard library panic where nothing can be written. Here a reader that has seen enough, as `head` has,
-//! ends the program in peace, and a full disk is told and ends it with 1. Commands that stream rows write by
-//! themselves.
+//! The standard macros panic if a write fails. Here, a closed pipe (as with `| head`) exits quietly with code 0, and
+//! any other error on stdout, such as a full disk, is reported and exits with code 1. Commands that stream rows handle
+//! write errors themselves.
 
 use std::io::{self, ErrorKind, Write};
 use std::{fmt, process};
@@ -17,8 +17,8 @@ macro_rules! println {
     ($($text:tt)*) => { $crate::cli::stdout::write(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-/// In one write, since stderr has no buffer: who waits for a line must not find half of it, and the lines of processes that
-/// share a terminal must not run into each other. Where nobody can be told of a failure there is nothing else to do.
+/// Writes to stderr in a single call. Stderr is unbuffered, so separate writes could expose half a line to a reader, or
+/// interleave with other processes on the same terminal. Errors are ignored, because there is nowhere to report them.
 macro_rules! eprint {
     ($($text:tt)*) => {{
         let _ = ::std::io::Write::write_all(&mut ::std::io::stderr(), format!($($text)*).as_bytes());
@@ -29,7 +29,7 @@ macro_rules! eprintln {
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
 }
 
-/// Writes to stdout, or ends the program.
+/// Writes to stdout, and exits the process if that fails.
 pub fn write(text: fmt::Arguments<'_>) {
     let mut stdout = io::stdout().lock();
     let Err(error) = stdout.write_fmt(text).and_then(|()| stdout.flush()) else { return };

@@ -1,28 +1,31 @@
-//! The environment variables by which an earlier system was set, which count in the place of the file's keys. So its
-//! compose files and service units go on working. `NODE_ID` and `ADVERTISE_ADDR` are about one node, not the cluster:
-//! `overlay node` reads them where its flags are missing.
+//! Environment variables that override configuration keys.
+//!
+//! They are those of an earlier system, so that its Compose files and service units keep working. `NODE_ID` and
+//! `ADVERTISE_ADDR` apply to one node and are not handled here: `overlay node` reads them as defaults for its flags.
 
 use std::ffi::OsString;
 
 use super::error::{ConfigFault, Problems};
-use super::json::Tree;
+use super::json::ConfigValue;
 use super::validate::{check_membership, check_replicas_min};
 use super::value::{gossip_fanout, interval_ms, repair_interval_s, replicas_min};
 use super::{Config, ConfigError};
 
 impl Config {
-    /// Applies all variables that are set, or none of them and tells every problem. Gives for each what it came to, to be
-    /// said at the start. An empty one is none.
+    /// Applies all variables that are set and not empty, and returns a startup log message for each.
     ///
-    /// Times are seconds, `5` or `0.5`, or have their unit: `5s`, `500ms`.
-    pub fn apply_variables(&mut self, value_of: impl Fn(&str) -> Option<OsString>) -> Result<Vec<String>, ConfigError> {
+    /// Durations are in seconds (`5`, `0.5`) or have a unit (`5s`, `500ms`).
+    ///
+    /// # Errors
+    /// Reports every invalid variable and applies none.
+    pub fn apply_variables(&mut self, lookup: impl Fn(&str) -> Option<OsString>) -> Result<Vec<String>, ConfigError> {
         let problems = Problems::default();
         let mut changed = self.clone();
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         let mut apply = |name: &str, key: &str, set: &mut dyn FnMut(&str) -> Result<String, ConfigFault>| {
-            let Some(value) = value_of(name).filter(|value| !value.is_empty()) else { return };
-            if let Some(became) = problems.note(name, set(&value.to_string_lossy())) {
-                told.push(format!("{name} is set: {key} is {became}"));
+            let Some(value) = lookup(name).filter(|value| !value.is_empty()) else { return };
+            if let Some(applied) = problems.record(name, set(&value.to_string_lossy())) {
+                messages.push(format!("{name} is set: {key} is {applied}"));
             }
         };
         let membership = &mut changed.membership;
@@ -42,20 +45,22 @@ impl Config {
         });
         apply("REPAIR_INTERVAL", "repair_interval_s", &mut |text| {
             let seconds = match milliseconds(text)? {
-                Tree::Whole(milliseconds) if milliseconds % 1000 == 0 => Tree::Whole(milliseconds / 1000),
-                _ => Tree::Text(text.to_owned()),
+                ConfigValue::Integer(milliseconds) if milliseconds % 1000 == 0 => {
+                    ConfigValue::Integer(milliseconds / 1000)
+                }
+                _ => ConfigValue::String(text.to_owned()),
             };
             changed.repair_interval_s = repair_interval_s(&seconds)?;
             Ok(changed.repair_interval_s.to_string())
         });
         apply("MIN_CHUNK_REPLICAS", "replicas_min", &mut |text| {
-            let least = replicas_min(&number(text))?;
-            changed.replicas_min = Some(least);
-            Ok(least.to_string())
+            let minimum = replicas_min(&number(text))?;
+            changed.replicas_min = Some(minimum);
+            Ok(minimum.to_string())
         });
         let problems = match problems.into_vec() {
             none if none.is_empty() => {
-                // What each is alone may not fit to the others.
+                // Values that are valid individually may be inconsistent with each other.
                 let problems = Problems::default();
                 check_replicas_min(changed.replicas, changed.replicas_min, "MIN_CHUNK_REPLICAS", &problems);
                 check_membership(&changed.membership, "HEARTBEAT_TIMEOUT", &problems);
@@ -65,30 +70,29 @@ impl Config {
         };
         if problems.is_empty() {
             *self = changed;
-            Ok(told)
+            Ok(messages)
         } else {
             Err(ConfigError::Problems { name: "environment".into(), problems })
         }
     }
 }
 
-/// As the file would have it.
-fn number(text: &str) -> Tree {
-    text.trim().parse().map_or_else(|_| Tree::Text(text.to_owned()), Tree::Whole)
+/// Parses an integer as if it came from the file. Anything else becomes a string, which validation rejects.
+fn number(text: &str) -> ConfigValue {
+    text.trim().parse().map_or_else(|_| ConfigValue::String(text.to_owned()), ConfigValue::Integer)
 }
 
-fn milliseconds(text: &str) -> Result<Tree, ConfigFault> {
-    let of = |digits: &str, unit: f64| digits.trim().parse::<f64>().ok().map(|number| number * unit);
+fn milliseconds(text: &str) -> Result<ConfigValue, ConfigFault> {
+    let scale = |digits: &str, unit: f64| digits.trim().parse::<f64>().ok().map(|number| number * unit);
     let milliseconds = match (text.trim().strip_suffix("ms"), text.trim().strip_suffix('s')) {
-        (Some(digits), _) => of(digits, 1.0),
-        (None, Some(digits)) => of(digits, 1000.0),
-        (None, None) => of(text, 1000.0),
+        (Some(digits), _) => scale(digits, 1.0),
+        (None, Some(digits)) => scale(digits, 1000.0),
+        (None, None) => scale(text, 1000.0),
     };
     match milliseconds.filter(|number| (0.0..1e12).contains(number)) {
-        Some(number) => Ok(Tree::Whole(number.round() as i128)),
-        None => {
-            Err(ConfigFault::new(format!("must be a time (is {text:?})")).hint("write seconds, 5 or 0.5, or 500ms"))
-        }
+        Some(number) => Ok(ConfigValue::Integer(number.round() as i128)),
+        None => Err(ConfigFault::new(format!("must be a duration (got {text:?})"))
+            .hint("use seconds, such as 5 or 0.5, or a unit, such as 500ms")),
     }
 }
 
@@ -99,13 +103,13 @@ mod tests {
 
     fn apply(config: &mut Config, set: &[(&str, &str)]) -> Result<Vec<String>, ConfigError> {
         config.apply_variables(|name| {
-            let found = set.iter().find(|(known, _)| *known == name);
+            let found = set.iter().find(|(variable, _)| *variable == name);
             found.map(|(_, value)| (*value).into())
         })
     }
 
     #[test]
-    fn variables_of_an_earlier_system_take_the_place_of_keys() {
+    fn environment_variables_override_keys() {
         let mut config = load("one_host.json");
         let before = config.clone();
         assert_eq!(apply(&mut config, &[("GOSSIP_INTERVAL", ""), ("PATH", "/bin")]).unwrap(), Vec::<String>::new());
@@ -121,14 +125,14 @@ mod tests {
         let wrong: Vec<&str> = error.problems().iter().map(|problem| problem.path.as_str()).collect();
         assert_eq!(wrong, ["ANTI_ENTROPY_INTERVAL", "MIN_CHUNK_REPLICAS"]);
         assert_eq!(config, before, "all or nothing");
-        for (name, value, words) in [
+        for (name, value, part) in [
             ("HEARTBEAT_TIMEOUT", "1", "more than 3 × probe_interval_ms"),
             ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
             ("REPAIR_INTERVAL", "500ms", "from 1 to 86400"),
             ("GOSSIP_FANOUT", "-2", "from 1 to 1000"),
         ] {
             let error = apply(&mut config, &[(name, value)]).unwrap_err().to_string();
-            assert!(error.contains(name) && error.contains(words), "{error}");
+            assert!(error.contains(name) && error.contains(part), "{error}");
         }
         let set = [
             ("GOSSIP_INTERVAL", "2.5"),
@@ -138,9 +142,9 @@ mod tests {
             ("REPAIR_INTERVAL", "60"),
             ("MIN_CHUNK_REPLICAS", "1"),
         ];
-        let told = apply(&mut config, &set).unwrap();
-        assert_eq!(told.len(), set.len());
-        assert_eq!(told[0], "GOSSIP_INTERVAL is set: membership.gossip_interval_ms is 2500");
+        let messages = apply(&mut config, &set).unwrap();
+        assert_eq!(messages.len(), set.len());
+        assert_eq!(messages[0], "GOSSIP_INTERVAL is set: membership.gossip_interval_ms is 2500");
         let membership = &config.membership;
         assert_eq!((membership.gossip_interval_ms, membership.gossip_fanout), (2_500, 3));
         assert_eq!((membership.anti_entropy_interval_ms, membership.down_after_ms), (60_000, 30_000));

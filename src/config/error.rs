@@ -1,5 +1,5 @@
-//! What can be wrong with a configuration. All problems of a file are told at once: each names the key's path, what
-//! is wrong with the value, and what to write instead.
+//! Configuration errors. All problems in a file are reported together; each names the key's path, the fault and a
+//! remedy.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -7,24 +7,24 @@ use std::path::PathBuf;
 
 use overlay_core::plural::plural;
 
-/// One thing to put right.
+/// One problem in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// Where, such as `processes.A.neighbors[1]`; a flag's name for an override.
+    /// The key's path, such as `processes.A.neighbors[1]`, or the flag's name for an override.
     pub path: String,
-    pub wrong: ConfigFault,
+    pub fault: ConfigFault,
 }
 
-/// What is wrong there, and what would be right.
+/// A description of an invalid value, with an optional remedy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigFault {
-    pub what: String,
+    pub message: String,
     pub hint: Option<String>,
 }
 
 impl ConfigFault {
-    pub(super) fn new(what: impl Into<String>) -> ConfigFault {
-        ConfigFault { what: what.into(), hint: None }
+    pub(super) fn new(message: impl Into<String>) -> ConfigFault {
+        ConfigFault { message: message.into(), hint: None }
     }
 
     pub(super) fn hint(self, hint: impl Into<String>) -> ConfigFault {
@@ -34,29 +34,29 @@ impl ConfigFault {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.wrong.what)?;
-        match &self.wrong.hint {
+        write!(f, "{}: {}", self.path, self.fault.message)?;
+        match &self.fault.hint {
             Some(hint) => write!(f, "; {hint}"),
             None => Ok(()),
         }
     }
 }
 
-/// A configuration that cannot be used. Nothing is retried: the file, or the flag, has to be put right.
+/// An unusable configuration. It is not retryable: the file or flag must be corrected.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read the configuration {}", path.display())]
+    #[error("cannot read configuration file {}", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("the configuration {name} has more than {max} bytes")]
+    #[error("configuration file {name} exceeds the limit of {max} bytes")]
     TooLarge { name: String, max: u64 },
-    #[error("{name}:{line}:{column}: {what}")]
-    Syntax { name: String, line: usize, column: usize, what: String },
+    #[error("{name}:{line}:{column}: {message}")]
+    Syntax { name: String, line: usize, column: usize, message: String },
     #[error("{name}: {}{}", plural(problems.len(), "problem"), list(problems))]
     Problems { name: String, problems: Vec<Problem> },
 }
 
 impl ConfigError {
-    /// The problems one by one; none if the file could not be read as JSON.
+    /// Returns the individual problems; empty if the file could not be read or parsed.
     pub fn problems(&self) -> &[Problem] {
         match self {
             ConfigError::Problems { problems, .. } => problems,
@@ -74,13 +74,13 @@ fn list(problems: &[Problem]) -> String {
 pub(super) struct Problems(RefCell<Vec<Problem>>);
 
 impl Problems {
-    pub(super) fn add(&self, path: impl Into<String>, wrong: ConfigFault) {
-        self.0.borrow_mut().push(Problem { path: path.into(), wrong });
+    pub(super) fn add(&self, path: impl Into<String>, fault: ConfigFault) {
+        self.0.borrow_mut().push(Problem { path: path.into(), fault });
     }
 
-    /// The value, or the problem noted.
-    pub(super) fn note<T>(&self, path: &str, read: Result<T, ConfigFault>) -> Option<T> {
-        read.map_err(|wrong| self.add(path, wrong)).ok()
+    /// Returns the value, or records the problem and returns `None`.
+    pub(super) fn record<T>(&self, path: &str, result: Result<T, ConfigFault>) -> Option<T> {
+        result.map_err(|fault| self.add(path, fault)).ok()
     }
 
     pub(super) fn into_vec(self) -> Vec<Problem> {

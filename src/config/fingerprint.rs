@@ -1,13 +1,13 @@
-//! What two processes must agree on to be of one cluster, as a digest per key. Peers exchange it when they meet: a
-//! mismatch is refused with the keys that differ, which says where to look without sending the file.
+//! A digest of each setting that all processes of a cluster must share.
 //!
-//! Some of it can never differ: the program's own versions, and the data sets. The rest is what the members agree on
-//! now: who they are, whose days are whose, and their links. What is known of partitions does not depend on the links
-//! ([`Fingerprint::of_data`]).
+//! Peers exchange fingerprints in the link handshake. A mismatch is rejected with the keys that differ, which locates
+//! the problem without sending the file.
 //!
-//! Nodes that joined later are not in it either: what is known of them, neighbours tell each other.
+//! The fingerprint covers the program's versions and the datasets, which can never differ, and the current members,
+//! team date ranges and links. Stored partition lists do not depend on the links ([`Fingerprint::data_subset`]).
 //!
-//! Not in it: paths, addresses, limits, strategies, weights and teams without days, which may differ from host to host.
+//! It excludes nodes that joined later, which neighbours replicate separately. It also excludes settings that may
+//! differ between hosts: paths, addresses, limits, strategies, weights and teams without a date range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,15 +21,17 @@ use super::Config;
 
 const RELEASE: &str = "release";
 
-/// A digest for each key that must agree. Written as 16 hexadecimal digits.
+/// A digest for each key that must match. Displayed as 16 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Fingerprint(BTreeMap<String, u64>);
 
 impl Fingerprint {
-    /// `protocol` and `layout` are the versions of the wire and of the files; `schema` is the table's columns and types
-    /// in any form that is the same on every host.
-    pub fn of(config: &Config, protocol: u32, layout: u32, schema: &str) -> Fingerprint {
+    /// Computes the fingerprint of a configuration.
+    ///
+    /// `protocol` and `layout` are the versions of the wire protocol and the file format. `schema` describes the
+    /// table's columns and types in any form that is identical on all hosts.
+    pub fn new(config: &Config, protocol: u32, layout: u32, schema: &str) -> Fingerprint {
         let mut keys = BTreeMap::new();
         let mut add = |key: String, value: &str| keys.insert(key, xxh3_64(value.as_bytes()));
         add("protocol".into(), &protocol.to_string());
@@ -49,7 +51,7 @@ impl Fingerprint {
         };
         add("replicas".into(), &replicas);
         add("adopt_links".into(), &config.adopt_links.to_string());
-        // Files without it agree with those from before there was such a key.
+        // Omit an empty list, so that fingerprints from before this key existed still match.
         if !config.succession.is_empty() {
             add("succession".into(), &overlay_core::ids::names(&config.succession, " "));
         }
@@ -65,50 +67,52 @@ impl Fingerprint {
         Fingerprint(keys)
     }
 
-    /// The same for a program of this release. Plans name functions, and another release may mean others by these names.
-    pub fn of_release(mut self, release: &str) -> Fingerprint {
+    /// Adds the program's release. Plans refer to functions by name, and a name may mean something else in another
+    /// release.
+    pub fn with_release(mut self, release: &str) -> Fingerprint {
         self.0.insert(RELEASE.into(), xxh3_64(release.as_bytes()));
         self
     }
 
-    /// What decides which partitions there are and who should speak of them. What a node keeps on disk of partitions is
-    /// kept under this: what the dead said of other dates is no word on those that were added.
-    pub fn of_data(&self) -> Fingerprint {
+    /// Returns the keys that determine which partitions exist and which nodes report them. Stored partition lists are
+    /// tagged with this subset, because a dead node's list does not cover dates that were added later.
+    pub fn data_subset(&self) -> Fingerprint {
         Fingerprint(
-            self.0.iter().filter(|(key, _)| decides_data(key)).map(|(key, digest)| (key.clone(), *digest)).collect(),
+            self.0.iter().filter(|(key, _)| is_data_key(key)).map(|(key, digest)| (key.clone(), *digest)).collect(),
         )
     }
 
-    /// One number for all keys.
+    /// Returns a single digest of all keys.
     pub fn digest(&self) -> u64 {
-        let text = serde_json::to_vec(&self.0).expect("a map from text to numbers can be written");
+        let text = serde_json::to_vec(&self.0).expect("a map from strings to integers serializes");
         xxh3_64(&text)
     }
 
-    /// The keys on which the two differ, sorted; a key that only one of them has counts.
+    /// Returns the sorted keys whose digests differ or that only one fingerprint has.
     pub fn differences(&self, other: &Fingerprint) -> Vec<String> {
         let keys: BTreeSet<&String> = self.0.keys().chain(other.0.keys()).collect();
         keys.into_iter().filter(|key| self.0.get(*key) != other.0.get(*key)).cloned().collect()
     }
 
-    /// The digest of each key, to be sent.
+    /// Returns the digest of each key, for sending to a peer.
     pub fn keys(&self) -> &BTreeMap<String, u64> {
         &self.0
     }
 
-    /// A fingerprint as it was received; nothing in it is trusted but compared.
+    /// Wraps digests received from a peer. They are untrusted and used only for comparison.
     pub fn from_keys(keys: BTreeMap<String, u64>) -> Fingerprint {
         Fingerprint(keys)
     }
 }
 
-/// Whether the key is of the program: another value means another version of it.
-pub fn is_of_program(key: &str) -> bool {
+/// Returns whether a key describes the program, so that a mismatch means a different version of it.
+pub fn is_program_key(key: &str) -> bool {
     matches!(key, RELEASE | "protocol" | "layout" | "schema")
 }
 
-fn decides_data(key: &str) -> bool {
-    (is_of_program(key) && key != RELEASE) || ["dataset", "teams.", "processes."].iter().any(|of| key.starts_with(of))
+fn is_data_key(key: &str) -> bool {
+    (is_program_key(key) && key != RELEASE)
+        || ["dataset", "teams.", "processes."].iter().any(|prefix| key.starts_with(prefix))
 }
 
 impl fmt::Display for Fingerprint {
@@ -128,7 +132,7 @@ mod tests {
         let differences = |change: &dyn Fn(&mut Config)| {
             let mut other = base.clone();
             change(&mut other);
-            let (base, other) = (Fingerprint::of(&base, 1, 1, "s"), Fingerprint::of(&other, 1, 1, "s"));
+            let (base, other) = (Fingerprint::new(&base, 1, 1, "s"), Fingerprint::new(&other, 1, 1, "s"));
             assert_eq!(base.differences(&other), other.differences(&base));
             assert_eq!(base.digest() == other.digest(), base.differences(&other).is_empty());
             base.differences(&other).join(" ")
@@ -169,16 +173,16 @@ mod tests {
         assert_eq!(differences(&|c| c.processes.get_mut(&"A".into()).unwrap().neighbors.push("F".into())), "links.A-F");
         let mut other_links = base.clone();
         other_links.processes.get_mut(&"A".into()).unwrap().neighbors.push("F".into());
-        let of_data = |config: &Config| Fingerprint::of(config, 1, 1, "s").of_data();
-        assert_eq!(of_data(&base), of_data(&other_links));
+        let data_subset = |config: &Config| Fingerprint::new(config, 1, 1, "s").data_subset();
+        assert_eq!(data_subset(&base), data_subset(&other_links));
         other_links.datasets[0].name = "x".into();
         other_links.teams.retain(|team, _| team.as_str() == "green");
-        assert_eq!(of_data(&base).differences(&of_data(&other_links)), ["dataset.name", "teams.pink"]);
-        let (a, b) = (Fingerprint::of(&base, 1, 1, "s"), Fingerprint::of(&base, 2, 3, "t"));
+        assert_eq!(data_subset(&base).differences(&data_subset(&other_links)), ["dataset.name", "teams.pink"]);
+        let (a, b) = (Fingerprint::new(&base, 1, 1, "s"), Fingerprint::new(&base, 2, 3, "t"));
         assert_eq!(a.differences(&b), ["layout", "protocol", "schema"]);
-        let [older, newer] = ["0.1.0", "0.1.1"].map(|release| a.clone().of_release(release));
+        let [older, newer] = ["0.1.0", "0.1.1"].map(|release| a.clone().with_release(release));
         assert_eq!(older.differences(&newer), ["release"]);
-        assert_eq!(older.of_data(), newer.of_data(), "what is known of partitions outlives an update");
+        assert_eq!(older.data_subset(), newer.data_subset(), "stored partition lists survive an upgrade");
         assert_eq!(Fingerprint::from_keys(b.keys().clone()), b);
         assert_eq!((a.to_string().len(), a.to_string() == b.to_string()), (16, false));
     }

@@ -1,10 +1,16 @@
-//! One JSON file describes one whole cluster. This part reads it, refuses what it does not understand, checks that
-//! the settings fit each other, and hands each part its own. It does not look at the data set, the network or the
-//! machine; whether they are as described shows when a node starts.
+//! Reads and validates the JSON file that describes a cluster.
 //!
-//! Invariant: a `Config` that exists is sound. Every id it mentions exists, links are listed at both ends and connect
-//! all processes, there is one Leader, each day belongs to at most one team, and each team with days has somebody who
-//! holds data.
+//! Unknown keys and inconsistent settings are rejected. Datasets, the network and the machine are not inspected; a node
+//! checks those when it starts.
+//!
+//! - `json`, `section`, `value` and `read` parse the file.
+//! - `validate` checks the settings against each other, and `error` reports the problems.
+//! - `environment` and `overrides` apply environment variables and command-line flags.
+//! - [`fingerprint`] and `shared` cover the settings that all members must share.
+//!
+//! Invariant: every `Config` is valid. Every id that it mentions exists, links are listed at both ends and connect all
+//! processes, there is one Leader, each day belongs to at most one team, and each team with a date range has a process
+//! that stores data.
 
 mod environment;
 mod error;
@@ -30,7 +36,7 @@ use overlay_ingest::config_file::PathBase;
 pub use error::{ConfigError, ConfigFault, Problem};
 pub use fingerprint::Fingerprint;
 pub use overrides::Overrides;
-pub use shared::Newcomer;
+pub use shared::JoiningProcess;
 pub use value::{is_name, is_table_name};
 
 use overlay_cluster::liveness::ProbeSettings;
@@ -43,16 +49,16 @@ use error::Problems;
 
 /// The table name of a configured dataset that specifies none.
 pub const DEFAULT_TABLE: &str = "observations";
-/// A larger file is refused before it is read: a cluster of a thousand processes fits well.
+/// The size limit for a configuration file. It is ample for a thousand processes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Where the Parquet cache is, below the data set, unless the file says otherwise.
+/// The default location of the Parquet cache, relative to the dataset's root.
 const CACHE_DIR: &str = ".overlay";
-/// The flow of queries that are billed to no team; so no team is called that.
+/// The name of the flow for queries without a team. It is reserved and cannot name a team.
 const NO_TEAM: &str = "none";
 const CHUNK_SIZE: u32 = 200;
 const CHUNK_ROWS_MAX: u32 = 65_536;
 
-/// The names a file may use, of each family; the first is the default.
+/// Returns the valid strategy names, with the default first. The next two functions do likewise.
 fn forwarding_names() -> Vec<&'static str> {
     forwarding::STRATEGIES.iter().map(|entry| entry.name).collect()
 }
@@ -65,90 +71,93 @@ fn fairness_names() -> Vec<&'static str> {
     fairness::STRATEGIES.iter().map(|entry| entry.name).collect()
 }
 
-/// A whole cluster.
+/// The configuration of a cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// What there is to be asked, a table each; never empty. The first is meant where none is named.
+    /// The configured datasets, each queried as one table. Never empty; the first is the default.
     pub datasets: Vec<DatasetConfig>,
     pub teams: BTreeMap<Team, TeamConfig>,
     pub strategies: StrategyConfig,
     pub limits: Limits,
-    /// On how many members of its team each partition is kept; default 1. Each replica costs the memory of the data
-    /// once more and lets queries survive one more dead node; above the number of members it is the same as `"all"`.
+    /// The number of team members that store each partition; default 1. Each replica costs another copy of the data in
+    /// memory and tolerates one more failed node. A value above the team's size is equivalent to `"all"`.
     pub replicas: Replicas,
     /// Whether the file has no `replicas`; see [`Config::replicas_with`].
     pub is_replicas_default: bool,
-    /// On how many nodes each day of a data set that is added has to be before the addition is answered; at most
-    /// `replicas`. `None`, the default: on all that should hold it and are there. Lower answers sooner, and the other
-    /// copies follow; a number is held to also while members are away, and additions then fail.
+    /// The number of replicas that each partition of an added dataset must have before the write is acknowledged; at
+    /// most `replicas`.
+    ///
+    /// The default, `None`, waits for all live nodes that should store it. A lower value acknowledges sooner and
+    /// creates the other replicas afterwards. An explicit value is enforced even while members are down, so writes can
+    /// then fail.
     pub replicas_min: Option<u32>,
-    /// Versions that are kept of a data set that was added, the current one among them; 1 to 100, default 2. Each that
-    /// has days which the next one has not costs their memory and disk.
+    /// The number of versions retained per added dataset, including the current one; 1 to 100, default 2. An old
+    /// version uses memory and disk for the partitions that the next version lacks.
     pub versions_kept: usize,
-    /// Seconds for which a member that holds data may be away before others make copies of its partitions; default 15.
-    /// They begin when it is taken for dead, see [`MembershipConfig`]. Lower heals sooner, and copies in vain when a
-    /// node is only started again.
+    /// Seconds that a data node may be down before its partitions are re-replicated; default 15. The time counts from
+    /// when the node is marked down; see [`MembershipConfig`]. A lower value repairs sooner but copies needlessly when
+    /// a node merely restarts.
     pub repair_after_s: u64,
-    /// After how many seconds a copy that could not be made is tried again; default 10. Otherwise copies are made when
-    /// something changes.
+    /// Seconds before a failed repair is retried; default 10. Otherwise repair runs when the cluster changes.
     pub repair_interval_s: u64,
     pub membership: MembershipConfig,
     pub host_cache: HostCacheConfig,
-    /// Whether processes with one `state_dir` talk over Unix sockets; default true. False has everything go over TCP,
-    /// where it can be captured.
+    /// Whether processes that share a `state_dir` connect over Unix sockets; default true. If false, all traffic uses
+    /// TCP, where it can be captured.
     pub unix_sockets: bool,
-    /// Whether a node cut off from the Leader may open a link that is not configured; default true. Without it the
-    /// loss of a cut node hides what is behind it.
+    /// Whether a node without a route to the Leader may open a link that is not configured; default true. If false,
+    /// losing a cut vertex makes the nodes behind it unreachable.
     pub adopt_links: bool,
-    /// Who leads while the Leader is away, the first of them that is there; default: nobody in particular. Those that
-    /// are not named come behind them, team leaders first.
+    /// The order in which nodes take over while the Leader is down; empty by default. Unlisted nodes follow, team
+    /// leaders first.
     pub succession: Vec<NodeId>,
-    /// Whether nodes answer queries from anywhere, with no authentication; default false: from the hosts of the overlay
-    /// alone.
+    /// Whether nodes accept unauthenticated queries from any host. The default, false, accepts them only from the
+    /// cluster's own hosts.
     pub clients_insecure: bool,
-    /// Whether commands may break it on purpose, to see what it makes of that; default false, and only where all
-    /// processes are on this machine.
+    /// Whether lesson commands may inject faults; default false. Allowed only if all processes are on this machine.
     pub lessons: bool,
-    /// Where nodes keep what must survive a restart; default `.overlay`.
+    /// The directory for state that must survive a restart; default `.overlay`.
     pub state_dir: PathBuf,
     /// Whether the paths were resolved against the working directory instead of the file. Not a key of the file.
     pub has_legacy_paths: bool,
     pub processes: BTreeMap<NodeId, ProcessConfig>,
-    /// The process that this is the configuration of, if it joined a running overlay: the others do not have it in
-    /// theirs. No key of the file.
+    /// The process that owns this configuration, if it joined a running cluster. Other nodes' configurations do not
+    /// list it. Not a key of the file.
     pub joined: Option<NodeId>,
-    /// The member table that the joined process was given when it was admitted. No key of the file.
+    /// The member table that the joined process received when it was admitted. Not a key of the file.
     pub members: JoinedNodes,
 }
 
-/// The cache of answers and scans that the processes of a host share.
+/// Settings for the cache of query and scan results that the processes of a host share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostCacheConfig {
-    /// Of all of them together, and at most a quarter of the machine's memory; an entry may have an eighth of it.
-    /// Default 0: there is none, and every query shows routes, shares and failures.
+    /// The total size for all processes, capped at a quarter of the machine's memory. One entry may use an eighth of
+    /// it. The default, 0, disables the cache, so that every query shows routes, shares and failures.
     pub bytes_max: u64,
-    /// How long an entry is kept; default 300,000. None is ever stale, so lower only frees memory sooner.
+    /// The lifetime of an entry; default 300,000. Entries never become stale, so a lower value only frees memory
+    /// sooner.
     pub ttl_ms: u64,
 }
 
-/// How members watch each other, and spread what they know. Counts at each node for itself, so hosts may differ.
+/// Settings for failure detection and gossip. Each node applies its own, so hosts may differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipConfig {
-    /// Between two probes of a member; default 500. Lower notices a death sooner, and costs a datagram more a second.
+    /// The interval between probes; default 500. A lower value detects failures sooner and sends more datagrams.
     pub probe_interval_ms: u64,
-    /// About how long from a member's last word until it counts as down; default 5,000. It is suspected after some three
-    /// probes, and has the rest to refute that. Lower takes slow ones for dead.
+    /// The approximate time from a member's last message until it is marked down; default 5,000. It is suspected after
+    /// about three probes and has the remaining time to refute that. A lower value risks marking slow members as down.
     pub down_after_ms: u64,
-    /// Between two rounds in which a member tells others what is new; default 5,000.
+    /// The interval between gossip rounds; default 5,000.
     pub gossip_interval_ms: u64,
-    /// How many members it tells in a round; default 2.
+    /// The number of members contacted in each gossip round; default 2.
     pub gossip_fanout: usize,
-    /// Between two requests for another member's list of members, and two tries of those that are down; default 30,000.
+    /// The interval between requests for another member's member list, and between attempts to reach members that are
+    /// down; default 30,000.
     pub anti_entropy_interval_ms: u64,
 }
 
 impl MembershipConfig {
-    /// The same for the failure detector.
+    /// Converts these settings for the failure detector.
     pub fn probes(&self) -> ProbeSettings {
         ProbeSettings {
             probe_interval: Duration::from_millis(self.probe_interval_ms),
@@ -160,78 +169,78 @@ impl MembershipConfig {
     }
 }
 
-/// A data set that is served, and where its files are.
+/// A configured dataset and the location of its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatasetConfig {
-    /// Part of each partition's id: the same on every host.
+    /// The dataset's name. It is part of each partition id, so it must be equal on all hosts.
     pub name: String,
-    /// The folder that holds `data/` or the day folders. May differ from host to host, as may `cache`.
+    /// The directory that contains `data/` or the per-day directories. It may differ between hosts, as may `cache`.
     pub root: PathBuf,
-    /// The Parquet cache; default `.overlay` below `root`.
+    /// The Parquet cache; default `.overlay` under `root`.
     pub cache: PathBuf,
-    /// What it is called where it is asked; default `observations`. No two data sets have one name, table or cache.
+    /// The table name used in queries; default `observations`. Datasets cannot share a name, table or cache.
     pub table: String,
 }
 
-/// A team owns a range of days, or none: then queries are only billed to it.
+/// A team. It stores a date range, or has none and serves only as a billing account for queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TeamConfig {
-    /// Both ends included; disjoint from every other team's. `None` for a team without processes.
+    /// An inclusive range, disjoint from those of other teams. `None` for a team without processes.
     pub range: Option<DateRange>,
-    /// Its share of the nodes where teams compete, 1 to 1000, relative to the other teams; default 1.
+    /// The team's relative share when teams compete for resources; 1 to 1000, default 1.
     pub weight: u32,
 }
 
-/// How queries are forwarded, cut into chunks and admitted. These count on the acting Leader, so hosts may differ.
+/// Strategies for forwarding, chunking and admitting queries. The acting Leader's settings apply, so hosts may differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrategyConfig {
-    /// A name of `routing::forwarding::STRATEGIES`; default `round_robin`.
+    /// A name from `routing::forwarding::STRATEGIES`; default `round_robin`.
     pub forwarding_strategy: String,
-    /// Whether all next hops are in flight at once; default false. False keeps at most one hop per query busy and
-    /// takes the sum of the times of all.
+    /// Whether all next hops are queried concurrently; default false. If false, a query uses one hop at a time and
+    /// takes the sum of their times.
     pub async_forwarding: bool,
     /// `fixed`, `adaptive` or `query_based`; default `fixed`.
     pub chunking_strategy: String,
-    /// A name of `scheduling::fairness::STRATEGIES`; default `strict`.
+    /// A name from [`fairness::STRATEGIES`]; default `strict`.
     pub fairness_strategy: String,
-    /// Rows of a chunk, 1 to `chunk_rows_max`; default 200. Lower shows the first rows sooner; higher costs fewer calls
-    /// and more memory per call. What it means in detail is the chunking strategy's.
+    /// Rows per chunk, 1 to `chunk_rows_max`; default 200. A lower value delivers the first rows sooner; a higher one
+    /// needs fewer calls but more memory per call. The chunking strategy determines its exact meaning.
     pub chunk_size: u32,
 }
 
-/// What each process refuses to exceed.
+/// The resource limits of each process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Queries that may wait at the Leader, default 200; the next one is refused. Higher refuses later and lets
-    /// deadlines pass in the queue.
+    /// Queries that may wait at the Leader; default 200. Further queries are rejected. With a higher value, more
+    /// deadlines expire in the queue.
     pub queue_capacity: usize,
-    /// Queries that may run at once, default 100. Higher costs memory per query and gains nothing once the cores are
-    /// busy.
+    /// Queries that may run concurrently; default 100. A higher value costs memory per query and gains nothing once all
+    /// cores are busy.
     pub concurrent_max: usize,
-    /// Of these, queries of one team; at most and by default `concurrent_max`, at most 60 by default. The difference
-    /// is what one team always leaves to the others.
+    /// Queries of one team that may run concurrently; at most `concurrent_max`. The default is 60 or `concurrent_max`,
+    /// whichever is lower. The difference always remains available to other teams.
     pub team_concurrent_max: usize,
-    /// Seconds a result is kept after it was last read; default 300. Higher lets slow readers come back and keeps
-    /// `result_bytes_max` full for longer.
+    /// Seconds that a result is retained after its last read; default 300. A higher value gives slow clients more time
+    /// and keeps `result_bytes_max` occupied for longer.
     pub result_ttl_s: u64,
-    /// Bytes of results kept in the Leader's memory, default 512 MiB; a result that holds more than is still free puts
-    /// its further rows on disk.
+    /// Bytes of results in the Leader's memory; default 512 MiB. A result that holds more than remains free spills its
+    /// further rows to disk.
     pub result_bytes_max: u64,
-    /// Bytes of results kept on the Leader's disk, below `state_dir`, default 4 GiB; 0: none. When they are used up
-    /// too, finished results are evicted, those first that were read, and then queries fail. Higher lets slow readers
-    /// of large answers take their time, and needs as much free space there.
+    /// Bytes of results on the Leader's disk, under `state_dir`; default 4 GiB, and 0 disables spilling. When this is
+    /// also exhausted, finished results are evicted, fully read ones first, and then queries fail. A higher value gives
+    /// slow clients of large results more time and needs that much free disk space.
     pub result_disk_bytes_max: u64,
-    /// Bytes of partitions a node loads, default 8 GiB. What does not fit stays on disk, and is read from there.
+    /// Bytes of partitions that a node loads into memory; default 8 GiB. The remaining partitions are read from disk.
     pub data_bytes_max: u64,
-    /// Bytes that SQL may use for joins, sorts and groups in a process, default 2 GiB; then the query fails.
+    /// Bytes that a process may use for SQL joins, sorts and grouping; default 2 GiB. Beyond that, the query fails.
     pub memory_bytes_max: u64,
-    /// Rows of the largest chunk, 1 to 1048576; default 65536. Bounds `chunk_size` and what adaptive chunks grow to.
+    /// The maximum rows per chunk, 1 to 1048576; default 65536. It bounds `chunk_size` and adaptive chunks.
     pub chunk_rows_max: u32,
-    /// Seconds a query has unless it asks for another time, longer or shorter; default 60.
+    /// The timeout in seconds for a query that specifies none; default 60. A query may request more or less.
     pub deadline_s: u64,
     /// Seconds without a reader after which a query is abandoned; default 30.
     pub idle_s: u64,
-    /// Cores a process uses, 0 for all (shared by the nodes that one command starts); default 0.
+    /// Cores that a process uses. The default, 0, uses all cores, divided between the nodes that one command starts.
     pub threads: usize,
 }
 
@@ -241,64 +250,70 @@ pub struct ProcessConfig {
     pub id: NodeId,
     pub role: Role,
     pub team: Team,
-    /// The address that peers and clients dial: `advertise` where the file has that, else `host` and `port`.
+    /// The host that peers and clients connect to. With `port`, it comes from `advertise` if the file sets that.
     pub host: String,
-    /// 0 lets the system choose; the address is then found in `state_dir`, by processes of the same machine only.
+    /// The gRPC port. With 0 the system chooses one and the address is published in `state_dir`, where only processes
+    /// on the same machine can find it.
     pub port: u16,
-    /// `host` and `port` of a process that is dialled elsewhere, such as 0.0.0.0 in a container.
+    /// The address to bind if it differs from the advertised one, such as 0.0.0.0 in a container.
     pub listens_at: Option<(String, u16)>,
     pub http_port: HttpPort,
-    /// The UDP port at which it is probed, which it tells the others; 0: any. By default the number of its port for gRPC.
+    /// The UDP port for failure detection, which the process announces; 0 for any. Defaults to the number of its gRPC
+    /// port.
     pub gossip_port: Option<u16>,
-    /// The links of the overlay; each is listed at both ends.
+    /// The process's links in the overlay network. Each link is listed at both ends.
     pub neighbors: Vec<NodeId>,
-    /// Whether it is given partitions; by default all but the Leader are.
+    /// Whether partitions are placed on this process; by default true for all but the Leader.
     pub holds_data: bool,
 }
 
 impl ProcessConfig {
-    /// The address that it binds.
-    pub fn listening(&self) -> (&str, u16) {
+    /// Returns the address to bind.
+    pub fn bind_address(&self) -> (&str, u16) {
         self.listens_at.as_ref().map_or((&self.host, self.port), |(host, port)| (host, *port))
     }
 
-    /// Whether nobody but this machine can reach it.
+    /// Returns whether the process is reachable only from this machine.
     fn is_on_loopback(&self) -> bool {
-        is_loopback(&self.host) && is_loopback(self.listening().0)
+        is_loopback(&self.host) && is_loopback(self.bind_address().0)
     }
 }
 
-/// Ports for gRPC follow each other on a host, and no host has so many nodes.
+/// The default distance between the gRPC and HTTP ports. A host's gRPC ports are consecutive, and no host runs 1,000
+/// nodes.
 const HTTP_PORT_OFFSET: u16 = 1000;
 
-/// Where a process answers HTTP. Unless that is nowhere, it does on the port that speaks gRPC too.
+/// The dedicated HTTP port of a process. Unless HTTP is off, it is also served on the gRPC port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum HttpPort {
-    /// On [`Config::customary_http_port`] if that is free, else on any.
+    /// [`Config::default_http_port`] if that is free, otherwise any port.
     #[default]
     Default,
-    /// On this port, which speaks nothing else; 0 lets the system choose.
-    Own(u16),
-    /// Nowhere.
+    /// This port, used only for HTTP; 0 lets the system choose.
+    Fixed(u16),
+    /// HTTP is disabled.
     Off,
 }
 
 impl Config {
-    /// The port for HTTP of a process that names none: that for gRPC plus 1,000. `None` where the system chooses that one,
-    /// where there is no such port, and where the configuration gives it to somebody, who may start later.
-    pub fn customary_http_port(&self, process: &ProcessConfig) -> Option<u16> {
-        let port = Some(process.listening().1).filter(|port| *port != 0)?.checked_add(HTTP_PORT_OFFSET)?;
-        let wants_it = |other: &ProcessConfig| other.listening().1 == port || other.http_port == HttpPort::Own(port);
-        (!self.processes.values().any(wants_it)).then_some(port)
+    /// Returns the default HTTP port of a process: its gRPC port plus 1,000.
+    ///
+    /// Returns `None` if the system chooses the gRPC port, if the sum is not a valid port, or if that port is
+    /// configured for a process, which may start later.
+    pub fn default_http_port(&self, process: &ProcessConfig) -> Option<u16> {
+        let port = Some(process.bind_address().1).filter(|port| *port != 0)?.checked_add(HTTP_PORT_OFFSET)?;
+        let uses_port =
+            |other: &ProcessConfig| other.bind_address().1 == port || other.http_port == HttpPort::Fixed(port);
+        (!self.processes.values().any(uses_port)).then_some(port)
     }
 }
 
-/// An address as it is dialled and shown; one of IPv6 is in brackets.
+/// Formats an address as `HOST:PORT`, with an IPv6 host in brackets.
 pub fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Whether nobody but this machine can reach the host.
+/// Returns whether `host` is reachable only from this machine.
 fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
@@ -311,15 +326,15 @@ impl Config {
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         let mut config = Config::parse(&bytes, &path.display().to_string())?;
-        let base = PathBase::of(path, &bytes);
-        let of_datasets = config.datasets.iter_mut().flat_map(|dataset| [&mut dataset.root, &mut dataset.cache]);
-        for path in of_datasets.chain([&mut config.state_dir]) {
+        let base = PathBase::for_file(path, &bytes);
+        let dataset_paths = config.datasets.iter_mut().flat_map(|dataset| [&mut dataset.root, &mut dataset.cache]);
+        for path in dataset_paths.chain([&mut config.state_dir]) {
             *path = base.resolve(path);
         }
         Ok(Config { has_legacy_paths: base.is_legacy, ..config })
     }
 
-    /// Checks the content of a file; `name` names it in errors.
+    /// Parses and validates the contents of a file. `name` identifies it in errors.
     pub fn parse(text: impl AsRef<[u8]>, name: &str) -> Result<Config, ConfigError> {
         let text = text.as_ref();
         if text.len() as u64 > FILE_BYTES_MAX {
@@ -338,39 +353,39 @@ impl Config {
         }
     }
 
-    /// The data set that is meant where none is named.
+    /// Returns the default dataset.
     pub fn dataset(&self) -> &DatasetConfig {
-        self.datasets.first().expect("a configuration without a data set was refused")
+        self.datasets.first().expect("a valid configuration has at least one dataset")
     }
 
-    /// What the data sets are called where they are asked, in their order.
+    /// Returns the table names of the datasets, in order.
     pub fn tables(&self) -> Vec<String> {
         self.datasets.iter().map(|dataset| dataset.table.clone()).collect()
     }
 
-    /// The one process that takes queries.
+    /// Returns the configured Leader.
     pub fn leader(&self) -> &ProcessConfig {
         let leader = self.processes.values().find(|process| process.role == Role::Leader);
-        leader.expect("a configuration without a leader was refused")
+        leader.expect("a valid configuration has a Leader")
     }
 
-    /// Whether nobody but this machine can reach any process.
+    /// Returns whether all processes are reachable only from this machine.
     pub fn is_on_loopback(&self) -> bool {
         self.processes.values().all(ProcessConfig::is_on_loopback)
     }
 
-    /// The process of that id.
+    /// Returns the process with this id.
     pub fn process(&self, id: &NodeId) -> Option<&ProcessConfig> {
         self.processes.get(id)
     }
 
-    /// For an id that is not there: `did you mean X?`, or the ids there are.
-    pub fn suggest_process(&self, written: &str) -> String {
-        let known: Vec<&str> = self.processes.keys().map(NodeId::as_str).collect();
-        suggestion(written, &known)
+    /// Returns a hint for an unknown process id: `did you mean X?`, or the list of valid ids.
+    pub fn suggest_process(&self, id: &str) -> String {
+        let ids: Vec<&str> = self.processes.keys().map(NodeId::as_str).collect();
+        suggestion(id, &ids)
     }
 
-    /// The overlay as it begins.
+    /// Returns the initial topology.
     pub fn topology(&self) -> Topology {
         let member = |process: &ProcessConfig| {
             let (team, role, holds_data) = (process.team.clone(), process.role, process.holds_data);
@@ -384,31 +399,31 @@ impl Config {
         }
     }
 
-    /// The links, up or not.
+    /// Returns the configured links, whether or not they are up.
     pub fn links(&self) -> Graph {
-        let of = |process: &ProcessConfig| -> Vec<Link> {
+        let links_of = |process: &ProcessConfig| -> Vec<Link> {
             process.neighbors.iter().map(|neighbor| Link::between(&process.id, neighbor)).collect()
         };
-        self.processes.values().flat_map(of).collect()
+        self.processes.values().flat_map(links_of).collect()
     }
 
-    /// The team that owns the day; `None` if no team does.
+    /// Returns the team whose date range contains `date`.
     pub fn team_of_date(&self, date: Date) -> Option<&Team> {
         self.teams.iter().find(|(_, team)| team.range.is_some_and(|range| range.contains(date))).map(|(name, _)| name)
     }
 
-    /// The processes of a team that hold data, by id.
+    /// Returns the processes of a team that store data, ordered by id.
     pub fn data_members(&self, team: &Team) -> Vec<NodeId> {
         let holds = |process: &&ProcessConfig| process.holds_data && process.team == *team;
         self.processes.values().filter(holds).map(|process| process.id.clone()).collect()
     }
 
-    /// The days of each team that has some.
+    /// Returns the date range of each team that has one.
     pub fn team_ranges(&self) -> BTreeMap<Team, DateRange> {
         self.teams.iter().filter_map(|(name, team)| Some((name.clone(), team.range?))).collect()
     }
 
-    /// What is allowed but probably not meant, one line each.
+    /// Returns a one-line warning for each setting that is valid but probably unintended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.has_legacy_paths {
@@ -419,29 +434,32 @@ impl Config {
             ));
         }
         let name = &self.strategies.forwarding_strategy;
-        let strategy = forwarding::by_name(name).expect("a configuration with an unknown strategy was refused");
+        let strategy = forwarding::by_name(name).expect("a valid configuration names an existing strategy");
         if !self.strategies.async_forwarding && strategy.in_flight(false) == strategy.in_flight(true) {
             warnings.push(format!("strategies.async_forwarding: false has no effect with {name}"));
         }
         for team in self.team_ranges().keys() {
             let members = self.data_members(team).len();
-            // An overlay of one node waits for others to join it.
+            // A single-node cluster expects other nodes to join.
             if let Replicas::Count(count) = self.replicas
                 && count as usize > members
                 && self.processes.len() > 1
             {
-                warnings.push(format!("replicas: {count} asked for, but team {team} has {members} to hold them"));
+                warnings.push(format!("replicas: {count} exceeds the number of data nodes in team {team} ({members})"));
             }
         }
         if self.clients_insecure && !self.is_on_loopback() {
-            let what = "whoever reaches a node may ask it, and nobody is asked who he is";
-            warnings.push(format!("clients_insecure: {what}"));
+            let message = "any host that can reach a node can run queries without authentication";
+            warnings.push(format!("clients_insecure: {message}"));
         }
         for process in self.processes.values().filter(|process| process.port == 0) {
             let elsewhere = |id: &&NodeId| self.processes.get(*id).is_some_and(|peer| peer.host != process.host);
             if let Some(peer) = process.neighbors.iter().find(elsewhere) {
                 let path = format!("processes.{}.port", process.id);
-                warnings.push(format!("{path}: {peer} is on another host and cannot find out which port 0 becomes"));
+                warnings.push(format!(
+                    "{path}: {peer} is on another host and cannot discover the port chosen for port 0; set a fixed \
+                     port"
+                ));
             }
         }
         warnings

@@ -1,44 +1,45 @@
-//! Settings given on the command line of one node. They are held to the same rules as in the file; errors name the
-//! flag.
+//! Command-line overrides for one node. They are validated like the keys of the file, but errors name the flag.
 
 use std::path::PathBuf;
 
 use overlay_core::NodeId;
 
 use super::error::{ConfigFault, Problems};
-use super::json::Tree;
-use super::value::{address, bytes_or_none, one_of, path, whole, whole_u32};
+use super::json::ConfigValue;
+use super::value::{address, bytes_or_zero, integer, integer_u32, one_of, path};
 use super::{Config, ConfigError, chunking_names, fairness_names, forwarding_names};
 
-/// What the flags of `overlay node` say; `None` leaves the file's setting.
+/// The flags of `overlay node` that override the file. `None` keeps the file's setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Overrides {
     pub forwarding_strategy: Option<String>,
     pub async_forwarding: Option<bool>,
     pub chunking_strategy: Option<String>,
     pub fairness_strategy: Option<String>,
-    /// Rows.
+    /// Rows per chunk.
     pub chunk_size: Option<u32>,
     pub result_ttl_s: Option<u64>,
-    /// Bytes, or with their unit.
+    /// The size of the host cache, in bytes or with a unit.
     pub host_cache: Option<String>,
-    /// Of the first data set; a cache below the old root moves along.
+    /// The root of the first dataset. A cache under the old root moves with it.
     pub dataset_root: Option<PathBuf>,
 }
 
 impl Config {
-    /// Has others dial a process at that address, `HOST:PORT`, wherever it listens.
-    pub fn advertise(&mut self, id: &NodeId, written: &str) -> Result<(), ConfigError> {
+    /// Sets the `HOST:PORT` at which others connect to a process, without changing the address that it binds.
+    pub fn advertise(&mut self, id: &NodeId, advertised: &str) -> Result<(), ConfigError> {
         let problems = Problems::default();
-        let read = problems.note("--advertise", address(&Tree::Text(written.to_owned())));
+        let read = problems.record("--advertise", address(&ConfigValue::String(advertised.to_owned())));
         match (read, self.processes.get_mut(id)) {
             (Some(_), Some(process)) if process.port == 0 => {
-                let wrong = ConfigFault::new(format!("{id} has port 0, and nobody could pass on what comes there"));
-                problems.add("--advertise", wrong.hint(format!("give processes.{id} a port")));
+                let fault = ConfigFault::new(format!(
+                    "cannot advertise an address for {id} because its port is 0, so traffic cannot be forwarded to it"
+                ));
+                problems.add("--advertise", fault.hint(format!("set a fixed port in processes.{id}.port")));
             }
             (Some((host, port)), Some(process)) => {
-                let dialled = (std::mem::replace(&mut process.host, host), std::mem::replace(&mut process.port, port));
-                process.listens_at.get_or_insert(dialled);
+                let previous = (std::mem::replace(&mut process.host, host), std::mem::replace(&mut process.port, port));
+                process.listens_at.get_or_insert(previous);
             }
             _ => {}
         }
@@ -48,14 +49,14 @@ impl Config {
         }
     }
 
-    /// Applies all of the overrides, or none of them and tells every problem.
+    /// Applies all overrides. If any is invalid, applies none and reports every problem.
     pub fn apply(&mut self, overrides: &Overrides) -> Result<(), ConfigError> {
         let problems = Problems::default();
         let mut changed = self.clone();
         let strategies = &mut changed.strategies;
-        let name = |flag: &str, given: &Option<String>, names: &[&str], setting: &mut String| {
-            let Some(given) = given else { return };
-            if let Some(name) = problems.note(flag, one_of(names)(&Tree::Text(given.clone()))) {
+        let name = |flag: &str, value: &Option<String>, names: &[&str], setting: &mut String| {
+            let Some(value) = value else { return };
+            if let Some(name) = problems.record(flag, one_of(names)(&ConfigValue::String(value.clone()))) {
                 *setting = name;
             }
         };
@@ -67,20 +68,21 @@ impl Config {
             strategies.async_forwarding = asynchronous;
         }
         if let Some(rows) = overrides.chunk_size {
-            let read = whole_u32(1, self.limits.chunk_rows_max)(&Tree::Whole(i128::from(rows)));
-            strategies.chunk_size = problems.note("--chunk-size", read).unwrap_or(strategies.chunk_size);
+            let read = integer_u32(1, self.limits.chunk_rows_max)(&ConfigValue::Integer(i128::from(rows)));
+            strategies.chunk_size = problems.record("--chunk-size", read).unwrap_or(strategies.chunk_size);
         }
         if let Some(seconds) = overrides.result_ttl_s {
-            let read: Result<u64, ConfigFault> = whole(1, 86_400)(&Tree::Whole(i128::from(seconds)));
-            changed.limits.result_ttl_s = problems.note("--result-ttl", read).unwrap_or(changed.limits.result_ttl_s);
+            let read: Result<u64, ConfigFault> = integer(1, 86_400)(&ConfigValue::Integer(i128::from(seconds)));
+            changed.limits.result_ttl_s = problems.record("--result-ttl", read).unwrap_or(changed.limits.result_ttl_s);
         }
-        if let Some(written) = &overrides.host_cache {
-            let read = bytes_or_none(&written.parse().map_or_else(|_| Tree::Text(written.clone()), Tree::Whole));
-            changed.host_cache.bytes_max = problems.note("--host-cache", read).unwrap_or_default();
+        if let Some(size) = &overrides.host_cache {
+            let read =
+                bytes_or_zero(&size.parse().map_or_else(|_| ConfigValue::String(size.clone()), ConfigValue::Integer));
+            changed.host_cache.bytes_max = problems.record("--host-cache", read).unwrap_or_default();
         }
         if let Some(root) = &overrides.dataset_root {
-            let read = path(&Tree::Text(root.to_string_lossy().into_owned()));
-            if problems.note("--dataset-root", read).is_some() {
+            let read = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
+            if problems.record("--dataset-root", read).is_some() {
                 let (before, dataset) = (self.dataset(), &mut changed.datasets[0]);
                 if let Ok(below) = before.cache.strip_prefix(&before.root) {
                     dataset.cache = root.join(below);
@@ -106,24 +108,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overrides_are_applied_whole_or_not_at_all() {
+    fn overrides_are_applied_atomically() {
         let mut config = load("one_host.json");
         let before = config.clone();
-        let wrong = Overrides {
+        let invalid = Overrides {
             forwarding_strategy: Some("round-robin".into()),
             chunk_size: Some(0),
             result_ttl_s: Some(0),
             async_forwarding: Some(false),
             ..Overrides::default()
         };
-        let error = config.apply(&wrong).unwrap_err();
+        let error = config.apply(&invalid).unwrap_err();
         let paths: Vec<&str> = error.problems().iter().map(|problem| problem.path.as_str()).collect();
         assert_eq!(paths, ["--forwarding-strategy", "--chunk-size", "--result-ttl"]);
         assert!(error.to_string().contains("did you mean round_robin?"), "{error}");
         assert_eq!(config, before);
         config.apply(&Overrides::default()).unwrap();
         assert_eq!(config, before);
-        let right = Overrides {
+        let valid = Overrides {
             forwarding_strategy: Some("round_robin".into()),
             async_forwarding: Some(false),
             chunking_strategy: Some("fixed".into()),
@@ -133,7 +135,7 @@ mod tests {
             host_cache: Some("2MiB".into()),
             dataset_root: Some("/data".into()),
         };
-        config.apply(&right).unwrap();
+        config.apply(&valid).unwrap();
         assert_eq!(config.strategies.forwarding_strategy, "round_robin");
         assert_eq!((config.strategies.chunk_size, config.limits.result_ttl_s), (7, 9));
         assert_eq!(config.host_cache.bytes_max, 2 << 20);

@@ -1,5 +1,6 @@
-//! From JSON to settings: every key of the file, its range and its default. What settings mean for each other is
-//! checked in `check`. A setting that could not be read is `None` and was noted.
+//! Converts JSON to settings, and defines every key with its range and default.
+//!
+//! `validate` checks the settings against each other. An invalid setting is recorded as a problem and becomes `None`.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +8,12 @@ use overlay_cluster::routing::EXCHANGE;
 use overlay_core::DateRange;
 
 use super::error::{ConfigFault, Problems};
-use super::json::Tree;
+use super::json::ConfigValue;
 use super::section::ConfigSection;
 use super::value::*;
 use super::*;
 
-/// A file as far as it could be read. `None` means a problem was noted.
+/// A partly parsed configuration. `None` means that a problem was recorded for the setting.
 pub(super) struct Draft {
     pub datasets: Option<Vec<DatasetConfig>>,
     pub teams: Option<BTreeMap<Team, Option<TeamConfig>>>,
@@ -35,7 +36,7 @@ pub(super) struct Draft {
     pub processes: Option<BTreeMap<NodeId, DraftProcess>>,
 }
 
-/// A process as far as it could be read.
+/// A partly parsed process.
 #[derive(Default)]
 pub(super) struct DraftProcess {
     pub role: Option<Role>,
@@ -46,12 +47,12 @@ pub(super) struct DraftProcess {
     pub http_port: Option<HttpPort>,
     pub gossip_port: Option<Option<u16>>,
     pub neighbors: Option<Vec<NodeId>>,
-    /// The flag as given, or what the role implies.
+    /// The configured value, or the default for the role.
     pub holds_data: Option<bool>,
 }
 
 impl Draft {
-    /// The configuration; `None` if anything could not be read.
+    /// Returns the configuration, or `None` if any setting is invalid.
     pub(super) fn finish(self) -> Option<Config> {
         let team = |(name, team): (Team, Option<TeamConfig>)| Some((name, team?));
         let process = |(id, draft): (NodeId, DraftProcess)| {
@@ -96,7 +97,7 @@ impl Draft {
     }
 }
 
-pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
+pub(super) fn read(tree: &ConfigValue, problems: &Problems) -> Option<Draft> {
     let root = ConfigSection::root(tree, problems)?;
     let limits = root.section_or_empty("limits").and_then(read_limits);
     let chunk_rows_max = limits.as_ref().map_or(CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
@@ -105,20 +106,20 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
         teams: root.section("teams").map(|section| read_teams(section, problems)),
         strategies: root.section_or_empty("strategies").and_then(|section| read_strategies(section, chunk_rows_max)),
         limits,
-        replicas: root.or("replicas", Replicas::Count(1), replicas),
+        replicas: root.optional("replicas", Replicas::Count(1), replicas),
         is_replicas_default: !root.has("replicas"),
-        replicas_min: root.or("replicas_min", None, |tree| replicas_min(tree).map(Some)),
-        versions_kept: root.or("versions_kept", 2, count(1, 100)),
-        repair_after_s: root.or("repair_after_s", 15, whole(0, 86_400)),
-        repair_interval_s: root.or("repair_interval_s", 10, repair_interval_s),
+        replicas_min: root.optional("replicas_min", None, |tree| replicas_min(tree).map(Some)),
+        versions_kept: root.optional("versions_kept", 2, count(1, 100)),
+        repair_after_s: root.optional("repair_after_s", 15, integer(0, 86_400)),
+        repair_interval_s: root.optional("repair_interval_s", 10, repair_interval_s),
         membership: root.section_or_empty("membership").and_then(read_membership),
         host_cache: root.section_or_empty("host_cache").and_then(read_host_cache),
-        unix_sockets: root.or("unix_sockets", true, flag),
-        adopt_links: root.or("adopt_links", true, flag),
+        unix_sockets: root.optional("unix_sockets", true, boolean),
+        adopt_links: root.optional("adopt_links", true, boolean),
         succession: if root.has("succession") { read_ids(&root, "succession", problems) } else { Some(Vec::new()) },
-        clients_insecure: root.or("clients_insecure", false, flag),
-        lessons: root.or("lessons", false, flag),
-        state_dir: root.or("state_dir", PathBuf::from(".overlay"), path),
+        clients_insecure: root.optional("clients_insecure", false, boolean),
+        lessons: root.optional("lessons", false, boolean),
+        state_dir: root.optional("state_dir", PathBuf::from(".overlay"), path),
         processes: root.section("processes").map(|section| read_processes(section, problems)),
     };
     root.close();
@@ -126,18 +127,18 @@ pub(super) fn read(tree: &Tree, problems: &Problems) -> Option<Draft> {
 }
 
 fn read_host_cache(section: ConfigSection) -> Option<HostCacheConfig> {
-    let bytes_max = section.or("bytes_max", 0, bytes_or_none);
-    let ttl_ms = section.or("ttl_ms", 300_000, whole(1, 86_400_000));
+    let bytes_max = section.optional("bytes_max", 0, bytes_or_zero);
+    let ttl_ms = section.optional("ttl_ms", 300_000, integer(1, 86_400_000));
     section.close();
     Some(HostCacheConfig { bytes_max: bytes_max?, ttl_ms: ttl_ms? })
 }
 
 fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
-    let probe_interval_ms = section.or("probe_interval_ms", 500, interval_ms);
-    let down_after_ms = section.or("down_after_ms", 5_000, interval_ms);
-    let gossip_interval_ms = section.or("gossip_interval_ms", 5_000, interval_ms);
-    let gossip_fanout = section.or("gossip_fanout", 2, gossip_fanout);
-    let anti_entropy_interval_ms = section.or("anti_entropy_interval_ms", 30_000, interval_ms);
+    let probe_interval_ms = section.optional("probe_interval_ms", 500, interval_ms);
+    let down_after_ms = section.optional("down_after_ms", 5_000, interval_ms);
+    let gossip_interval_ms = section.optional("gossip_interval_ms", 5_000, interval_ms);
+    let gossip_fanout = section.optional("gossip_fanout", 2, gossip_fanout);
+    let anti_entropy_interval_ms = section.optional("anti_entropy_interval_ms", 30_000, interval_ms);
     section.close();
     Some(MembershipConfig {
         probe_interval_ms: probe_interval_ms?,
@@ -148,16 +149,17 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
     })
 }
 
-/// One data set, `dataset`, or several, `datasets`.
+/// Reads either a single `dataset` or a list of `datasets`.
 fn read_datasets(root: &ConfigSection, problems: &Problems) -> Option<Vec<DatasetConfig>> {
     if !root.has("datasets") {
         return Some(vec![root.section("dataset").and_then(read_dataset)?]);
     }
     if root.has("dataset") {
-        let wrong = ConfigFault::new("stands beside datasets").hint("make it the first of them");
-        problems.add("dataset", wrong);
+        let fault =
+            ConfigFault::new("cannot be combined with datasets").hint("move it to the start of the datasets list");
+        problems.add("dataset", fault);
     }
-    // Each is read, so that each mistake is told.
+    // Read all elements before failing, so that every problem is reported.
     let read: Vec<_> = root.sections("datasets")?.into_iter().map(|section| section.and_then(read_dataset)).collect();
     read.into_iter().collect()
 }
@@ -166,8 +168,8 @@ fn read_dataset(section: ConfigSection) -> Option<DatasetConfig> {
     let name = section.required("name", dataset_name);
     let root = section.required("root", path);
     let default_cache = root.as_ref().map(|root| root.join(CACHE_DIR)).unwrap_or_default();
-    let cache = section.or("cache", default_cache, path);
-    let table = section.or("table", DEFAULT_TABLE.to_string(), table_name);
+    let cache = section.optional("cache", default_cache, path);
+    let table = section.optional("table", DEFAULT_TABLE.to_string(), table_name);
     section.close();
     Some(DatasetConfig { name: name?, root: root?, cache: cache?, table: table? })
 }
@@ -175,11 +177,11 @@ fn read_dataset(section: ConfigSection) -> Option<DatasetConfig> {
 fn read_teams(section: ConfigSection, problems: &Problems) -> BTreeMap<Team, Option<TeamConfig>> {
     let mut teams = BTreeMap::new();
     for (key, team) in section.named() {
-        problems.note(&section.path_of(key), name(&Tree::Text(key.to_string())));
+        problems.record(&section.path_of(key), name(&ConfigValue::String(key.to_string())));
         if key == NO_TEAM {
-            let wrong =
-                ConfigFault::new(format!("no team can be called {NO_TEAM}")).hint("it is what unbilled queries are");
-            problems.add(section.path_of(key), wrong);
+            let fault = ConfigFault::new(format!("the team name {NO_TEAM} is reserved for queries without a team"))
+                .hint("choose another name");
+            problems.add(section.path_of(key), fault);
         }
         teams.insert(Team::from(key), team.and_then(|team| read_team(team, problems)));
     }
@@ -187,8 +189,8 @@ fn read_teams(section: ConfigSection, problems: &Problems) -> BTreeMap<Team, Opt
 }
 
 fn read_team(section: ConfigSection, problems: &Problems) -> Option<TeamConfig> {
-    let weight = section.or("weight", 1, whole_u32(1, 1000));
-    let range = if section.has("from") || section.has("to") { Some(read_days(&section, problems)) } else { None };
+    let weight = section.optional("weight", 1, integer_u32(1, 1000));
+    let range = if section.has("from") || section.has("to") { Some(read_date_range(&section, problems)) } else { None };
     section.close();
     match range {
         Some(read) => Some(TeamConfig { range: Some(read?), weight: weight? }),
@@ -196,14 +198,15 @@ fn read_team(section: ConfigSection, problems: &Problems) -> Option<TeamConfig> 
     }
 }
 
-/// The days of a team that has some: one end alone is a mistake.
-fn read_days(section: &ConfigSection, problems: &Problems) -> Option<DateRange> {
+/// Reads a team's date range. Both ends are required.
+fn read_date_range(section: &ConfigSection, problems: &Problems) -> Option<DateRange> {
     let from = section.required("from", date);
     let to = section.required("to", date);
     let range = DateRange { from: from?, to: to? };
     if range.from > range.to {
-        let wrong = ConfigFault::new(format!("must not be before from (is {} < {})", range.to, range.from));
-        problems.add(section.path_of("to"), wrong);
+        let fault =
+            ConfigFault::new(format!("must not be earlier than `from` ({} is before {})", range.to, range.from));
+        problems.add(section.path_of("to"), fault);
         return None;
     }
     Some(range)
@@ -211,13 +214,13 @@ fn read_days(section: &ConfigSection, problems: &Problems) -> Option<DateRange> 
 
 fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<StrategyConfig> {
     let forwarding = forwarding_names();
-    let name = |key, names: &[&'static str]| section.or(key, names[0].to_string(), one_of(names));
+    let name = |key, names: &[&'static str]| section.optional(key, names[0].to_string(), one_of(names));
     let forwarding_strategy = name("forwarding_strategy", &forwarding);
-    let async_forwarding = section.or("async_forwarding", false, flag);
+    let async_forwarding = section.optional("async_forwarding", false, boolean);
     let chunking_strategy = name("chunking_strategy", &super::chunking_names());
     let fairness_strategy = name("fairness_strategy", &super::fairness_names());
-    let chunk_size = section.or("chunk_size", CHUNK_SIZE.min(chunk_rows_max), whole_u32(1, chunk_rows_max));
-    // There is one, so nobody has to be told which.
+    let chunk_size = section.optional("chunk_size", CHUNK_SIZE.min(chunk_rows_max), integer_u32(1, chunk_rows_max));
+    // There is only one exchange strategy, so the value is validated but not stored.
     let exchange = name("exchange", &[EXCHANGE]);
     section.close();
     exchange?;
@@ -232,19 +235,19 @@ fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<Strate
 
 fn read_limits(section: ConfigSection) -> Option<Limits> {
     const DAY: u64 = 86_400;
-    let queue_capacity = section.or("queue_capacity", 200, count(1, 1_000_000));
-    let concurrent_max = section.or("concurrent_max", 100, count(1, 100_000));
-    let most = concurrent_max.unwrap_or(100_000);
-    let team_concurrent_max = section.or("team_concurrent_max", 60.min(most), count(1, most as u32));
-    let result_ttl_s = section.or("result_ttl_s", 300, whole(1, DAY));
-    let result_bytes_max = section.or("result_bytes_max", 512 << 20, bytes);
-    let result_disk_bytes_max = section.or("result_disk_bytes_max", 4 << 30, bytes_or_none);
-    let data_bytes_max = section.or("data_bytes_max", 8 << 30, bytes);
-    let memory_bytes_max = section.or("memory_bytes_max", 2 << 30, bytes);
-    let chunk_rows_max = section.or("chunk_rows_max", CHUNK_ROWS_MAX, whole_u32(1, 1 << 20));
-    let deadline_s = section.or("deadline_s", 60, whole(1, DAY));
-    let idle_s = section.or("idle_s", 30, whole(1, DAY));
-    let threads = section.or("threads", 0, count(0, 1024));
+    let queue_capacity = section.optional("queue_capacity", 200, count(1, 1_000_000));
+    let concurrent_max = section.optional("concurrent_max", 100, count(1, 100_000));
+    let team_limit = concurrent_max.unwrap_or(100_000);
+    let team_concurrent_max = section.optional("team_concurrent_max", 60.min(team_limit), count(1, team_limit as u32));
+    let result_ttl_s = section.optional("result_ttl_s", 300, integer(1, DAY));
+    let result_bytes_max = section.optional("result_bytes_max", 512 << 20, bytes);
+    let result_disk_bytes_max = section.optional("result_disk_bytes_max", 4 << 30, bytes_or_zero);
+    let data_bytes_max = section.optional("data_bytes_max", 8 << 30, bytes);
+    let memory_bytes_max = section.optional("memory_bytes_max", 2 << 30, bytes);
+    let chunk_rows_max = section.optional("chunk_rows_max", CHUNK_ROWS_MAX, integer_u32(1, 1 << 20));
+    let deadline_s = section.optional("deadline_s", 60, integer(1, DAY));
+    let idle_s = section.optional("idle_s", 30, integer(1, DAY));
+    let threads = section.optional("threads", 0, count(0, 1024));
     section.close();
     Some(Limits {
         queue_capacity: queue_capacity?,
@@ -265,7 +268,7 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
 fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeId, DraftProcess> {
     let mut processes = BTreeMap::new();
     for (key, process) in section.named() {
-        problems.note(&section.path_of(key), name(&Tree::Text(key.to_string())));
+        problems.record(&section.path_of(key), name(&ConfigValue::String(key.to_string())));
         let draft = process.map(|process| read_process(key, process, problems)).unwrap_or_default();
         processes.insert(NodeId::from(key), draft);
     }
@@ -273,35 +276,35 @@ fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeI
 }
 
 fn read_ids(section: &ConfigSection, key: &'static str, problems: &Problems) -> Option<Vec<NodeId>> {
-    // Each element is read, so that each wrong one is told.
+    // Read all elements before failing, so that every problem is reported.
     let elements = section.elements(key)?;
-    let read: Vec<Option<String>> = elements.iter().map(|(path, tree)| problems.note(path, name(tree))).collect();
+    let read: Vec<Option<String>> = elements.iter().map(|(path, tree)| problems.record(path, name(tree))).collect();
     read.into_iter().map(|id| id.map(|id| NodeId::from(id.as_str()))).collect()
 }
 
 fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> DraftProcess {
-    let must_be_key = |tree: &Tree| match name(tree)? {
+    let must_be_key = |tree: &ConfigValue| match name(tree)? {
         id if id == key => Ok(id),
-        _ => Err(ConfigFault::new(format!("must be the key of the process, {key:?} (is {tree})"))),
+        _ => Err(ConfigFault::new(format!("must equal the process's key, {key:?} (got {tree})"))),
     };
     section.required("id", must_be_key);
     let role = section.required("role", role);
     let team = section.required("team", name).map(|team| Team::from(team.as_str()));
-    // Who is dialled elsewhere may listen at all addresses.
+    // A process with an advertised address may bind all interfaces.
     let advertised = if section.has("advertise") { Some(section.required("advertise", address)) } else { None };
     let listens_at = section.required("host", if advertised.is_some() { listening_host } else { host });
-    let port = section.required("port", whole_u16(if advertised.is_some() { 1 } else { 0 }));
+    let port = section.required("port", port_number(if advertised.is_some() { 1 } else { 0 }));
     let (host, port, listens_at) = match advertised {
         None => (listens_at, port, None),
         Some(advertised) => {
-            let (host, dialled) = advertised.unzip();
-            (host, dialled, listens_at.zip(port))
+            let (host, advertised_port) = advertised.unzip();
+            (host, advertised_port, listens_at.zip(port))
         }
     };
-    let http_port = section.or("http_port", HttpPort::Default, http_port);
-    let gossip_port = section.or("gossip_port", None, |tree| whole_u16(0)(tree).map(Some));
+    let http_port = section.optional("http_port", HttpPort::Default, http_port);
+    let gossip_port = section.optional("gossip_port", None, |tree| port_number(0)(tree).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
-    let holds_data = section.or("holds_data", role != Some(Role::Leader), flag);
+    let holds_data = section.optional("holds_data", role != Some(Role::Leader), boolean);
     section.close();
     DraftProcess { role, team, host, port, listens_at, http_port, gossip_port, neighbors, holds_data }
 }

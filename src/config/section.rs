@@ -1,5 +1,7 @@
-//! Reading an object key by key. A key that is asked for is a known key; what is left in the end is unknown, so the
-//! list of known keys cannot fall behind the reading. A value that cannot be used is noted and reading goes on.
+//! Reads a JSON object key by key.
+//!
+//! Every key that the code looks up counts as known, and the rest are reported as unknown, so there is no separate list
+//! of keys to maintain. An invalid value is recorded as a problem and reading continues.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -7,116 +9,122 @@ use std::collections::HashSet;
 use overlay_core::suggestion::suggestion;
 
 use super::error::{ConfigFault, Problems};
-use super::json::Tree;
+use super::json::ConfigValue;
 
-/// One object of the file.
+/// One JSON object in the configuration file.
 pub(super) struct ConfigSection<'a> {
     path: String,
-    entries: &'a [(String, Tree)],
-    asked: RefCell<Vec<&'static str>>,
+    entries: &'a [(String, ConfigValue)],
+    known_keys: RefCell<Vec<&'static str>>,
     problems: &'a Problems,
 }
 
 impl<'a> ConfigSection<'a> {
-    /// The whole file.
-    pub(super) fn root(tree: &'a Tree, problems: &'a Problems) -> Option<ConfigSection<'a>> {
+    /// Opens the top-level object.
+    pub(super) fn root(tree: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
         ConfigSection::at(String::new(), tree, problems)
     }
 
-    fn at(path: String, tree: &'a Tree, problems: &'a Problems) -> Option<ConfigSection<'a>> {
-        let Tree::Object(entries) = tree else {
+    fn at(path: String, tree: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
+        let ConfigValue::Object(entries) = tree else {
             let shown = if path.is_empty() { "(the file)".to_string() } else { path };
-            problems.add(shown, ConfigFault::new(format!("must be an object, {{ … }} (is {tree})")));
+            problems.add(shown, ConfigFault::new(format!("must be an object, {{ … }} (got {tree})")));
             return None;
         };
-        let section = ConfigSection { path, entries, asked: RefCell::default(), problems };
+        let section = ConfigSection { path, entries, known_keys: RefCell::default(), problems };
         let mut seen = HashSet::new();
-        let mut told = HashSet::new();
+        let mut reported = HashSet::new();
         for (key, _) in entries {
-            if !seen.insert(key) && told.insert(key) {
-                problems.add(section.path_of(key), ConfigFault::new("the key is given twice").hint("keep one of them"));
+            if !seen.insert(key) && reported.insert(key) {
+                problems.add(section.path_of(key), ConfigFault::new("duplicate key").hint("remove all but one"));
             }
         }
         Some(section)
     }
 
-    /// The full path of a key of this object.
+    /// Returns the full path of a key in this object.
     pub(super) fn path_of(&self, key: &str) -> String {
         let key: String = key.chars().take(64).collect();
         if self.path.is_empty() { key } else { format!("{}.{key}", self.path) }
     }
 
-    /// The value of a key, read; `None` if it is missing or wrong, which is noted.
-    pub(super) fn required<T>(&self, key: &'static str, read: impl Fn(&Tree) -> Result<T, ConfigFault>) -> Option<T> {
+    /// Parses a required key. Records a problem and returns `None` if it is missing or invalid.
+    pub(super) fn required<T>(
+        &self,
+        key: &'static str,
+        read: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
+    ) -> Option<T> {
         match self.find(key) {
-            Some(tree) => self.problems.note(&self.path_of(key), read(tree)),
+            Some(tree) => self.problems.record(&self.path_of(key), read(tree)),
             None => {
-                self.problems.add(self.path_of(key), ConfigFault::new("is missing"));
+                self.problems.add(self.path_of(key), ConfigFault::new("required key is missing"));
                 None
             }
         }
     }
 
-    /// The same for a key that may be left out.
-    pub(super) fn or<T>(
+    /// Parses an optional key, using `default` if it is absent. Records a problem and returns `None` if it is invalid.
+    pub(super) fn optional<T>(
         &self,
         key: &'static str,
         default: T,
-        read: impl Fn(&Tree) -> Result<T, ConfigFault>,
+        read: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
     ) -> Option<T> {
         match self.find(key) {
-            Some(tree) => self.problems.note(&self.path_of(key), read(tree)),
+            Some(tree) => self.problems.record(&self.path_of(key), read(tree)),
             None => Some(default),
         }
     }
 
-    /// An object inside this one.
+    /// Opens a required nested object.
     pub(super) fn section(&self, key: &'static str) -> Option<ConfigSection<'a>> {
         match self.find(key) {
             Some(tree) => ConfigSection::at(self.path_of(key), tree, self.problems),
             None => {
-                self.problems.add(self.path_of(key), ConfigFault::new("is missing"));
+                self.problems.add(self.path_of(key), ConfigFault::new("required key is missing"));
                 None
             }
         }
     }
 
-    /// An object inside this one that may be left out, and is empty then.
+    /// Opens an optional nested object, which is empty if absent.
     pub(super) fn section_or_empty(&self, key: &'static str) -> Option<ConfigSection<'a>> {
         match self.find(key) {
             Some(tree) => ConfigSection::at(self.path_of(key), tree, self.problems),
             None => {
-                let asked = RefCell::default();
-                Some(ConfigSection { path: self.path_of(key), entries: &[], asked, problems: self.problems })
+                let known_keys = RefCell::default();
+                Some(ConfigSection { path: self.path_of(key), entries: &[], known_keys, problems: self.problems })
             }
         }
     }
 
-    /// The elements of a list with the path of each; `None` if the key is missing or no list, which is noted.
-    pub(super) fn elements(&self, key: &'static str) -> Option<Vec<(String, &'a Tree)>> {
+    /// Returns the elements of a list with their paths. Records a problem and returns `None` if the key is missing or
+    /// not a list.
+    pub(super) fn elements(&self, key: &'static str) -> Option<Vec<(String, &'a ConfigValue)>> {
         let path = self.path_of(key);
         match self.find(key) {
-            Some(Tree::List(list)) => {
+            Some(ConfigValue::List(list)) => {
                 Some(list.iter().enumerate().map(|(i, tree)| (format!("{path}[{i}]"), tree)).collect())
             }
             Some(other) => {
-                self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (is {other})")));
+                self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (got {other})")));
                 None
             }
             None => {
-                self.problems.add(path, ConfigFault::new("is missing"));
+                self.problems.add(path, ConfigFault::new("required key is missing"));
                 None
             }
         }
     }
 
-    /// The objects of a list. What is none is `None`, which is noted, as it is if there is no list.
+    /// Opens each object in a list. An invalid element, or an invalid list, is recorded as a problem and becomes
+    /// `None`.
     pub(super) fn sections(&self, key: &'static str) -> Option<Vec<Option<ConfigSection<'a>>>> {
         let elements = self.elements(key)?;
         Some(elements.into_iter().map(|(path, tree)| ConfigSection::at(path, tree, self.problems)).collect())
     }
 
-    /// The objects of an object whose keys are names chosen by the user. No unknown keys here.
+    /// Opens the nested objects of an object whose keys are user-chosen names, so no key is unknown.
     pub(super) fn named(&self) -> Vec<(&'a str, Option<ConfigSection<'a>>)> {
         self.entries
             .iter()
@@ -124,26 +132,26 @@ impl<'a> ConfigSection<'a> {
             .collect()
     }
 
-    /// Notes the keys that nobody asked for.
+    /// Records a problem for each key that was never looked up.
     pub(super) fn close(self) {
-        let asked = self.asked.borrow();
+        let known_keys = self.known_keys.borrow();
         for (key, _) in self.entries {
-            if !asked.contains(&key.as_str()) {
-                let wrong = ConfigFault::new("unknown key").hint(suggestion(key, &asked));
-                self.problems.add(self.path_of(key), wrong);
+            if !known_keys.contains(&key.as_str()) {
+                let fault = ConfigFault::new("unknown key").hint(suggestion(key, &known_keys));
+                self.problems.add(self.path_of(key), fault);
             }
         }
     }
 
-    /// Whether a key is written, whatever its value.
+    /// Returns whether a key is present, regardless of its value.
     pub(super) fn has(&self, key: &'static str) -> bool {
         self.find(key).is_some()
     }
 
-    fn find(&self, key: &'static str) -> Option<&'a Tree> {
-        let mut asked = self.asked.borrow_mut();
-        if !asked.contains(&key) {
-            asked.push(key);
+    fn find(&self, key: &'static str) -> Option<&'a ConfigValue> {
+        let mut known_keys = self.known_keys.borrow_mut();
+        if !known_keys.contains(&key) {
+            known_keys.push(key);
         }
         self.entries.iter().find(|(name, _)| name == key).map(|(_, tree)| tree)
     }

@@ -1,4 +1,4 @@
-//! What a node that joins is told of the configuration: all that its members agree on, and no paths of this host.
+//! The configuration sent to a joining node: the settings that all members share, without host-specific paths.
 
 use std::path::{Path, PathBuf};
 
@@ -8,45 +8,53 @@ use serde_json::{Map, Value, json};
 
 use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
 
-/// Below the state folder, for the data sets that a host does not have.
+/// The directory under `state_dir` that stands in for the root of a dataset without files on this host.
 const NO_DATA: &str = "no-data";
-/// The key under which the member table travels with the configuration.
+/// The key under which the member table is sent with the configuration.
 const MEMBERS: &str = "members";
 
-/// A node that joins: its place in the overlay, and on its host.
+/// A joining node: its process settings and local directories.
 #[derive(Debug, Clone, Copy)]
-pub struct Newcomer<'a> {
+pub struct JoiningProcess<'a> {
     pub process: &'a ProcessConfig,
     pub state_dir: &'a Path,
-    /// The folder of the first data set, if its files are on this host.
+    /// The root of the first dataset, if its files are on this host.
     pub data: Option<&'a Path>,
 }
 
 impl Config {
-    /// As a configuration file, with the addresses at which processes listen now, and the member table.
-    pub fn agreed(&self, members: &JoinedNodes, address_of: impl Fn(&NodeId) -> Option<(String, u16)>) -> String {
+    /// Serializes the shared settings as a configuration file, with the processes' current addresses and the member
+    /// table.
+    pub fn to_shared_json(
+        &self,
+        members: &JoinedNodes,
+        address_of: impl Fn(&NodeId) -> Option<(String, u16)>,
+    ) -> String {
         let process = |(id, process): (&NodeId, &ProcessConfig)| {
             let (host, port) = address_of(id).unwrap_or_else(|| (process.host.clone(), process.port));
             let neighbors: Vec<&str> = process.neighbors.iter().map(NodeId::as_str).collect();
             let (id, role, team) = (id.as_str(), process.role.to_string(), process.team.as_str());
-            let mut text = json!({ "id": id, "role": role, "team": team, "host": host, "port": port,
+            let mut object = json!({ "id": id, "role": role, "team": team, "host": host, "port": port,
                 "neighbors": neighbors, "holds_data": process.holds_data });
             if let Some((listens_at, bound)) = &process.listens_at {
-                text["advertise"] = json!(join_host_port(&host, port));
-                text["host"] = json!(listens_at);
-                text["port"] = json!(bound);
+                object["advertise"] = json!(join_host_port(&host, port));
+                object["host"] = json!(listens_at);
+                object["port"] = json!(bound);
             }
-            (id.to_owned(), text)
+            (id.to_owned(), object)
         };
         let team = |(name, team): (&overlay_core::Team, &super::TeamConfig)| {
-            let mut text = json!({ "weight": team.weight });
+            let mut object = json!({ "weight": team.weight });
             if let Some(range) = team.range {
-                text["from"] = json!(range.from.to_string());
-                text["to"] = json!(range.to.to_string());
+                object["from"] = json!(range.from.to_string());
+                object["to"] = json!(range.to.to_string());
             }
-            (name.to_string(), text)
+            (name.to_string(), object)
         };
-        let datasets = self.datasets.iter().map(|of| json!({ "name": of.name, "root": NO_DATA, "table": of.table }));
+        let datasets = self
+            .datasets
+            .iter()
+            .map(|dataset| json!({ "name": dataset.name, "root": NO_DATA, "table": dataset.table }));
         let strategies = &self.strategies;
         let MembershipConfig {
             probe_interval_ms,
@@ -56,7 +64,7 @@ impl Config {
             anti_entropy_interval_ms,
         } = &self.membership;
         let succession: Vec<&str> = self.succession.iter().map(NodeId::as_str).collect();
-        let mut text = json!({
+        let mut object = json!({
             "datasets": datasets.collect::<Vec<_>>(),
             "teams": self.teams.iter().map(team).collect::<Map<String, Value>>(),
             "strategies": {
@@ -81,30 +89,30 @@ impl Config {
             "clients_insecure": self.clients_insecure,
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
-        text[MEMBERS] = json!(members);
+        object[MEMBERS] = json!(members);
         if !self.is_replicas_default {
-            text["replicas"] = match self.replicas {
+            object["replicas"] = match self.replicas {
                 Replicas::Count(count) => json!(count),
                 Replicas::All => json!("all"),
             };
         }
-        if let Some(least) = self.replicas_min {
-            text["replicas_min"] = json!(least);
+        if let Some(minimum) = self.replicas_min {
+            object["replicas_min"] = json!(minimum);
         }
-        text.to_string()
+        object.to_string()
     }
 
-    /// The configuration of a node that joined, from what it was told.
-    pub fn of_newcomer(agreed: &str, newcomer: Newcomer) -> Result<Config, ConfigError> {
-        let mut text: Value = serde_json::from_str(agreed).unwrap_or_default();
-        let members = text.as_object_mut().and_then(|text| text.remove(MEMBERS));
-        let mut config = Config::parse(text.to_string(), "what the overlay said")?;
-        let Newcomer { process, state_dir, data } = newcomer;
-        for (place, dataset) in config.datasets.iter_mut().enumerate() {
-            // Of further data sets it is given copies.
+    /// Builds a joining node's configuration from the output of [`Config::to_shared_json`].
+    pub fn from_shared_json(shared: &str, joining: JoiningProcess) -> Result<Config, ConfigError> {
+        let mut document: Value = serde_json::from_str(shared).unwrap_or_default();
+        let members = document.as_object_mut().and_then(|object| object.remove(MEMBERS));
+        let mut config = Config::parse(document.to_string(), "configuration received from the cluster")?;
+        let JoiningProcess { process, state_dir, data } = joining;
+        for (index, dataset) in config.datasets.iter_mut().enumerate() {
+            // The node receives the other datasets as replicas.
             dataset.root = match data {
-                Some(data) if place == 0 => data.to_owned(),
-                _ => Config::no_data(state_dir, &dataset.name),
+                Some(data) if index == 0 => data.to_owned(),
+                _ => Config::placeholder_root(state_dir, &dataset.name),
             };
             dataset.cache = dataset.root.join(super::CACHE_DIR);
         }
@@ -120,14 +128,14 @@ impl Config {
         Ok(config)
     }
 
-    /// The folder of a data set that has no files on this host, and need not have any.
-    pub fn no_data(state_dir: &Path, dataset: &str) -> PathBuf {
+    /// Returns the placeholder root of a dataset that has no files on this host and needs none.
+    pub fn placeholder_root(state_dir: &Path, dataset: &str) -> PathBuf {
         state_dir.join(NO_DATA).join(dataset)
     }
 
-    /// Whether this host should have files of the data set.
+    /// Returns whether this host is expected to have the dataset's files.
     pub fn has_files(&self, dataset: &DatasetConfig) -> bool {
-        dataset.root != Config::no_data(&self.state_dir, &dataset.name)
+        dataset.root != Config::placeholder_root(&self.state_dir, &dataset.name)
     }
 
     /// Returns whether the only dataset is the empty one that a cluster without a configuration file starts with.
@@ -135,7 +143,7 @@ impl Config {
         matches!(self.datasets.as_slice(), [only] if only.name == DEFAULT_TABLE && !self.has_files(only))
     }
 
-    /// Whether the process is one of the file that all members share.
+    /// Returns whether a process is in the configuration that all members share.
     pub(super) fn is_shared(&self, id: &NodeId) -> bool {
         self.joined.as_ref() != Some(id)
     }
@@ -152,8 +160,8 @@ impl Config {
         if self.is_replicas_default && joined.members().next().is_some() { Replicas::Count(2) } else { self.replicas }
     }
 
-    /// The team leader whom a node of this team has its link to, else the Leader.
-    pub fn host_of(&self, team: &overlay_core::Team) -> &ProcessConfig {
+    /// Returns the process to which a new node of `team` links: the team leader, or else the Leader.
+    pub fn initial_neighbor(&self, team: &overlay_core::Team) -> &ProcessConfig {
         let leads = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
         self.processes.values().find(leads).unwrap_or_else(|| self.leader())
     }
@@ -166,7 +174,7 @@ mod tests {
     use crate::config::{Fingerprint, HttpPort};
 
     #[test]
-    fn who_joins_agrees_with_all_others() {
+    fn joined_node_has_same_fingerprint() {
         for file in ["one_host.json", "two_hosts.json", "five_process.json"] {
             let config = load(file);
             let process = ProcessConfig {
@@ -182,17 +190,18 @@ mod tests {
                 holds_data: true,
             };
             let state_dir = PathBuf::from("/state");
-            let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
-            let agreed =
-                config.agreed(&JoinedNodes::default(), |id| (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99)));
-            let joined = Config::of_newcomer(&agreed, newcomer).unwrap_or_else(|error| panic!("{error}"));
-            let of = |config: &Config| Fingerprint::of(config, 1, 1, "s");
-            assert_eq!(of(&config).differences(&of(&joined)), Vec::<String>::new(), "{file}");
+            let joining = JoiningProcess { process: &process, state_dir: &state_dir, data: None };
+            let shared = config.to_shared_json(&JoinedNodes::default(), |id| {
+                (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99))
+            });
+            let joined = Config::from_shared_json(&shared, joining).unwrap_or_else(|error| panic!("{error}"));
+            let fingerprint = |config: &Config| Fingerprint::new(config, 1, 1, "s");
+            assert_eq!(fingerprint(&config).differences(&fingerprint(&joined)), Vec::<String>::new(), "{file}");
             assert_eq!((joined.leader().host.as_str(), joined.leader().port), ("10.0.0.9", 99));
-            assert!(joined.members.within(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
+            assert!(joined.members.extend_topology(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
             assert!(joined.dataset().root.starts_with("/state"));
-            // It may lead one day, and let others in.
-            assert!(!joined.agreed(&JoinedNodes::default(), |_| None).contains("N1"));
+            // The joined node may become Leader and admit others.
+            assert!(!joined.to_shared_json(&JoinedNodes::default(), |_| None).contains("N1"));
         }
     }
 }

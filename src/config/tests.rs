@@ -11,7 +11,7 @@ fn links(config: &Config) -> String {
     config.links().links().map(|link| link.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// `"A leader green 127.0.0.1:60051"`, and `data` if it holds any.
+/// Formats each process as `"A leader green 127.0.0.1:60051"`, followed by `data` if it stores data.
 fn processes(config: &Config) -> Vec<String> {
     let data = |process: &ProcessConfig| if process.holds_data { " data" } else { "" };
     let line = |p: &ProcessConfig| format!("{} {} {} {}:{}{}", p.id, p.role, p.team, p.host, p.port, data(p));
@@ -37,7 +37,7 @@ fn shipped_files_describe_the_documented_clusters() {
     assert_eq!(links(&two), links(&one));
     let on = |host: &str| two.processes.values().filter(|p| p.host == host).map(|p| p.id.as_str()).collect::<String>();
     assert_eq!((on("192.168.1.2"), on("192.168.1.1")), ("ABD".to_string(), "CEF".to_string()));
-    assert_eq!(Fingerprint::of(&one, 1, 1, "s"), Fingerprint::of(&two, 1, 1, "s"), "only addresses differ");
+    assert_eq!(Fingerprint::new(&one, 1, 1, "s"), Fingerprint::new(&two, 1, 1, "s"), "only addresses differ");
     let five = load("five_process.json");
     assert_eq!(links(&five), "A-B B-C B-D C-E D-E");
     assert_eq!(
@@ -77,24 +77,28 @@ fn teams_own_their_days_and_members() {
     assert_eq!((team("20200820"), team("20200821")), (Some("green"), Some("pink")));
     assert_eq!(config.data_members(&"green".into()), ["B", "C"].map(NodeId::from));
     assert_eq!(config.data_members(&"pink".into()), ["D", "E", "F"].map(NodeId::from));
-    let held: String = config.topology().data_members().iter().map(|(id, team)| format!("{id}={team} ")).collect();
-    assert_eq!(held, "B=green C=green D=pink E=pink F=pink ");
+    let members: String = config.topology().data_members().iter().map(|(id, team)| format!("{id}={team} ")).collect();
+    assert_eq!(members, "B=green C=green D=pink E=pink F=pink ");
     assert_eq!(Some(config.team_ranges()[&"pink".into()]), config.teams[&"pink".into()].range);
     assert_eq!(config.process(&"E".into()).unwrap().role, Role::TeamLeader);
     assert!(config.process(&"X".into()).is_none());
 }
 
 #[test]
-fn a_team_without_days_is_only_billed() {
+fn team_without_date_range_is_only_billed() {
     let billed =
         |team: &str| Config::parse(ONE_HOST.replacen(r#""teams": {"#, &format!(r#""teams": {{ {team},"#), 1), "f");
     let config = billed(r#""guests": { "weight": 3 }"#).unwrap();
     let guests = config.teams[&"guests".into()];
     assert_eq!((guests.range, guests.weight), (None, 3));
-    assert_eq!(config.team_ranges().len(), 2, "it owns nothing");
-    assert!(!config.warnings().iter().any(|warning| warning.contains("guests")), "and nobody need hold it");
-    let of = |config: &Config| Fingerprint::of(config, 1, 1, "schema");
-    assert_eq!(of(&config), of(&load("one_host.json")), "hosts may differ on it");
+    assert_eq!(config.team_ranges().len(), 2, "the team has no date range");
+    assert!(!config.warnings().iter().any(|warning| warning.contains("guests")), "the team needs no data node");
+    let fingerprint = |config: &Config| Fingerprint::new(config, 1, 1, "schema");
+    assert_eq!(
+        fingerprint(&config),
+        fingerprint(&load("one_host.json")),
+        "billing-only teams may differ between hosts"
+    );
     check(r#""teams": {"#, r#""teams": { "guests": { "from": "20300101" },"#, "teams.guests.to", "is missing");
     check(
         r#""teams": {"#,
@@ -108,12 +112,12 @@ fn a_team_without_days_is_only_billed() {
         r#""id": "F", "role": "worker", "team": "guests""#,
         1,
     );
-    let told = Config::parse(moved, "f").unwrap_err().to_string();
-    assert!(told.contains("processes.F.team: team guests has no days; give teams.guests from and to"), "{told}");
+    let message = Config::parse(moved, "f").unwrap_err().to_string();
+    assert!(message.contains("processes.F.team: team guests has no days; give teams.guests from and to"), "{message}");
 }
 
 #[test]
-fn keys_left_out_have_the_defaults_of_the_earlier_systems() {
+fn omitted_keys_have_backward_compatible_defaults() {
     let text = r#"{
         "dataset": { "name": "d", "root": "data" },
         "teams": { "t": { "from": "20200101", "to": "20200101" } },
@@ -161,30 +165,32 @@ fn keys_left_out_have_the_defaults_of_the_earlier_systems() {
     assert_eq!(with(r#""limits": { "chunk_rows_max": 50 }"#).strategies.chunk_size, 50);
 }
 
-/// `one_host.json` with one piece of text replaced has exactly one problem, at that path, saying those words.
-fn check(written: &str, instead: &str, path: &str, words: &str) {
-    assert!(ONE_HOST.contains(written), "{written} is not in one_host.json");
-    match Config::parse(ONE_HOST.replacen(written, instead, 1), "f") {
+/// Asserts that `one_host.json`, with `original` replaced, has exactly one problem, at `path`, whose message contains
+/// `expected`.
+fn check(original: &str, replacement: &str, path: &str, expected: &str) {
+    assert!(ONE_HOST.contains(original), "{original} is not in one_host.json");
+    match Config::parse(ONE_HOST.replacen(original, replacement, 1), "f") {
         Err(ConfigError::Problems { problems, .. }) => {
-            let told: Vec<String> = problems.iter().map(Problem::to_string).collect();
-            assert_eq!(problems.len(), 1, "{instead}: {told:#?}");
-            assert_eq!(problems[0].path, path, "{instead}: {told:?}");
-            assert!(told[0].contains(words), "{instead}: {:?} does not say {words:?}", told[0]);
+            let messages: Vec<String> = problems.iter().map(Problem::to_string).collect();
+            assert_eq!(problems.len(), 1, "{replacement}: {messages:#?}");
+            assert_eq!(problems[0].path, path, "{replacement}: {messages:?}");
+            assert!(messages[0].contains(expected), "{replacement}: {:?} does not contain {expected:?}", messages[0]);
         }
-        other => panic!("{instead}: {other:?}"),
+        other => panic!("{replacement}: {other:?}"),
     }
 }
 
 #[test]
 fn spelling_of_dates_does_not_change_the_fingerprint() {
-    let fingerprint = |text: &str| fingerprint::Fingerprint::of(&Config::parse(text, "f").unwrap(), 1, 1, "s").digest();
+    let fingerprint =
+        |text: &str| fingerprint::Fingerprint::new(&Config::parse(text, "f").unwrap(), 1, 1, "s").digest();
     let with_hyphens = ONE_HOST.replace("20200810", "2020-08-10");
     assert_ne!(with_hyphens, ONE_HOST);
     assert_eq!(fingerprint(&with_hyphens), fingerprint(ONE_HOST));
 }
 
 #[test]
-fn unknown_missing_and_repeated_keys_are_told_by_path() {
+fn reports_unknown_missing_and_duplicate_keys_by_path() {
     check(
         r#""forwarding_strategy""#,
         r#""forwading_strategy""#,
@@ -215,7 +221,7 @@ fn unknown_missing_and_repeated_keys_are_told_by_path() {
 }
 
 #[test]
-fn wrong_values_are_told_with_what_would_be_right() {
+fn reports_invalid_values_with_remedy() {
     check(
         r#""forwarding_strategy": "parallel""#,
         r#""forwarding_strategy": "paralel""#,
@@ -265,7 +271,7 @@ fn wrong_values_are_told_with_what_would_be_right() {
     let text = ONE_HOST
         .replace(r#""adopt_links": true"#, elsewhere)
         .replace(r#""host": "127.0.0.1", "port": 60053"#, r#""host": "10.0.0.1", "port": 60053"#);
-    let error = Config::parse(&text, "x").expect_err("others can reach it").to_string();
+    let error = Config::parse(&text, "x").expect_err("C is reachable from other hosts").to_string();
     assert!(error.contains("lessons") && error.contains("C has the host 10.0.0.1"), "{error}");
     check(r#""state_dir": "../.overlay""#, r#""state_dir": """#, "state_dir", "not empty");
     check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(is "a/b")"#);
@@ -278,9 +284,9 @@ fn wrong_values_are_told_with_what_would_be_right() {
     check(r#""role": "leader""#, r#""role": "lead""#, "processes.A.role", "did you mean leader?");
     check(r#""port": 60051"#, r#""port": 65536"#, "processes.A.port", "(is 65536)");
     check(r#""port": 60051"#, r#""port": "60051""#, "processes.A.port", "without quotes");
-    let http_port = |port: &str, words| {
+    let http_port = |port: &str, expected| {
         let both = format!(r#""port": 60051, "http_port": {port}"#);
-        check(r#""port": 60051"#, &both, "processes.A.http_port", words);
+        check(r#""port": 60051"#, &both, "processes.A.http_port", expected);
     };
     http_port(r#""on""#, r#"from 0 to 65535, or "off" (is "on")"#);
     http_port("65536", "(is 65536)");
@@ -300,19 +306,20 @@ fn wrong_values_are_told_with_what_would_be_right() {
 }
 
 #[test]
-fn http_may_have_a_port_of_its_own() {
+fn http_can_use_dedicated_port() {
     for (port, expected) in [(60051, Some(61051)), (64535, Some(65535)), (64536, None), (59052, None)] {
         let config = Config::parse(ONE_HOST.replacen("60051", &port.to_string(), 1), "f").unwrap();
-        assert_eq!(config.customary_http_port(config.leader()), expected, "beside {port}; B has 60052");
+        assert_eq!(config.default_http_port(config.leader()), expected, "gRPC port {port}; B uses 60052");
     }
-    for (written, expected) in [("8080", HttpPort::Own(8080)), ("0", HttpPort::Own(0)), (r#""off""#, HttpPort::Off)] {
+    for (written, expected) in [("8080", HttpPort::Fixed(8080)), ("0", HttpPort::Fixed(0)), (r#""off""#, HttpPort::Off)]
+    {
         let text = ONE_HOST.replacen(r#""port": 60051"#, &format!(r#""port": 60051, "http_port": {written}"#), 1);
         assert_eq!(Config::parse(text, "f").unwrap().leader().http_port, expected, "{written}");
     }
 }
 
 #[test]
-fn hosts_of_ipv6_may_stand_in_brackets() {
+fn accepts_ipv6_host_with_or_without_brackets() {
     for written in ["[fd00::7]", "fd00::7"] {
         let text = ONE_HOST.replacen(r#""host": "127.0.0.1""#, &format!(r#""host": "{written}""#), 1);
         let config = Config::parse(text, "f").unwrap();
@@ -322,7 +329,7 @@ fn hosts_of_ipv6_may_stand_in_brackets() {
 }
 
 #[test]
-fn settings_that_do_not_fit_each_other_are_told_once() {
+fn reports_each_inconsistency_once() {
     check(r#""from": "20200821""#, r#""from": "20200820""#, "teams.pink", "shares days with green");
     check(r#""role": "leader""#, r#""role": "worker""#, "processes", "no process has the role leader");
     check(
@@ -363,7 +370,7 @@ fn settings_that_do_not_fit_each_other_are_told_once() {
 }
 
 #[test]
-fn all_problems_of_a_file_are_told_at_once() {
+fn reports_all_problems_together() {
     let broken = ONE_HOST
         .replace(r#""parallel""#, r#""paralel""#)
         .replace(r#""port": 60051"#, r#""port": 0.5"#)
@@ -390,7 +397,7 @@ fn all_problems_of_a_file_are_told_at_once() {
 }
 
 #[test]
-fn text_that_is_no_configuration_is_refused_with_its_place() {
+fn reports_syntax_errors_with_position() {
     let check = |text: &[u8], expected: &str| {
         let error = Config::parse(text, "f").unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error:?} does not start with {expected:?}");
@@ -412,7 +419,7 @@ fn text_that_is_no_configuration_is_refused_with_its_place() {
 }
 
 #[test]
-fn comments_and_a_last_comma_are_read_over() {
+fn accepts_comments_and_trailing_comma() {
     let root = ONE_HOST.replacen("../datasets/2020-fire", "data//*2020*/#1", 1);
     let written = format!("// my cluster\n{}, # the end\n}}", root.trim_end().strip_suffix('}').unwrap().trim_end());
     let config = Config::parse(written, "f").unwrap();
@@ -420,7 +427,7 @@ fn comments_and_a_last_comma_are_read_over() {
 }
 
 #[test]
-fn no_damage_makes_reading_panic() {
+fn corrupt_file_never_panics() {
     for seed in 0..3_000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut bytes = ONE_HOST.as_bytes().to_vec();
@@ -445,9 +452,9 @@ fn no_damage_makes_reading_panic() {
 }
 
 #[test]
-fn what_is_probably_not_meant_is_a_warning() {
-    let warnings = |written: &str, instead: &str| {
-        Config::parse(ONE_HOST.replacen(written, instead, 1), "f").unwrap().warnings().join("\n")
+fn warns_about_suspicious_settings() {
+    let warnings = |original: &str, replacement: &str| {
+        Config::parse(ONE_HOST.replacen(original, replacement, 1), "f").unwrap().warnings().join("\n")
     };
     assert_eq!(
         warnings(r#""async_forwarding": true"#, r#""async_forwarding": false"#),
@@ -461,7 +468,7 @@ fn what_is_probably_not_meant_is_a_warning() {
     let elsewhere = warnings(r#""host": "127.0.0.1", "port": 60051"#, r#""host": "10.0.0.1", "port": 0"#);
     assert!(elsewhere.starts_with("processes.A.port: B is on another host"), "{elsewhere}");
     let insecure = r#""replicas": 2, "clients_insecure": true"#;
-    assert_eq!(warnings(r#""replicas": 2"#, insecure), "", "nobody else reaches 127.0.0.1");
+    assert_eq!(warnings(r#""replicas": 2"#, insecure), "", "other hosts cannot reach 127.0.0.1");
     let text = ONE_HOST.replace(r#""replicas": 2"#, insecure).replace("127.0.0.1", "10.0.0.1");
     assert!(Config::parse(text, "f").unwrap().warnings().join("\n").starts_with("clients_insecure: whoever reaches"));
 }

@@ -1,6 +1,8 @@
-//! What settings mean for each other: ids that exist, links that both ends list, one graph, one Leader, teams whose
-//! dates are disjoint and held by somebody. Settings that could not be read are left out, so that one mistake is told
-//! once.
+//! Checks the settings against each other.
+//!
+//! Referenced ids must exist, links must be listed at both ends and form a connected graph, there must be one Leader,
+//! and team date ranges must be disjoint and each have a data node. Settings that failed to parse are skipped, so that
+//! each mistake is reported once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,31 +45,30 @@ pub(super) fn check(draft: &Draft, problems: &Problems) {
     }
 }
 
-/// No addition could ever be answered. `path` is whose value is to be changed.
+/// Rejects a `replicas_min` that no write could satisfy. `path` names the setting to report.
 pub(super) fn check_replicas_min(replicas: Replicas, replicas_min: Option<u32>, path: &str, problems: &Problems) {
-    if let (Replicas::Count(replicas), Some(least)) = (replicas, replicas_min)
-        && least > replicas
+    if let (Replicas::Count(replicas), Some(minimum)) = (replicas, replicas_min)
+        && minimum > replicas
     {
-        let wrong = ConfigFault::new(format!("must be at most replicas (is {least} > {replicas})"));
-        problems.add(path, wrong.hint("more copies than replicas are never made"));
+        let fault = ConfigFault::new(format!("must not exceed `replicas`, which is {replicas} (got {minimum})"));
+        problems.add(path, fault.hint("lower it or raise `replicas`"));
     }
 }
 
-/// A member is probed, then suspected, then down.
+/// Checks that a member is suspected before it is marked down.
 pub(super) fn check_membership(membership: &MembershipConfig, path: &str, problems: &Problems) {
     let (down, suspect) = (membership.down_after_ms, membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES));
     if down <= suspect {
-        let what =
-            format!("must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms (is {down} ms, that is {suspect})");
-        problems.add(path, ConfigFault::new(what).hint("who is suspected needs time to answer"));
+        let message =
+            format!("must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms = {suspect} ms (got {down} ms)");
+        problems.add(path, ConfigFault::new(message).hint("a suspected member needs time to respond"));
     }
 }
 
-/// What two data sets cannot share: a name would make their partitions the same, a table their rows, a cache their
-/// files.
+/// Checks that names, tables and caches are unique. Otherwise two datasets would share partition ids, rows or files.
 fn check_datasets(datasets: &[DatasetConfig], problems: &Problems) {
     if datasets.is_empty() {
-        problems.add("datasets", ConfigFault::new("there must be at least one data set"));
+        problems.add("datasets", ConfigFault::new("must contain at least one dataset"));
     }
     for (i, dataset) in datasets.iter().enumerate() {
         let other = |same: &dyn Fn(&DatasetConfig) -> bool| datasets[..i].iter().position(same);
@@ -78,9 +79,8 @@ fn check_datasets(datasets: &[DatasetConfig], problems: &Problems) {
             ("cache", &cache, other(&|other| other.cache == dataset.cache)),
         ] {
             if let Some(other) = other {
-                let wrong = ConfigFault::new(format!("is that of datasets[{other}] already (is {value:?})"));
-                problems
-                    .add(format!("datasets[{i}].{key}"), wrong.hint(format!("give each data set a {key} of its own")));
+                let fault = ConfigFault::new(format!("{value:?} is already used by datasets[{other}]"));
+                problems.add(format!("datasets[{i}].{key}"), fault.hint(format!("each dataset needs its own {key}")));
             }
         }
     }
@@ -88,18 +88,19 @@ fn check_datasets(datasets: &[DatasetConfig], problems: &Problems) {
 
 fn check_dates(teams: &BTreeMap<Team, Option<TeamConfig>>, problems: &Problems) {
     if teams.is_empty() {
-        problems.add("teams", ConfigFault::new("there must be at least one team"));
+        problems.add("teams", ConfigFault::new("must contain at least one team"));
     }
     let ranges: Vec<(&Team, DateRange)> =
         teams.iter().filter_map(|(name, team)| Some((name, team.as_ref()?.range?))).collect();
     for (i, (team, range)) in ranges.iter().enumerate() {
         for (earlier, other) in &ranges[..i] {
             if range.overlaps(other) {
-                let what = format!(
-                    "shares days with {earlier} ({}..{} and {}..{})",
+                let message = format!(
+                    "date range {}..{} overlaps that of team {earlier} ({}..{})",
                     range.from, range.to, other.from, other.to
                 );
-                problems.add(format!("teams.{team}"), ConfigFault::new(what).hint("a day belongs to one team"));
+                problems
+                    .add(format!("teams.{team}"), ConfigFault::new(message).hint("a date can belong to only one team"));
             }
         }
     }
@@ -107,14 +108,16 @@ fn check_dates(teams: &BTreeMap<Team, Option<TeamConfig>>, problems: &Problems) 
 
 fn check_ids(processes: &ProcessTable, problems: &Problems) {
     if processes.is_empty() {
-        problems.add("processes", ConfigFault::new("there must be at least one process"));
+        problems.add("processes", ConfigFault::new("must contain at least one process"));
     }
     let mut seen: BTreeMap<String, &NodeId> = BTreeMap::new();
     for id in processes.keys() {
         if let Some(other) = seen.insert(id.as_str().to_ascii_lowercase(), id) {
-            let wrong = ConfigFault::new(format!("differs from {other} in case only"));
-            problems
-                .add(format!("processes.{id}"), wrong.hint("files are named after ids, and some systems ignore case"));
+            let fault = ConfigFault::new(format!("differs from {other} only in case"));
+            problems.add(
+                format!("processes.{id}"),
+                fault.hint("rename one, because ids are used in file names and some file systems ignore case"),
+            );
         }
     }
 }
@@ -122,58 +125,63 @@ fn check_ids(processes: &ProcessTable, problems: &Problems) {
 fn check_leader(processes: &ProcessTable, problems: &Problems) {
     let leaders: Vec<&NodeId> =
         processes.iter().filter(|(_, draft)| draft.role == Some(Role::Leader)).map(|(id, _)| id).collect();
-    // A role that could not be read may have been the Leader's.
+    // A role that failed to parse may have been `leader`.
     let all_read = processes.values().all(|draft| draft.role.is_some());
     if leaders.is_empty() && all_read && !processes.is_empty() {
-        problems.add("processes", ConfigFault::new("no process has the role leader").hint("exactly one must"));
+        problems.add(
+            "processes",
+            ConfigFault::new("no process has the role leader").hint("exactly one process must have it"),
+        );
     }
     for second in leaders.iter().skip(1) {
-        let wrong = ConfigFault::new(format!("{} is the leader already", leaders[0])).hint("exactly one must be");
-        problems.add(format!("processes.{second}.role"), wrong);
+        let fault = ConfigFault::new(format!("{} is already the leader", leaders[0]))
+            .hint("only one process can have this role");
+        problems.add(format!("processes.{second}.role"), fault);
     }
 }
 
 fn check_lessons(processes: &ProcessTable, problems: &Problems) {
-    let elsewhere = |(id, draft): (&NodeId, &DraftProcess)| {
+    let non_loopback = |(id, draft): (&NodeId, &DraftProcess)| {
         let mut hosts = draft.host.iter().chain(draft.listens_at.iter().map(|(host, _)| host));
-        hosts.find(|host| !is_loopback(host)).map(|host| format!("{id} has the host {host}"))
+        hosts
+            .find(|host| !is_loopback(host))
+            .map(|host| format!("cannot be enabled because {id} uses the non-loopback host {host}"))
     };
-    if let Some(what) = processes.iter().find_map(elsewhere) {
-        let hint =
-            "an overlay that others can reach is not to be broken on purpose; use 127.0.0.1, or leave lessons out";
-        problems.add("lessons", ConfigFault::new(what).hint(hint));
+    if let Some(message) = processes.iter().find_map(non_loopback) {
+        let hint = "lessons inject faults, so use 127.0.0.1 for every process or remove `lessons`";
+        problems.add("lessons", ConfigFault::new(message).hint(hint));
     }
 }
 
-/// The Leader may stand there, as the first.
+/// Checks the succession list. The Leader may appear only as its first entry.
 fn check_succession(succession: &[NodeId], processes: &ProcessTable, problems: &Problems) {
     let ids: Vec<&str> = processes.keys().map(NodeId::as_str).collect();
     for (i, id) in succession.iter().enumerate() {
-        let wrong = match processes.get(id) {
-            None => ConfigFault::new(format!("there is no process {id}")).hint(suggestion(id.as_str(), &ids)),
+        let fault = match processes.get(id) {
+            None => ConfigFault::new(format!("unknown process {id}")).hint(suggestion(id.as_str(), &ids)),
             Some(_) if succession[..i].contains(id) => ConfigFault::new(format!("{id} is listed twice")),
             Some(draft) if i > 0 && draft.role == Some(Role::Leader) => ConfigFault::new(format!("{id} is the leader"))
-                .hint("it leads whenever it is there: put it first, or leave it out"),
+                .hint("it always leads while it is up, so list it first or omit it"),
             Some(_) => continue,
         };
-        problems.add(format!("succession[{i}]"), wrong);
+        problems.add(format!("succession[{i}]"), fault);
     }
 }
 
 fn check_addresses(processes: &ProcessTable, problems: &Problems) {
     let mut seen: BTreeMap<(&str, u16), &NodeId> = BTreeMap::new();
     let ports = processes.iter().flat_map(|(id, draft)| {
-        let of_http = match draft.http_port {
-            Some(HttpPort::Own(port)) => Some(port),
+        let http_port = match draft.http_port {
+            Some(HttpPort::Fixed(port)) => Some(port),
             _ => None,
         };
-        [(id, draft, "port", draft.port), (id, draft, "http_port", of_http)]
+        [(id, draft, "port", draft.port), (id, draft, "http_port", http_port)]
     });
     for (id, draft, key, port) in ports {
         let (Some(host), Some(port)) = (&draft.host, port.filter(|port| *port != 0)) else { continue };
         if let Some(other) = seen.insert((host, port), id) {
-            let wrong = ConfigFault::new(format!("{other} has the address {} already", join_host_port(host, port)));
-            problems.add(format!("processes.{id}.{key}"), wrong);
+            let fault = ConfigFault::new(format!("{other} already uses the address {}", join_host_port(host, port)));
+            problems.add(format!("processes.{id}.{key}"), fault);
         }
     }
 }
@@ -181,42 +189,44 @@ fn check_addresses(processes: &ProcessTable, problems: &Problems) {
 fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
     let ids: Vec<&str> = processes.keys().map(NodeId::as_str).collect();
     let mut graph = Graph::default();
-    let mut sound = true;
+    let mut all_valid = true;
     for (id, draft) in processes {
         let Some(neighbors) = &draft.neighbors else {
-            sound = false;
+            all_valid = false;
             continue;
         };
         let mut seen = BTreeSet::new();
         for (i, neighbor) in neighbors.iter().enumerate() {
-            let wrong = if neighbor == id {
-                ConfigFault::new("a process is not its own neighbor")
+            let fault = if neighbor == id {
+                ConfigFault::new("a process cannot be its own neighbor")
             } else if !seen.insert(neighbor) {
                 ConfigFault::new(format!("{neighbor} is listed twice"))
             } else {
                 match processes.get(neighbor).map(|other| &other.neighbors) {
-                    None => ConfigFault::new(format!("there is no process {neighbor}"))
+                    None => ConfigFault::new(format!("unknown process {neighbor}"))
                         .hint(suggestion(neighbor.as_str(), &ids)),
-                    Some(Some(back)) if !back.contains(id) => ConfigFault::new(format!(
-                        "{neighbor} does not list {id}"
-                    ))
-                    .hint(format!("a link is listed at both ends: add \"{id}\" to processes.{neighbor}.neighbors")),
+                    Some(Some(back)) if !back.contains(id) => {
+                        ConfigFault::new(format!("{neighbor} does not list {id} as a neighbor")).hint(format!(
+                            "links must be listed at both ends, so add \"{id}\" to processes.{neighbor}.neighbors"
+                        ))
+                    }
                     Some(_) => {
                         graph.insert(Link::between(id, neighbor));
                         continue;
                     }
                 }
             };
-            sound = false;
-            problems.add(format!("processes.{id}.neighbors[{i}]"), wrong);
+            all_valid = false;
+            problems.add(format!("processes.{id}.neighbors[{i}]"), fault);
         }
     }
     let components = graph.components(processes.keys());
-    // While a link is wrong, what it would have connected is not worth a second message.
-    if sound && components.len() > 1 {
+    // An invalid link may be the cause of a disconnected graph, so do not report both.
+    if all_valid && components.len() > 1 {
         let groups: Vec<String> = components.iter().map(|group| overlay_core::ids::names(group, " ")).collect();
-        let wrong = ConfigFault::new(format!("the overlay falls apart into {}", groups.join(" | ")));
-        problems.add("processes", wrong.hint("every process must be reachable from every other"));
+        let fault =
+            ConfigFault::new(format!("the links split the cluster into disconnected groups: {}", groups.join(" | ")));
+        problems.add("processes", fault.hint("every process must be reachable from every other"));
     }
 }
 
@@ -227,32 +237,33 @@ fn check_teams(teams: &BTreeMap<Team, Option<TeamConfig>>, processes: &ProcessTa
     let teams: BTreeSet<&Team> = teams.keys().collect();
     let names: Vec<&str> = teams.iter().map(|team| team.as_str()).collect();
     let mut team_leaders: BTreeMap<&Team, &NodeId> = BTreeMap::new();
-    let mut held: BTreeSet<&Team> = BTreeSet::new();
+    let mut with_data_node: BTreeSet<&Team> = BTreeSet::new();
     for (id, draft) in processes {
         let Some(team) = &draft.team else { continue };
         if !teams.contains(team) {
-            let wrong = ConfigFault::new(format!("there is no team {team}")).hint(suggestion(team.as_str(), &names));
-            problems.add(format!("processes.{id}.team"), wrong);
+            let fault = ConfigFault::new(format!("unknown team {team}")).hint(suggestion(team.as_str(), &names));
+            problems.add(format!("processes.{id}.team"), fault);
         }
         if has_no_days(team) {
-            let wrong =
-                ConfigFault::new(format!("team {team} has no days")).hint(format!("give teams.{team} from and to"));
-            problems.add(format!("processes.{id}.team"), wrong);
+            let fault = ConfigFault::new(format!("team {team} has no date range"))
+                .hint(format!("set `from` and `to` in teams.{team}"));
+            problems.add(format!("processes.{id}.team"), fault);
         }
         if draft.holds_data != Some(false) {
-            held.insert(team);
+            with_data_node.insert(team);
         }
         if draft.role == Some(Role::TeamLeader)
             && let Some(other) = team_leaders.insert(team, id)
         {
-            let wrong = ConfigFault::new(format!("{other} is the team leader of {team} already"));
-            problems.add(format!("processes.{id}.role"), wrong.hint("a team has at most one"));
+            let fault = ConfigFault::new(format!("{other} is already the team leader of {team}"));
+            problems.add(format!("processes.{id}.role"), fault.hint("a team can have only one team leader"));
         }
     }
-    // A process that could not be read may be the one that holds the team's data.
+    // A process that failed to parse may be the team's data node.
     let all_read = processes.values().all(|draft| draft.team.is_some());
-    for team in with_days.into_iter().filter(|team| all_read && !held.contains(*team)) {
-        let wrong = ConfigFault::new("no process of the team holds data").hint("its days could never be answered");
-        problems.add(format!("teams.{team}"), wrong);
+    for team in with_days.into_iter().filter(|team| all_read && !with_data_node.contains(*team)) {
+        let fault = ConfigFault::new("no process of the team stores data, so its dates cannot be queried")
+            .hint("add a process with \"holds_data\": true");
+        problems.add(format!("teams.{team}"), fault);
     }
 }

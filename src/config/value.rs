@@ -1,4 +1,4 @@
-//! Single values: what is accepted, in which range, and how a wrong one is named.
+//! Parsers for individual configuration values, with their valid ranges and error messages.
 
 use std::path::PathBuf;
 
@@ -8,74 +8,75 @@ use overlay_core::{Date, Role};
 
 use super::HttpPort;
 use super::error::ConfigFault;
-use super::json::Tree;
+use super::json::ConfigValue;
 
-fn wrong<T>(must: impl std::fmt::Display, tree: &Tree) -> Result<T, ConfigFault> {
-    Err(ConfigFault::new(format!("must be {must} (is {tree})")))
+fn invalid<T>(expected: impl std::fmt::Display, tree: &ConfigValue) -> Result<T, ConfigFault> {
+    Err(ConfigFault::new(format!("must be {expected} (got {tree})")))
 }
 
-/// `true` or `false`.
-pub(super) fn flag(tree: &Tree) -> Result<bool, ConfigFault> {
+/// Parses `true` or `false`.
+pub(super) fn boolean(tree: &ConfigValue) -> Result<bool, ConfigFault> {
     match tree {
-        Tree::Flag(flag) => Ok(*flag),
-        Tree::Text(text) if text == "true" || text == "false" => {
-            wrong("true or false", tree).map_err(|wrong| wrong.hint("write it without quotes"))
+        ConfigValue::Bool(flag) => Ok(*flag),
+        ConfigValue::String(text) if text == "true" || text == "false" => {
+            invalid("true or false", tree).map_err(|fault| fault.hint("write it without quotes"))
         }
-        other => wrong("true or false", other),
+        other => invalid("true or false", other),
     }
 }
 
-/// A whole number from `low` to `high`, both included.
-pub(super) fn whole(low: u64, high: u64) -> impl Fn(&Tree) -> Result<u64, ConfigFault> {
+/// Returns a parser for an integer from `low` to `high`, inclusive.
+pub(super) fn integer(low: u64, high: u64) -> impl Fn(&ConfigValue) -> Result<u64, ConfigFault> {
     move |tree| match tree {
-        Tree::Whole(number) if (i128::from(low)..=i128::from(high)).contains(number) => {
-            Ok(u64::try_from(*number).expect("it lies between two u64"))
+        ConfigValue::Integer(number) if (i128::from(low)..=i128::from(high)).contains(number) => {
+            Ok(u64::try_from(*number).expect("the value is within a u64 range"))
         }
-        Tree::Text(text) if text.parse::<u64>().is_ok() => {
-            wrong(format!("a number from {low} to {high}"), tree).map_err(|wrong| wrong.hint("write it without quotes"))
+        ConfigValue::String(text) if text.parse::<u64>().is_ok() => {
+            invalid(format!("an integer from {low} to {high}"), tree)
+                .map_err(|fault| fault.hint("write it without quotes"))
         }
-        other => wrong(format!("a number from {low} to {high}"), other),
+        other => invalid(format!("an integer from {low} to {high}"), other),
     }
 }
 
-/// The same, for settings that are kept as `u32`.
-pub(super) fn whole_u32(low: u32, high: u32) -> impl Fn(&Tree) -> Result<u32, ConfigFault> {
+/// Returns a parser for a `u32` from `low` to `high`, inclusive.
+pub(super) fn integer_u32(low: u32, high: u32) -> impl Fn(&ConfigValue) -> Result<u32, ConfigFault> {
     move |tree| {
-        let number = whole(u64::from(low), u64::from(high))(tree)?;
-        Ok(u32::try_from(number).expect("it lies between two u32"))
+        let number = integer(u64::from(low), u64::from(high))(tree)?;
+        Ok(u32::try_from(number).expect("the value is within a u32 range"))
     }
 }
 
-/// A port, from `low`.
-pub(super) fn whole_u16(low: u16) -> impl Fn(&Tree) -> Result<u16, ConfigFault> {
+/// Returns a parser for a port number of at least `low`.
+pub(super) fn port_number(low: u16) -> impl Fn(&ConfigValue) -> Result<u16, ConfigFault> {
     move |tree| {
-        let number = whole(u64::from(low), u64::from(u16::MAX))(tree)?;
-        Ok(u16::try_from(number).expect("it lies between two u16"))
+        let number = integer(u64::from(low), u64::from(u16::MAX))(tree)?;
+        Ok(u16::try_from(number).expect("the value is within a u16 range"))
     }
 }
 
-/// The same, for counts of things in memory.
-pub(super) fn count(low: u32, high: u32) -> impl Fn(&Tree) -> Result<usize, ConfigFault> {
-    move |tree| whole_u32(low, high)(tree).map(|number| number as usize)
+/// Returns a parser for a `usize` from `low` to `high`, inclusive.
+pub(super) fn count(low: u32, high: u32) -> impl Fn(&ConfigValue) -> Result<usize, ConfigFault> {
+    move |tree| integer_u32(low, high)(tree).map(|number| number as usize)
 }
 
 const UNITS: &[(&str, u64)] = &[("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 const BYTES_MAX: u64 = 1 << 50;
 
-/// A number of bytes, at least 1: `1048576` or `"1MiB"`.
-pub(super) fn bytes(tree: &Tree) -> Result<u64, ConfigFault> {
+/// Parses a size of at least 1 byte, such as `1048576` or `"1MiB"`.
+pub(super) fn bytes(tree: &ConfigValue) -> Result<u64, ConfigFault> {
     bytes_from(1, tree)
 }
 
-/// The same, or 0.
-pub(super) fn bytes_or_none(tree: &Tree) -> Result<u64, ConfigFault> {
+/// Parses a size that may be 0.
+pub(super) fn bytes_or_zero(tree: &ConfigValue) -> Result<u64, ConfigFault> {
     bytes_from(0, tree)
 }
 
-fn bytes_from(least: u64, tree: &Tree) -> Result<u64, ConfigFault> {
+fn bytes_from(min: u64, tree: &ConfigValue) -> Result<u64, ConfigFault> {
     let bytes = match tree {
-        Tree::Whole(number) => u64::try_from(*number).ok(),
-        Tree::Text(text) => UNITS.iter().find_map(|(unit, size)| {
+        ConfigValue::Integer(number) => u64::try_from(*number).ok(),
+        ConfigValue::String(text) => UNITS.iter().find_map(|(unit, size)| {
             let digits = text.strip_suffix(unit)?;
             let all_digits = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
             if all_digits { digits.parse::<u64>().ok()?.checked_mul(*size) } else { None }
@@ -83,166 +84,166 @@ fn bytes_from(least: u64, tree: &Tree) -> Result<u64, ConfigFault> {
         _ => None,
     };
     match bytes {
-        Some(bytes) if (least..=BYTES_MAX).contains(&bytes) => Ok(bytes),
-        _ => wrong(format!("a number of bytes from {least} to 1024TiB"), tree)
-            .map_err(|wrong| wrong.hint("write 1048576, or \"512MiB\", or \"8GiB\"")),
+        Some(bytes) if (min..=BYTES_MAX).contains(&bytes) => Ok(bytes),
+        _ => invalid(format!("a number of bytes from {min} to 1024TiB"), tree)
+            .map_err(|fault| fault.hint("for example 1048576, \"512MiB\" or \"8GiB\"")),
     }
 }
 
-/// Text that is not empty.
-pub(super) fn text(tree: &Tree) -> Result<String, ConfigFault> {
+/// Parses a non-empty string.
+pub(super) fn non_empty_string(tree: &ConfigValue) -> Result<String, ConfigFault> {
     match tree {
-        Tree::Text(text) if !text.is_empty() => Ok(text.clone()),
-        other => wrong("text, and not empty", other),
+        ConfigValue::String(text) if !text.is_empty() => Ok(text.clone()),
+        other => invalid("a non-empty string", other),
     }
 }
 
-/// A path; a relative one counts from the current folder.
-pub(super) fn path(tree: &Tree) -> Result<PathBuf, ConfigFault> {
-    match text(tree)? {
-        text if text.contains('\0') => wrong("a path", tree),
+/// Parses a path. Relative paths are not resolved here.
+pub(super) fn path(tree: &ConfigValue) -> Result<PathBuf, ConfigFault> {
+    match non_empty_string(tree)? {
+        text if text.contains('\0') => invalid("a path", tree),
         text => Ok(PathBuf::from(text)),
     }
 }
 
-/// An id of a process or a team: it is part of file names and of paths on the screen.
-pub(super) fn name(tree: &Tree) -> Result<String, ConfigFault> {
+/// Parses a process id or team name. These appear in file names and displayed routes.
+pub(super) fn name(tree: &ConfigValue) -> Result<String, ConfigFault> {
     match tree {
-        Tree::Text(text) if is_name(text) => Ok(text.clone()),
-        other => wrong("1 to 32 of A-Z a-z 0-9 _ -", other),
+        ConfigValue::String(text) if is_name(text) => Ok(text.clone()),
+        other => invalid("1 to 32 characters from A-Z, a-z, 0-9, '_' and '-'", other),
     }
 }
 
-/// Whether a process or a team can be called that.
+/// Returns whether `text` is a valid process id or team name.
 pub fn is_name(text: &str) -> bool {
     (1..=32).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
-/// The name of a data set: as of a process, dots too, and up to 64.
-pub(super) fn dataset_name(tree: &Tree) -> Result<String, ConfigFault> {
+/// Parses a dataset name: like a process id, but up to 64 characters and with dots allowed.
+pub(super) fn dataset_name(tree: &ConfigValue) -> Result<String, ConfigFault> {
     let fits = |b: u8| b.is_ascii_alphanumeric() || b"_-.".contains(&b);
     match tree {
-        Tree::Text(text) if (1..=64).contains(&text.len()) && text.bytes().all(fits) => Ok(text.clone()),
-        other => wrong("1 to 64 of A-Z a-z 0-9 _ - .", other),
+        ConfigValue::String(text) if (1..=64).contains(&text.len()) && text.bytes().all(fits) => Ok(text.clone()),
+        other => invalid("1 to 64 characters from A-Z, a-z, 0-9, '_', '-' and '.'", other),
     }
 }
 
-/// The name of a table in SQL, which needs no quotes there.
-pub(super) fn table_name(tree: &Tree) -> Result<String, ConfigFault> {
+/// Parses a table name that needs no quotes in SQL.
+pub(super) fn table_name(tree: &ConfigValue) -> Result<String, ConfigFault> {
     match tree {
-        Tree::Text(text) if is_table_name(text) => Ok(text.clone()),
-        other => wrong("a lower-case letter, then up to 62 of a-z 0-9 _", other),
+        ConfigValue::String(text) if is_table_name(text) => Ok(text.clone()),
+        other => invalid("a lower-case letter followed by up to 62 characters from a-z, 0-9 and '_'", other),
     }
 }
 
-/// Whether a table can be called that.
+/// Returns whether `text` is a valid table name.
 pub fn is_table_name(text: &str) -> bool {
     let fits = |(i, b): (usize, u8)| b.is_ascii_lowercase() || (i > 0 && (b.is_ascii_digit() || b == b'_'));
     (1..=63).contains(&text.len()) && text.bytes().enumerate().all(fits)
 }
 
-/// An address that peers can dial, without its port.
-pub(super) fn host(tree: &Tree) -> Result<String, ConfigFault> {
+/// Parses a host that peers can connect to, without a port.
+pub(super) fn host(tree: &ConfigValue) -> Result<String, ConfigFault> {
     match listening_host(tree)? {
-        all if ["0.0.0.0", "::"].contains(&all.as_str()) => {
-            wrong("an address that peers can dial", tree).map_err(|wrong| {
-                wrong.hint("write 127.0.0.1, or the address of this machine, or add \"advertise\": \"HOST:PORT\"")
+        wildcard if ["0.0.0.0", "::"].contains(&wildcard.as_str()) => {
+            invalid("an address that peers can connect to", tree).map_err(|fault| {
+                fault.hint("use 127.0.0.1 or this machine's address, or add \"advertise\": \"HOST:PORT\"")
             })
         }
         host => Ok(host),
     }
 }
 
-/// The same, or all addresses of the machine.
-pub(super) fn listening_host(tree: &Tree) -> Result<String, ConfigFault> {
-    let text = text(tree)?;
-    // As addresses with a port are written, and pages link to them.
+/// Parses a host to bind, which may be a wildcard address.
+pub(super) fn listening_host(tree: &ConfigValue) -> Result<String, ConfigFault> {
+    let text = non_empty_string(tree)?;
+    // Accept an IPv6 address in brackets, as it is written in URLs and before a port.
     let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).map(str::to_owned).unwrap_or(text);
     let fits = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
     if text.len() > 253 || !text.chars().all(fits) {
-        return wrong("a host name or an IP address", tree);
+        return invalid("a host name or an IP address", tree);
     }
     Ok(text)
 }
 
-/// `HOST:PORT`, as peers dial it.
-pub(super) fn address(tree: &Tree) -> Result<(String, u16), ConfigFault> {
-    const WANTED: &str = "HOST:PORT, such as 10.0.0.7:60051";
-    let text = text(tree)?;
+/// Parses a `HOST:PORT` that peers can connect to.
+pub(super) fn address(tree: &ConfigValue) -> Result<(String, u16), ConfigFault> {
+    const EXPECTED: &str = "HOST:PORT, such as 10.0.0.7:60051";
+    let text = non_empty_string(tree)?;
     let parts =
         text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok().filter(|port| *port > 0)?)));
-    let Some((written, port)) = parts else { return wrong(WANTED, tree) };
-    // Without brackets nobody knows where an address of IPv6 ends.
-    if written.contains(':') && !(written.starts_with('[') && written.ends_with(']')) {
-        return wrong(WANTED, tree);
+    let Some((host_part, port)) = parts else { return invalid(EXPECTED, tree) };
+    // Without brackets, the end of an IPv6 address is ambiguous.
+    if host_part.contains(':') && !(host_part.starts_with('[') && host_part.ends_with(']')) {
+        return invalid(EXPECTED, tree);
     }
-    Ok((host(&Tree::Text(written.to_owned()))?, port))
+    Ok((host(&ConfigValue::String(host_part.to_owned()))?, port))
 }
 
-/// Reads `"YYYY-MM-DD"` or `"YYYYMMDD"`.
-pub(super) fn date(tree: &Tree) -> Result<Date, ConfigFault> {
+/// Parses `"YYYY-MM-DD"` or `"YYYYMMDD"`.
+pub(super) fn date(tree: &ConfigValue) -> Result<Date, ConfigFault> {
     let date = match tree {
-        Tree::Text(text) => text.parse().ok(),
+        ConfigValue::String(text) => text.parse().ok(),
         _ => None,
     };
-    date.map_or_else(|| wrong("a date, as \"2020-08-10\" or \"20200810\"", tree), Ok)
+    date.map_or_else(|| invalid("a date such as \"2020-08-10\" or \"20200810\"", tree), Ok)
 }
 
-pub(super) fn role(tree: &Tree) -> Result<Role, ConfigFault> {
+pub(super) fn role(tree: &ConfigValue) -> Result<Role, ConfigFault> {
     const ROLES: &[Role] = &[Role::Leader, Role::TeamLeader, Role::Worker];
     let names: Vec<String> = ROLES.iter().map(Role::to_string).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let chosen = one_of(&names)(tree)?;
-    Ok(*ROLES.iter().find(|role| role.to_string() == chosen).expect("it was found among their names"))
+    Ok(*ROLES.iter().find(|role| role.to_string() == chosen).expect("the name was validated against the roles"))
 }
 
-/// One of the names of a table.
-pub(super) fn one_of(names: &[&str]) -> impl Fn(&Tree) -> Result<String, ConfigFault> {
+/// Returns a parser that accepts one of `names`.
+pub(super) fn one_of(names: &[&str]) -> impl Fn(&ConfigValue) -> Result<String, ConfigFault> {
     move |tree| match tree {
-        Tree::Text(text) if names.contains(&text.as_str()) => Ok(text.clone()),
-        Tree::Text(text) => {
-            wrong(format!("one of {}", names.join(", ")), tree).map_err(|wrong| wrong.hint(suggestion(text, names)))
+        ConfigValue::String(text) if names.contains(&text.as_str()) => Ok(text.clone()),
+        ConfigValue::String(text) => {
+            invalid(format!("one of {}", names.join(", ")), tree).map_err(|fault| fault.hint(suggestion(text, names)))
         }
-        other => wrong(format!("one of {}", names.join(", ")), other),
+        other => invalid(format!("one of {}", names.join(", ")), other),
     }
 }
 
-/// A port for HTTP alone, or `"off"`.
-pub(super) fn http_port(tree: &Tree) -> Result<HttpPort, ConfigFault> {
+/// Parses a dedicated HTTP port, or `"off"`.
+pub(super) fn http_port(tree: &ConfigValue) -> Result<HttpPort, ConfigFault> {
     match tree {
-        Tree::Text(text) if text == "off" => Ok(HttpPort::Off),
-        Tree::Whole(number) if u16::try_from(*number).is_ok() => {
-            Ok(HttpPort::Own(u16::try_from(*number).expect("it was just tried")))
+        ConfigValue::String(text) if text == "off" => Ok(HttpPort::Off),
+        ConfigValue::Integer(number) if u16::try_from(*number).is_ok() => {
+            Ok(HttpPort::Fixed(u16::try_from(*number).expect("the guard checked the range")))
         }
-        other => wrong("a number from 0 to 65535, or \"off\"", other),
+        other => invalid("an integer from 0 to 65535, or \"off\"", other),
     }
 }
 
-/// A number from 1, or `"all"`.
-pub(super) fn replicas(tree: &Tree) -> Result<Replicas, ConfigFault> {
+/// Parses a replica count of at least 1, or `"all"`.
+pub(super) fn replicas(tree: &ConfigValue) -> Result<Replicas, ConfigFault> {
     match tree {
-        Tree::Text(text) if text == "all" => Ok(Replicas::All),
-        Tree::Whole(number @ 1..=1000) => {
-            Ok(Replicas::Count(u32::try_from(*number).expect("it lies between 1 and 1000")))
+        ConfigValue::String(text) if text == "all" => Ok(Replicas::All),
+        ConfigValue::Integer(number @ 1..=1000) => {
+            Ok(Replicas::Count(u32::try_from(*number).expect("the value is between 1 and 1000")))
         }
-        other => wrong("a number from 1 to 1000, or \"all\"", other),
+        other => invalid("an integer from 1 to 1000, or \"all\"", other),
     }
 }
 
-/// On how many nodes something has to be, at least.
-pub(super) fn replicas_min(tree: &Tree) -> Result<u32, ConfigFault> {
-    whole_u32(1, 1000)(tree)
+/// Parses a minimum number of replicas.
+pub(super) fn replicas_min(tree: &ConfigValue) -> Result<u32, ConfigFault> {
+    integer_u32(1, 1000)(tree)
 }
 
-/// Milliseconds between two things that members do, up to an hour.
-pub(super) fn interval_ms(tree: &Tree) -> Result<u64, ConfigFault> {
-    whole(10, 3_600_000)(tree)
+/// Parses a membership interval, from 10 ms to one hour.
+pub(super) fn interval_ms(tree: &ConfigValue) -> Result<u64, ConfigFault> {
+    integer(10, 3_600_000)(tree)
 }
 
-pub(super) fn gossip_fanout(tree: &Tree) -> Result<usize, ConfigFault> {
+pub(super) fn gossip_fanout(tree: &ConfigValue) -> Result<usize, ConfigFault> {
     count(1, 1000)(tree)
 }
 
-pub(super) fn repair_interval_s(tree: &Tree) -> Result<u64, ConfigFault> {
-    whole(1, 86_400)(tree)
+pub(super) fn repair_interval_s(tree: &ConfigValue) -> Result<u64, ConfigFault> {
+    integer(1, 86_400)(tree)
 }

@@ -1,4 +1,4 @@
-//! A chunk, and what can be said to somebody who asks for one.
+//! The description of a chunk, and the possible outcomes of requesting one.
 
 use std::sync::Arc;
 
@@ -8,104 +8,106 @@ use overlay_columnar::{Chunk, RowSlice};
 use super::GoneReason;
 use super::spill::{SpillReadError, SpilledBatch};
 
-/// A chunk as it was cut: some of its rows may be on disk. What the same index gives at every read is the same rows.
+/// The rows that make up a chunk, some of which may be on disk. A given index always yields the same rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChunkPlan {
-    /// From 0, without gaps.
+    /// The chunk's position in the result, numbered consecutively from 0.
     pub index: u64,
-    /// Its rows in order; no piece if it has no rows.
-    pub pieces: Vec<Piece>,
-    /// No chunk follows this one.
+    /// The rows in order; empty if the chunk has no rows.
+    pub fragments: Vec<ChunkFragment>,
+    /// Whether this is the last chunk of the result.
     pub is_last: bool,
-    /// The most that it takes in its encoding.
+    /// An upper bound on the encoded size.
     pub bytes: u64,
-    /// The same in a message that has the chunk before it.
-    pub bytes_after_another: u64,
+    /// An upper bound on the bytes that it adds to a message containing the previous chunk.
+    pub incremental_bytes: u64,
 }
 
-/// Some of the rows of one batch, in memory or on disk.
+/// A range of rows from one batch, in memory or on disk.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Piece {
-    /// In memory.
-    Here(RowSlice),
-    /// On disk: so many rows from this one of the batch on.
-    Spooled {
-        /// The whole batch.
+pub enum ChunkFragment {
+    /// Rows in memory.
+    InMemory(RowSlice),
+    /// Rows on disk.
+    Spilled {
+        /// The batch that contains the rows.
         batch: SpilledBatch,
-        /// The first row.
+        /// The offset of the first row within the batch.
         offset: usize,
-        /// How many.
+        /// The number of rows.
         rows: usize,
     },
 }
 
 impl ChunkPlan {
-    /// How many rows it has.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
-        let rows = |piece: &Piece| match piece {
-            Piece::Here(arrived) => arrived.rows(),
-            Piece::Spooled { rows, .. } => *rows,
+        let rows = |fragment: &ChunkFragment| match fragment {
+            ChunkFragment::InMemory(slice) => slice.rows(),
+            ChunkFragment::Spilled { rows, .. } => *rows,
         };
-        self.pieces.iter().map(rows).sum()
+        self.fragments.iter().map(rows).sum()
     }
 
-    /// About how many bytes it takes in this encoding. Rows on disk count with their part of what they take there,
-    /// which is less than most encodings take; [`ChunkPlan::bytes`] is the bound.
+    /// Estimates the encoded size in bytes. Spilled rows count with their share of the size on disk, which is smaller
+    /// than most encodings; use [`ChunkPlan::bytes`] for an upper bound.
     pub fn estimate(&self, encoding: &dyn Encoding) -> u64 {
-        let bytes = |piece: &Piece| match piece {
-            Piece::Here(rows) => encoding.estimate(std::slice::from_ref(rows)),
-            Piece::Spooled { batch, rows, .. } => batch.bytes().saturating_mul(*rows as u64) / batch.rows().max(1),
+        let bytes = |fragment: &ChunkFragment| match fragment {
+            ChunkFragment::InMemory(rows) => encoding.estimate(std::slice::from_ref(rows)),
+            ChunkFragment::Spilled { batch, rows, .. } => {
+                batch.bytes().saturating_mul(*rows as u64) / batch.rows().max(1)
+            }
         };
-        self.pieces.iter().map(bytes).sum()
+        self.fragments.iter().map(bytes).sum()
     }
 
-    /// Whether [`ChunkPlan::load`] has nothing to read.
+    /// Returns whether [`ChunkPlan::load`] can complete without disk I/O.
     pub fn is_in_memory(&self) -> bool {
-        self.pieces.iter().all(|piece| matches!(piece, Piece::Here(_)))
+        self.fragments.iter().all(|fragment| matches!(fragment, ChunkFragment::InMemory(_)))
     }
 
-    /// The chunk with all its rows; blocks while rows are read from disk.
-    pub fn load(self, last: &mut SpillReadCache) -> Result<Chunk, SpillReadError> {
-        let mut pieces: Vec<RowSlice> = Vec::with_capacity(self.pieces.len());
-        for piece in self.pieces {
-            pieces.push(match piece {
-                Piece::Here(arrived) => arrived,
-                Piece::Spooled { batch, offset, rows } => last.load(&batch)?.slice(offset, rows),
+    /// Loads all rows of the chunk. Blocks while reading spilled rows.
+    pub fn load(self, cache: &mut SpillReadCache) -> Result<Chunk, SpillReadError> {
+        let mut slices: Vec<RowSlice> = Vec::with_capacity(self.fragments.len());
+        for fragment in self.fragments {
+            slices.push(match fragment {
+                ChunkFragment::InMemory(slice) => slice,
+                ChunkFragment::Spilled { batch, offset, rows } => cache.load(&batch)?.slice(offset, rows),
             });
         }
-        Ok(Chunk { index: self.index, pieces, is_last: self.is_last })
+        Ok(Chunk { index: self.index, slices, is_last: self.is_last })
     }
 }
 
-/// The batch that was read from disk last: chunks that are read one after another often lie in the same.
+/// Caches the last batch read from disk, because consecutive chunks often share a batch.
 #[derive(Debug, Default)]
 pub struct SpillReadCache(Option<(SpilledBatch, RowSlice)>);
 
 impl SpillReadCache {
     fn load(&mut self, batch: &SpilledBatch) -> Result<RowSlice, SpillReadError> {
-        if let Some((_, arrived)) = self.0.as_ref().filter(|(last, _)| last == batch) {
-            return Ok(arrived.clone());
+        if let Some((_, slice)) = self.0.as_ref().filter(|(last, _)| last == batch) {
+            return Ok(slice.clone());
         }
-        let arrived = batch.load()?;
-        self.0 = Some((batch.clone(), arrived.clone()));
-        Ok(arrived)
+        let slice = batch.load()?;
+        self.0 = Some((batch.clone(), slice.clone()));
+        Ok(slice)
     }
 }
 
-/// The answer to somebody who asks for a chunk.
+/// The outcome of requesting a chunk.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ChunkState {
-    /// Here it is. The same index gives the same chunk again.
+    /// The chunk is available. Requesting the same index again returns the same chunk.
     Ready(ChunkPlan),
-    /// The query runs and has not produced it: ask again when there are more rows or the query has ended.
+    /// The running query has not produced the chunk yet. Retry when more rows arrive or the query ends.
     NotYet,
-    /// The result is complete and has only this many chunks.
+    /// The result is complete and has no chunk with this index.
     OutOfRange {
-        /// How many there are.
+        /// The number of chunks in the result.
         total_chunks: u64,
     },
-    /// The query failed, for this reason; there are no chunks any more.
+    /// The query failed with this message, and its chunks were discarded.
     Failed(Arc<str>),
-    /// It was there, and is not any more.
+    /// The chunk is no longer available.
     Gone(GoneReason),
 }

@@ -1,11 +1,15 @@
-//! From accepted rows to the chunks a client reads: how a result is cut, kept and encoded.
+//! Stores query results and splits them into the chunks that clients read.
 //!
-//! Decides where chunks begin and end ([`overlay_scheduler::chunking`]), how long a result stays, in how much memory and how much of it on
-//! disk ([`store`], [`spill`]). What its bytes look like is [`overlay_columnar::encoding`]'s. Leaves to others which
-//! rows belong to a result (the leader's acceptance) and how bytes travel (`transport`). Plain synchronous code: `now`
-//! is a [`overlay_core::moment::Moment`], of one clock in every call.
+//! - [`result`] splits one result into chunks, using `rows` to buffer them and `reading_speed` to size them.
+//! - [`store`] keeps all results within the memory and disk limits, and expires them.
+//! - [`spill`] describes rows on disk.
+//! - `chunk` defines the outcome of a chunk request.
 //!
-//! Invariant: a row once appended is in exactly one chunk, and a chunk once handed out is the same at every later read.
+//! The chunking strategies are in [`overlay_scheduler::chunking`] and the encodings in [`overlay_columnar::encoding`].
+//! This module does not decide which rows belong to a result or how bytes are transported. The code is synchronous;
+//! every `now` argument is a [`overlay_core::moment::Moment`] from the same clock.
+//!
+//! Invariant: each appended row is in exactly one chunk, and a delivered chunk is identical on every later read.
 
 mod chunk;
 mod reading_speed;
@@ -14,35 +18,35 @@ mod rows;
 pub mod spill;
 pub mod store;
 
-pub use chunk::{ChunkPlan, ChunkState, Piece, SpillReadCache};
+pub use chunk::{ChunkFragment, ChunkPlan, ChunkState, SpillReadCache};
 
 use overlay_core::api::reason::Reason;
 
-/// Why rows that may once have been there cannot be had.
+/// The reason that a result or chunk is not available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum GoneReason {
-    /// The client said it has them.
+    /// The client acknowledged the rows.
     #[error("acknowledged")]
     Acknowledged,
-    /// Others needed the memory.
+    /// The result was evicted to free space for others.
     #[error("evicted")]
     Evicted,
-    /// Nobody read the finished result for its time to live.
+    /// The finished result was not read within its time to live.
     #[error("expired")]
     Expired,
-    /// Nobody attended to the query at all.
+    /// No client waited for or read the result within the idle timeout.
     #[error("abandoned")]
     Abandoned,
     /// Cancelled by its client or by the node.
     #[error("cancelled")]
     Cancelled,
-    /// Never heard of, or gone for so long that the reason is forgotten.
+    /// The query never existed, or was removed so long ago that the reason is no longer recorded.
     #[error("unknown")]
     Unknown,
 }
 
 impl GoneReason {
-    /// The same for who asks for them.
+    /// Returns the reason code reported to clients.
     pub fn reason(self) -> Reason {
         match self {
             GoneReason::Acknowledged => Reason::Acknowledged,

@@ -1,8 +1,9 @@
-//! The rows of one result, in the order they came, found by their offset and freed from the front.
+//! Buffers the rows of one result in arrival order. Rows are addressed by offset and freed from the front.
 //!
-//! A batch is in memory or on disk, which is the store's decision; it may go from memory to disk, and never back.
-//! Invariant: `bytes` is the sum of the footprints of the batches in memory, each dictionary counted once, and
-//! [`SPOOLED_BYTES`] for each of the others.
+//! The store decides whether a batch is in memory or on disk. A batch can move to disk but never back.
+//!
+//! Invariant: `bytes` is the total footprint of the in-memory batches, counting each dictionary once, plus
+//! [`SPILLED_ENTRY_BYTES`] for each spilled batch.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -10,17 +11,17 @@ use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::size::{Portion, Size};
 use overlay_columnar::footprint::{self, Dictionary, Footprint};
 
-use super::Piece;
+use super::ChunkFragment;
 use super::spill::SpilledBatch;
 
-/// What a batch on disk costs in memory: where it lies, rounded up.
-pub(super) const SPOOLED_BYTES: u64 = 160;
+/// The memory needed to track one spilled batch, rounded up.
+pub(super) const SPILLED_ENTRY_BYTES: u64 = 160;
 
-/// Batches one after another; the first row ever appended has offset 0, also after it was released.
+/// A queue of batches. Offsets count from the first row ever appended, even after it is released.
 #[derive(Debug, Default)]
 pub(super) struct RowBuffer {
     batches: VecDeque<BufferedBatch>,
-    /// How many batches in memory point to each dictionary.
+    /// The number of in-memory references to each dictionary.
     dictionaries: HashMap<Dictionary, usize>,
     /// Offset after the last row.
     end: u64,
@@ -31,7 +32,7 @@ pub(super) struct RowBuffer {
 #[derive(Debug)]
 struct BufferedBatch {
     content: Content,
-    /// In its encoding.
+    /// The encoded size.
     size: Size,
     rows: u64,
     /// Offset after its last row.
@@ -40,16 +41,16 @@ struct BufferedBatch {
 
 #[derive(Debug)]
 enum Content {
-    Here(RowSlice, Footprint),
-    Spooled(SpilledBatch),
+    InMemory(RowSlice, Footprint),
+    Spilled(SpilledBatch),
 }
 
-/// Where a batch ends.
+/// The end of a batch.
 #[derive(Debug, PartialEq)]
 pub(super) struct BatchEnd {
-    /// After its last row.
+    /// The offset after the batch's last row.
     pub offset: u64,
-    /// It is a block, or will be one when it is read from disk.
+    /// Whether the batch is a row block, as all spilled batches are.
     pub is_packed: bool,
 }
 
@@ -60,27 +61,27 @@ impl BufferedBatch {
 }
 
 impl RowBuffer {
-    /// Rows ever appended.
+    /// Returns the number of rows ever appended.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// Bytes held in memory now.
+    /// Returns the bytes currently in memory.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Bytes held on disk now.
+    /// Returns the bytes currently on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
-    /// By how much `bytes` would grow if these rows were appended now.
-    pub fn cost(&self, arrived: &RowSlice) -> u64 {
-        if arrived.rows() == 0 {
+    /// Returns how much `bytes` would grow if these rows were appended now.
+    pub fn cost(&self, slice: &RowSlice) -> u64 {
+        if slice.rows() == 0 {
             return 0;
         }
-        let footprint = footprint::of(arrived);
+        let footprint = footprint::measure(slice);
         let mut new = footprint.dictionaries;
         new.retain(|dictionary| !self.dictionaries.contains_key(dictionary));
         // Two columns may share one dictionary; a batch has few columns, so comparing them all is cheap.
@@ -93,90 +94,89 @@ impl RowBuffer {
         footprint.rows_bytes + seen.iter().map(|dictionary| dictionary.bytes).sum::<u64>()
     }
 
-    /// Puts a batch at the end. A batch without rows leaves no trace.
+    /// Appends a batch. Empty batches are ignored.
     pub fn append(&mut self, portion: impl Into<Portion>) {
-        let Portion { rows: arrived, size } = portion.into();
-        let rows = arrived.rows() as u64;
+        let Portion { rows: slice, size } = portion.into();
+        let rows = slice.rows() as u64;
         if rows == 0 {
             return;
         }
-        let arrived = footprint::compacted(arrived);
-        let footprint = footprint::of(&arrived);
+        let slice = footprint::compacted(slice);
+        let footprint = footprint::measure(&slice);
         self.bytes += footprint.rows_bytes;
         for dictionary in &footprint.dictionaries {
-            let held_by = self.dictionaries.entry(*dictionary).or_insert(0);
-            *held_by += 1;
-            if *held_by == 1 {
+            let references = self.dictionaries.entry(*dictionary).or_insert(0);
+            *references += 1;
+            if *references == 1 {
                 self.bytes += dictionary.bytes;
             }
         }
-        self.keep(Content::Here(arrived, footprint), size, rows);
+        self.push(Content::InMemory(slice, footprint), size, rows);
     }
 
-    /// Puts a batch at the end that lies on disk, and takes so much in its encoding.
-    pub fn append_spooled(&mut self, batch: SpilledBatch, size: Size) {
+    /// Appends a spilled batch whose encoded size is `size`.
+    pub fn append_spilled(&mut self, batch: SpilledBatch, size: Size) {
         let rows = batch.rows();
         if rows > 0 {
-            self.bytes += SPOOLED_BYTES;
+            self.bytes += SPILLED_ENTRY_BYTES;
             self.disk_bytes += batch.bytes();
-            self.keep(Content::Spooled(batch), size, rows);
+            self.push(Content::Spilled(batch), size, rows);
         }
     }
 
-    fn keep(&mut self, content: Content, size: Size, rows: u64) {
+    fn push(&mut self, content: Content, size: Size, rows: u64) {
         self.end += rows;
         self.batches.push_back(BufferedBatch { content, size, rows, end: self.end });
     }
 
-    /// The batches that have some of these rows, each with how many of them.
-    fn reaching_into(&self, from: u64, to: u64) -> impl Iterator<Item = (&BufferedBatch, u64)> {
-        let first = self.batches.partition_point(|kept| kept.end <= from);
-        let within = self.batches.range(first..).take_while(move |kept| kept.start() < to);
-        within.map(move |kept| (kept, kept.end.min(to) - kept.start().max(from)))
+    /// Returns the batches that overlap `from..to`, each with the number of overlapping rows.
+    fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (&BufferedBatch, u64)> {
+        let first = self.batches.partition_point(|buffered| buffered.end <= from);
+        let within = self.batches.range(first..).take_while(move |buffered| buffered.start() < to);
+        within.map(move |buffered| (buffered, buffered.end.min(to) - buffered.start().max(from)))
     }
 
-    /// The most that the rows `from..to` take in their encoding, and what they add to a message that has the row before
-    /// them.
+    /// Returns two upper bounds on the encoded size of rows `from..to`: on their own, and when added to a message that
+    /// contains the preceding row.
     pub fn size(&self, from: u64, to: u64) -> (u64, u64) {
-        let (mut alone, mut after) = (0, 0);
-        for (kept, rows) in self.reaching_into(from, to) {
-            let bytes = kept.size.of(rows);
+        let (mut alone, mut incremental) = (0, 0);
+        for (buffered, rows) in self.overlapping(from, to) {
+            let bytes = buffered.size.bytes_for(rows);
             alone += bytes;
-            let is_there = kept.start() < from && matches!(kept.size, Size::Whole(_));
-            after += if is_there { 0 } else { bytes };
+            let is_already_sent = buffered.start() < from && matches!(buffered.size, Size::Whole(_));
+            incremental += if is_already_sent { 0 } else { bytes };
         }
-        (alone, after)
+        (alone, incremental)
     }
 
-    /// Up to where the rows from `from` on take no more than so many bytes in their encoding: at least one row further,
-    /// and at most to `to`, also where the rows up to there are still to come.
+    /// Returns the largest end offset, up to `to`, at which the rows starting at `from` encode to at most `bytes_max`.
+    /// At least one row is always included. The offset may be beyond the rows appended so far.
     pub fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
         let (mut at, mut left) = (from, bytes_max);
-        for (kept, rows) in self.reaching_into(from, to) {
-            let fitting = kept.size.fitting(rows, left);
+        for (buffered, rows) in self.overlapping(from, to) {
+            let fitting = buffered.size.rows_that_fit(rows, left);
             at += fitting;
             if fitting < rows {
                 return at.max(from + 1);
             }
-            left -= kept.size.of(rows);
+            left -= buffered.size.bytes_for(rows);
         }
         to
     }
 
-    /// The rows `from..to` as slices of the batches they came in. The caller asks only for rows that were appended and
-    /// not released.
-    pub fn slices(&self, from: u64, to: u64) -> Vec<Piece> {
-        assert!(from <= to && to <= self.end, "rows {from}..{to} of {} asked for", self.end);
+    /// Returns rows `from..to` as slices of their batches. The rows must have been appended and not released.
+    pub fn slices(&self, from: u64, to: u64) -> Vec<ChunkFragment> {
+        assert!(from <= to && to <= self.end, "requested rows {from}..{to} of {}", self.end);
         let mut slices = Vec::new();
         let mut at = from;
-        let first = self.batches.partition_point(|kept| kept.end <= from);
-        for kept in self.batches.iter().skip(first).take_while(|kept| kept.start() < to) {
-            assert!(kept.start() <= at, "row {at} was released");
-            let offset = (at - kept.start()) as usize;
-            let rows = (kept.end.min(to) - at) as usize;
-            slices.push(match &kept.content {
-                Content::Here(arrived, _) => Piece::Here(arrived.slice(offset, rows)),
-                Content::Spooled(batch) => Piece::Spooled { batch: batch.clone(), offset, rows },
+        let first = self.batches.partition_point(|buffered| buffered.end <= from);
+        for buffered in self.batches.iter().skip(first).take_while(|buffered| buffered.start() < to) {
+            assert!(buffered.start() <= at, "row {at} was released");
+            let offset = (at - buffered.start()) as usize;
+            let rows = (buffered.end.min(to) - at) as usize;
+            slices.push(match &buffered.content {
+                Content::InMemory(slice, _) => ChunkFragment::InMemory(slice.slice(offset, rows)),
+                Content::Spilled(batch) => ChunkFragment::Spilled { batch: batch.clone(), offset, rows },
             });
             at += rows as u64;
         }
@@ -184,69 +184,72 @@ impl RowBuffer {
         slices
     }
 
-    /// The first place from `offset` on where a batch ends, if there is one.
+    /// Returns the first batch end at or after `offset`.
     pub fn first_batch_end(&self, offset: u64) -> Option<BatchEnd> {
-        let first = self.batches.partition_point(|kept| kept.end < offset);
-        let is_packed = |kept: &BufferedBatch| !matches!(kept.content, Content::Here(RowSlice::Batch(_), _));
-        self.batches.get(first).map(|kept| BatchEnd { offset: kept.end, is_packed: is_packed(kept) })
+        let first = self.batches.partition_point(|buffered| buffered.end < offset);
+        let is_packed =
+            |buffered: &BufferedBatch| !matches!(buffered.content, Content::InMemory(RowSlice::Batch(_), _));
+        self.batches.get(first).map(|buffered| BatchEnd { offset: buffered.end, is_packed: is_packed(buffered) })
     }
 
-    /// The last place up to `offset` where a batch ends, of those that are kept.
+    /// Returns the last end of a buffered batch at or before `offset`.
     pub fn last_batch_end(&self, offset: u64) -> Option<u64> {
-        let after = self.batches.partition_point(|kept| kept.end <= offset);
-        after.checked_sub(1).and_then(|last| self.batches.get(last)).map(|kept| kept.end)
+        let after = self.batches.partition_point(|buffered| buffered.end <= offset);
+        after.checked_sub(1).and_then(|last| self.batches.get(last)).map(|buffered| buffered.end)
     }
 
-    /// Frees the batches that lie wholly before `offset`.
+    /// Frees the batches that end at or before `offset`.
     pub fn release_before(&mut self, offset: u64) {
-        while let Some(kept) = self.batches.pop_front_if(|kept| kept.end <= offset) {
-            self.forget(&kept.content);
+        while let Some(buffered) = self.batches.pop_front_if(|buffered| buffered.end <= offset) {
+            self.unaccount(&buffered.content);
         }
-        assert!(!self.batches.is_empty() || self.bytes == 0, "{} bytes counted for no batch", self.bytes);
+        assert!(!self.batches.is_empty() || self.bytes == 0, "{} bytes are accounted to an empty buffer", self.bytes);
     }
 
-    /// Counts a batch no more.
-    fn forget(&mut self, content: &Content) {
+    /// Subtracts a batch from the byte counts.
+    fn unaccount(&mut self, content: &Content) {
         let footprint = match content {
-            Content::Here(_, footprint) => footprint,
-            Content::Spooled(batch) => {
-                self.bytes -= SPOOLED_BYTES;
+            Content::InMemory(_, footprint) => footprint,
+            Content::Spilled(batch) => {
+                self.bytes -= SPILLED_ENTRY_BYTES;
                 self.disk_bytes -= batch.bytes();
                 return;
             }
         };
         self.bytes -= footprint.rows_bytes;
         for dictionary in &footprint.dictionaries {
-            let held_by = self.dictionaries.get_mut(dictionary).expect("counted when its batch was appended");
-            *held_by -= 1;
-            if *held_by == 0 {
+            let references = self.dictionaries.get_mut(dictionary).expect("counted when its batch was appended");
+            *references -= 1;
+            if *references == 0 {
                 self.dictionaries.remove(dictionary);
                 self.bytes -= dictionary.bytes;
             }
         }
     }
 
-    /// The last batch in memory whose rows take at least so many bytes there, with the offset of its end: it is read
-    /// last.
-    pub fn movable(&self, bytes_min: u64) -> Option<(u64, &RowSlice, Size)> {
-        self.batches.iter().rev().find_map(|kept| match &kept.content {
-            Content::Here(rows, footprint) if footprint.rows_bytes >= bytes_min => Some((kept.end, rows, kept.size)),
+    /// Returns the end offset, rows and encoded size of the last in-memory batch of at least `bytes_min` bytes. The
+    /// last one is chosen because it will be read last.
+    pub fn spill_candidate(&self, bytes_min: u64) -> Option<(u64, &RowSlice, Size)> {
+        self.batches.iter().rev().find_map(|buffered| match &buffered.content {
+            Content::InMemory(rows, footprint) if footprint.rows_bytes >= bytes_min => {
+                Some((buffered.end, rows, buffered.size))
+            }
             _ => None,
         })
     }
 
-    /// The batch that ends there is on disk from now on; not if it was released, or is there already.
+    /// Replaces the batch that ends at `end` with its spilled form, unless it has been released or spilled already.
     pub fn replace(&mut self, end: u64, batch: SpilledBatch, size: Size) {
-        let Ok(place) = self.batches.binary_search_by_key(&end, |kept| kept.end) else { return };
-        let kept = &mut self.batches[place];
-        if kept.rows != batch.rows() || matches!(kept.content, Content::Spooled(_)) {
+        let Ok(index) = self.batches.binary_search_by_key(&end, |buffered| buffered.end) else { return };
+        let buffered = &mut self.batches[index];
+        if buffered.rows != batch.rows() || matches!(buffered.content, Content::Spilled(_)) {
             return;
         }
-        self.bytes += SPOOLED_BYTES;
+        self.bytes += SPILLED_ENTRY_BYTES;
         self.disk_bytes += batch.bytes();
-        kept.size = size;
-        let in_memory = std::mem::replace(&mut kept.content, Content::Spooled(batch));
-        self.forget(&in_memory);
+        buffered.size = size;
+        let in_memory = std::mem::replace(&mut buffered.content, Content::Spilled(batch));
+        self.unaccount(&in_memory);
     }
 
     /// Frees everything.
@@ -273,25 +276,25 @@ mod tests {
     }
 
     fn packed(batch: &RecordBatch) -> RowBlock {
-        let bytes = RowBlock::of_batch(batch).expect("numbers can be packed").bytes().clone();
+        let bytes = RowBlock::from_batch(batch).expect("numbers can be packed").bytes().clone();
         RowBlock::open(bytes, &batch.schema()).expect("a block")
     }
 
-    fn texts(values: &StringArray, keys: Vec<i32>) -> RecordBatch {
+    fn strings(values: &StringArray, keys: Vec<i32>) -> RecordBatch {
         let column = DictionaryArray::<Int32Type>::try_new(keys.into(), Arc::new(values.clone())).expect("valid keys");
         RecordBatch::try_from_iter([("t", Arc::new(column) as _)]).expect("one column")
     }
 
     fn read(rows: &RowBuffer, from: u64, to: u64) -> Vec<i64> {
-        let cut =
-            ChunkPlan { index: 0, pieces: rows.slices(from, to), is_last: true, bytes: 0, bytes_after_another: 0 };
-        let chunk = cut.load(&mut SpillReadCache::default()).expect("it is there");
-        let batches = chunk.pieces.iter().map(|slice| slice.to_batch().expect("readable"));
+        let plan =
+            ChunkPlan { index: 0, fragments: rows.slices(from, to), is_last: true, bytes: 0, incremental_bytes: 0 };
+        let chunk = plan.load(&mut SpillReadCache::default()).expect("the rows are readable");
+        let batches = chunk.slices.iter().map(|slice| slice.to_batch().expect("readable"));
         batches.flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect()
     }
 
     #[test]
-    fn rows_are_found_by_offset_also_after_a_release() {
+    fn offsets_remain_valid_after_release() {
         let mut rows = RowBuffer::default();
         for (from, to) in [(0, 3), (3, 3), (3, 4), (4, 9)] {
             rows.append(numbers(from..to));
@@ -310,31 +313,31 @@ mod tests {
     }
 
     #[test]
-    fn rows_on_disk_are_found_like_those_in_memory_and_cost_next_to_nothing() {
+    fn spilled_rows_are_readable_and_use_little_memory() {
         let file = Arc::new(InMemory::default());
         let mut rows = RowBuffer::default();
         for (n, (from, to)) in [(0, 3), (3, 400), (400, 404), (404, 900)].into_iter().enumerate() {
             if n % 2 == 1 {
-                rows.append_spooled(write(&file, &numbers(from..to).into()), Size::UNKNOWN);
+                rows.append_spilled(write(&file, &numbers(from..to).into()), Size::UNKNOWN);
             } else {
                 rows.append(numbers(from..to));
             }
         }
-        rows.append_spooled(write(&file, &numbers(900..900).into()), Size::UNKNOWN);
+        rows.append_spilled(write(&file, &numbers(900..900).into()), Size::UNKNOWN);
         assert_eq!((rows.end(), rows.batches.len()), (900, 4));
         for (from, to) in [(0, 900), (2, 4), (3, 400), (100, 101), (399, 405), (899, 900), (900, 900)] {
             assert_eq!(read(&rows, from, to), (from as i64..to as i64).collect::<Vec<_>>());
         }
-        let in_memory = rows.bytes() - 2 * SPOOLED_BYTES;
+        let in_memory = rows.bytes() - 2 * SPILLED_ENTRY_BYTES;
         assert!(in_memory < 1_000, "{in_memory}");
         rows.release_before(400);
-        assert_eq!(Arc::strong_count(&file), 2, "the first batch on disk is not held any more");
+        assert_eq!(Arc::strong_count(&file), 2, "the first spilled batch has been released");
         rows.clear();
         assert_eq!((rows.bytes(), Arc::strong_count(&file)), (0, 1));
     }
 
     #[test]
-    fn batches_are_known_by_where_they_end() {
+    fn finds_batch_ends_around_offset() {
         let mut rows = RowBuffer::default();
         rows.append(numbers(0..3));
         rows.append(packed(&numbers(3..7)));
@@ -348,16 +351,19 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_came_packed_stay_packed_and_cost_what_they_came_in() {
+    fn packed_rows_stay_packed_and_cost_their_block_size() {
         let mut rows = RowBuffer::default();
-        let came = packed(&numbers(0..1_000));
-        let bytes = came.bytes().len() as u64;
-        rows.append(came.clone());
+        let original = packed(&numbers(0..1_000));
+        let bytes = original.bytes().len() as u64;
+        rows.append(original.clone());
         assert!(bytes <= rows.bytes() && rows.bytes() < bytes + 1_000, "{} for {bytes}", rows.bytes());
         rows.append(numbers(1_000..1_002));
         match rows.slices(990, 1_001).as_slice() {
-            [Piece::Here(RowSlice::Packed { block, from: 990, rows: 10 }), Piece::Here(RowSlice::Batch(_))] => {
-                assert!(block.is_same(&came));
+            [
+                ChunkFragment::InMemory(RowSlice::Packed { block, from: 990, rows: 10 }),
+                ChunkFragment::InMemory(RowSlice::Batch(_)),
+            ] => {
+                assert!(block.ptr_eq(&original));
             }
             other => panic!("{other:?}"),
         }
@@ -365,15 +371,15 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_dictionary_is_counted_once_and_until_its_last_batch_goes() {
+    fn shared_dictionary_is_counted_once_until_released() {
         let values = StringArray::from(vec!["a value long enough to be noticed in the count"; 100]);
         let mut rows = RowBuffer::default();
-        let first = rows.cost(&texts(&values, vec![0, 1, 2]).into());
-        rows.append(texts(&values, vec![0, 1, 2]));
+        let first = rows.cost(&strings(&values, vec![0, 1, 2]).into());
+        rows.append(strings(&values, vec![0, 1, 2]));
         assert_eq!(rows.bytes(), first);
-        let second = rows.cost(&texts(&values, vec![3, 4, 5]).into());
+        let second = rows.cost(&strings(&values, vec![3, 4, 5]).into());
         assert!(second + 4_000 < first, "{second} bytes after {first}");
-        rows.append(texts(&values, vec![3, 4, 5]));
+        rows.append(strings(&values, vec![3, 4, 5]));
         assert_eq!(rows.bytes(), first + second);
         rows.release_before(3);
         assert_eq!(rows.bytes(), first);

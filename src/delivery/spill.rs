@@ -1,12 +1,10 @@
-//! Rows of a result that lie on disk instead of in memory: how many bytes of them there may be, what is written, and
-//! how it is read back.
+//! Result rows spilled to disk: the disk budget, the data to write, and reading it back.
 //!
-//! Decides nothing about which rows go there ([`super::store`]) and opens no file: that is the node's, behind
-//! [`SpoolFile`]. What was written is one block (see [`overlay_columnar::encoding::row_block`]); its checksum stays in memory, so that a
-//! damaged file is an error and never a wrong row.
+//! [`super::store`] decides which rows to spill, and the node provides the files through [`SpillFile`]. Each spilled
+//! batch is one [`overlay_columnar::encoding::row_block`] block. Its checksum stays in memory, so a corrupt file causes
+//! an error and never a wrong row.
 //!
-//! Invariant: the bytes that [`SpoolSpace`] counts are those of all files that still exist for somebody, and never more
-//! than its limit.
+//! Invariant: [`SpillBudget`] counts the bytes of all files that are still referenced, and never exceeds its limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,91 +19,91 @@ use overlay_columnar::encoding::size::{Portion, Size};
 use overlay_columnar::encoding::{DecodeError, EncodeError, checksum};
 use overlay_core::plural::plural;
 
-/// `result_disk_bytes_max`, and how much of it is taken. Shared by the store, which asks whether there is room, and the
-/// files, which take it and give it back.
+/// Tracks disk usage against `result_disk_bytes_max`. The store checks for free space; the files reserve and release
+/// it.
 #[derive(Debug, Default)]
-pub struct SpoolSpace {
+pub struct SpillBudget {
     bytes_max: u64,
     bytes: AtomicU64,
     bytes_peak: AtomicU64,
 }
 
-impl SpoolSpace {
-    /// Room for so many bytes; with 0 nothing goes to disk.
-    pub fn new(bytes_max: u64) -> SpoolSpace {
-        SpoolSpace { bytes_max, ..SpoolSpace::default() }
+impl SpillBudget {
+    /// Creates a budget of `bytes_max` bytes. A budget of 0 disables spilling.
+    pub fn new(bytes_max: u64) -> SpillBudget {
+        SpillBudget { bytes_max, ..SpillBudget::default() }
     }
 
-    /// The limit.
+    /// Returns the limit in bytes.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
-    /// Bytes taken now.
+    /// Returns the bytes currently reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// The most bytes ever taken.
+    /// Returns the peak number of bytes reserved.
     pub fn bytes_peak(&self) -> u64 {
         self.bytes_peak.load(Ordering::Acquire)
     }
 
-    /// Whether so many bytes are free now. Somebody else may take them in between.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    /// Returns whether `bytes` are free now. Another thread may reserve them before the caller does.
+    pub fn has_capacity(&self, bytes: u64) -> bool {
         self.bytes().saturating_add(bytes) <= self.bytes_max
     }
 
-    /// Takes so many bytes, before they are written; false if they are not free.
+    /// Reserves `bytes` before they are written. Returns `false` if they are not free.
     #[must_use]
-    pub fn take(&self, bytes: u64) -> bool {
-        let more = |taken: u64| taken.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
+    pub fn try_reserve(&self, bytes: u64) -> bool {
+        let more = |reserved: u64| reserved.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
         let Ok(before) = self.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, more) else { return false };
         self.bytes_peak.fetch_max(before + bytes, Ordering::AcqRel);
         true
     }
 
-    /// Gives bytes back that were taken.
-    pub fn give_back(&self, bytes: u64) {
+    /// Releases reserved bytes.
+    pub fn release(&self, bytes: u64) {
         let before = self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        assert!(before >= bytes, "{bytes} bytes of {before} are given back");
+        assert!(before >= bytes, "released {bytes} bytes but only {before} were reserved");
     }
 }
 
-/// A file with rows of one result. When the last handle on it is dropped, the file goes and its space is free.
-pub trait SpoolFile: Send + Sync {
-    /// Reads what was written there; blocks.
+/// A file with spilled rows of one result. Dropping the last handle deletes the file and releases its space.
+pub trait SpillFile: Send + Sync {
+    /// Reads `bytes` bytes at `offset`. Blocks.
     fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>>;
 }
 
-/// What of accepted rows is written.
+/// Rows encoded for spilling.
 #[derive(Debug, Clone)]
 pub struct SpillRows {
     block: RowBlock,
-    /// In the encoding of their result.
+    /// The size of the rows in the result's encoding.
     size: Size,
 }
 
 impl SpillRows {
-    /// The block the rows came in, or else a new one.
-    pub fn of(portion: &Portion) -> Result<SpillRows, SpillWriteError> {
-        let Portion { rows: arrived, size } = portion;
-        if let RowSlice::Packed { block, from: 0, rows } = arrived
+    /// Reuses the block that the rows arrived in if they fill it, and otherwise packs a new one.
+    pub fn new(portion: &Portion) -> Result<SpillRows, SpillWriteError> {
+        let Portion { rows: slice, size } = portion;
+        if let RowSlice::Packed { block, from: 0, rows } = slice
             && *rows == block.rows()
         {
             return Ok(SpillRows { block: block.clone(), size: *size });
         }
-        let batch = arrived.to_batch()?;
-        Ok(SpillRows { block: RowBlock::of_batch(&batch)?, size: *size })
+        let batch = slice.to_batch()?;
+        Ok(SpillRows { block: RowBlock::from_batch(&batch)?, size: *size })
     }
 
-    /// What to write, without change.
+    /// Returns the bytes to write.
     pub fn bytes(&self) -> &Bytes {
         self.block.bytes()
     }
 
-    /// It was written whole, to this place.
-    pub fn written(&self, file: Arc<dyn SpoolFile>, offset: u64) -> SpilledBatch {
+    /// Returns the handle for these rows after they were written completely to `file` at `offset`.
+    pub fn written(&self, file: Arc<dyn SpillFile>, offset: u64) -> SpilledBatch {
         SpilledBatch {
             file,
             offset,
@@ -118,7 +116,7 @@ impl SpillRows {
     }
 }
 
-/// Rows that cannot be made a block; trying again does not help.
+/// An error packing rows into a block. It is not retryable.
 #[derive(Debug, thiserror::Error)]
 pub enum SpillWriteError {
     #[error(transparent)]
@@ -127,10 +125,10 @@ pub enum SpillWriteError {
     Packed(#[from] EncodeError),
 }
 
-/// Where a batch of rows lies on disk.
+/// A handle to a batch of rows on disk.
 #[derive(Clone)]
 pub struct SpilledBatch {
-    file: Arc<dyn SpoolFile>,
+    file: Arc<dyn SpillFile>,
     offset: u64,
     bytes: usize,
     rows: u64,
@@ -139,49 +137,53 @@ pub struct SpilledBatch {
     size: Size,
 }
 
-/// Rows on disk that cannot be had back. Others of the same result may be fine.
+/// An error reading a spilled batch. Other batches of the same result may be intact.
 #[derive(Debug, thiserror::Error)]
 pub enum SpillReadError {
-    /// The system says so.
-    #[error("rows on disk cannot be read: {0}")]
+    /// The read failed with an I/O error.
+    #[error("cannot read result rows spilled to disk: {0}")]
     Unreadable(#[from] io::Error),
-    /// They are not what was written.
-    #[error("rows on disk are damaged: {0}")]
-    Damaged(String),
+    /// The data differs from what was written.
+    #[error("result rows spilled to disk are corrupt: {0}")]
+    Corrupt(String),
 }
 
 impl From<DecodeError> for SpillReadError {
     fn from(error: DecodeError) -> SpillReadError {
-        SpillReadError::Damaged(error.to_string())
+        SpillReadError::Corrupt(error.to_string())
     }
 }
 
 impl SpilledBatch {
-    /// Rows of the batch.
+    /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// What it takes on disk.
+    /// Returns the size on disk.
     pub fn bytes(&self) -> u64 {
         self.bytes as u64
     }
 
-    /// What its rows take in the encoding of their result.
+    /// Returns the size of the rows in the result's encoding.
     pub fn size(&self) -> Size {
         self.size
     }
 
-    /// The rows as they were; blocks.
+    /// Reads and verifies the rows. Blocks.
     pub fn load(&self) -> Result<RowSlice, SpillReadError> {
         let bytes = self.file.read(self.offset, self.bytes)?;
         let found = checksum(&bytes);
         if found != self.checksum {
-            return Err(SpillReadError::Damaged(format!("checksum {found:016x}, written {:016x}", self.checksum)));
+            return Err(SpillReadError::Corrupt(format!("checksum is {found:016x}, expected {:016x}", self.checksum)));
         }
         let block = RowBlock::open(bytes.into(), &self.schema)?;
         if block.rows() as u64 != self.rows {
-            return Err(SpillReadError::Damaged(format!("{}, written {}", plural(block.rows(), "row"), self.rows)));
+            return Err(SpillReadError::Corrupt(format!(
+                "found {}, expected {}",
+                plural(block.rows(), "row"),
+                self.rows
+            )));
         }
         Ok(block.into())
     }
@@ -212,7 +214,7 @@ pub(super) mod tests {
     #[derive(Default)]
     pub(in super::super) struct InMemory(pub Mutex<Vec<u8>>);
 
-    impl SpoolFile for InMemory {
+    impl SpillFile for InMemory {
         fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
             let content = self.0.lock().unwrap();
             let from = offset as usize;
@@ -220,70 +222,75 @@ pub(super) mod tests {
         }
     }
 
-    /// Writes the rows at the end of the file.
-    pub(in super::super) fn write(file: &Arc<InMemory>, arrived: &RowSlice) -> SpilledBatch {
-        let payload = SpillRows::of(&arrived.clone().into()).expect("it is encoded");
+    /// Appends the rows to the file.
+    pub(in super::super) fn write(file: &Arc<InMemory>, slice: &RowSlice) -> SpilledBatch {
+        let payload = SpillRows::new(&slice.clone().into()).expect("it is encoded");
         let mut content = file.0.lock().unwrap();
         let offset = content.len() as u64;
         content.extend_from_slice(payload.bytes());
-        payload.written(Arc::clone(file) as Arc<dyn SpoolFile>, offset)
+        payload.written(Arc::clone(file) as Arc<dyn SpillFile>, offset)
     }
 
     fn rows(from: i64, to: i64) -> RecordBatch {
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(from..to));
-        let texts = (from..to).map(|n| ["x", "y", "z"][n as usize % 3]);
-        let texts: ArrayRef = Arc::new(texts.collect::<DictionaryArray<Int32Type>>());
-        RecordBatch::try_from_iter([("n", numbers), ("t", texts)]).expect("two columns")
+        let strings = (from..to).map(|n| ["x", "y", "z"][n as usize % 3]);
+        let strings: ArrayRef = Arc::new(strings.collect::<DictionaryArray<Int32Type>>());
+        RecordBatch::try_from_iter([("n", numbers), ("t", strings)]).expect("two columns")
     }
 
     #[test]
-    fn rows_come_back_as_they_were() {
+    fn spilled_rows_round_trip() {
         let file = Arc::new(InMemory::default());
-        let came = {
-            let bytes = RowBlock::of_batch(&rows(5, 9)).expect("packs").bytes().clone();
+        let packed = {
+            let bytes = RowBlock::from_batch(&rows(5, 9)).expect("packs").bytes().clone();
             RowSlice::from(RowBlock::open(bytes, &rows(0, 0).schema()).expect("a block"))
         };
-        let all =
-            [rows(0, 3).into(), came.clone(), came.slice(1, 2), rows(0, 100).slice(40, 2).into(), rows(7, 7).into()];
-        let spooled: Vec<SpilledBatch> = all.iter().map(|arrived| write(&file, arrived)).collect();
-        for (arrived, spooled) in all.iter().zip(&spooled).rev() {
-            let back = spooled.load().expect("it is there");
-            let [back, arrived] = [&back, arrived].map(|rows| rows.to_batch().expect("readable"));
+        let all = [
+            rows(0, 3).into(),
+            packed.clone(),
+            packed.slice(1, 2),
+            rows(0, 100).slice(40, 2).into(),
+            rows(7, 7).into(),
+        ];
+        let spilled: Vec<SpilledBatch> = all.iter().map(|slice| write(&file, slice)).collect();
+        for (original, spilled) in all.iter().zip(&spilled).rev() {
+            let back = spilled.load().expect("the batch is readable");
+            let [back, original] = [&back, original].map(|rows| rows.to_batch().expect("readable"));
             let numbers = |batch: &RecordBatch| batch.column(0).as_primitive::<Int64Type>().values().to_vec();
-            assert_eq!(numbers(&back), numbers(&arrived));
+            assert_eq!(numbers(&back), numbers(&original));
             let text = |batch: &RecordBatch| {
                 format!("{:?}", arrow::compute::cast(batch.column(1), &arrow::datatypes::DataType::Utf8))
             };
-            assert_eq!(text(&back), text(&arrived));
+            assert_eq!(text(&back), text(&original));
         }
     }
 
     #[test]
-    fn every_flipped_bit_is_found_and_so_is_what_is_cut_off() {
+    fn detects_flipped_bits_and_truncation() {
         let file = Arc::new(InMemory::default());
-        let spooled = write(&file, &rows(0, 20).into());
+        let spilled = write(&file, &rows(0, 20).into());
         let length = file.0.lock().unwrap().len();
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..200 {
             let (at, bit) = (random.usize(..length), random.u8(..8));
             file.0.lock().unwrap()[at] ^= 1 << bit;
-            let error = spooled.load().expect_err("damage");
-            assert!(matches!(error, SpillReadError::Damaged(_)), "bit {bit} of byte {at}: {error}");
+            let error = spilled.load().expect_err("the corruption is detected");
+            assert!(matches!(error, SpillReadError::Corrupt(_)), "bit {bit} of byte {at}: {error}");
             file.0.lock().unwrap()[at] ^= 1 << bit;
         }
-        spooled.load().expect("it is whole again");
+        spilled.load().expect("the file has been restored");
         file.0.lock().unwrap().truncate(length - 1);
-        assert!(matches!(spooled.load(), Err(SpillReadError::Unreadable(_))));
+        assert!(matches!(spilled.load(), Err(SpillReadError::Unreadable(_))));
     }
 
     #[test]
-    fn space_is_taken_up_to_the_limit_and_given_back() {
-        let space = SpoolSpace::new(100);
-        for (bytes, taken) in [(60, true), (41, false), (u64::MAX, false), (40, true), (1, false), (0, true)] {
-            assert_eq!((space.has_room_for(bytes), space.take(bytes)), (taken, taken), "{bytes}");
+    fn budget_reserves_up_to_limit_and_releases() {
+        let space = SpillBudget::new(100);
+        for (bytes, fits) in [(60, true), (41, false), (u64::MAX, false), (40, true), (1, false), (0, true)] {
+            assert_eq!((space.has_capacity(bytes), space.try_reserve(bytes)), (fits, fits), "{bytes}");
         }
-        space.give_back(40);
-        assert_eq!((space.bytes(), space.bytes_peak(), space.take(40)), (60, 100, true));
-        assert!(!SpoolSpace::new(0).take(1));
+        space.release(40);
+        assert_eq!((space.bytes(), space.bytes_peak(), space.try_reserve(40)), (60, 100, true));
+        assert!(!SpillBudget::new(0).try_reserve(1));
     }
 }

@@ -1,10 +1,13 @@
-//! Front ends: what speaks other protocols than our own gRPC. Each turns its protocol into calls of [`ClientService`],
-//! with the same admission, fairness, coverage and deadline as for every other client, and never goes around it.
+//! Frontends for protocols other than Overlay's own gRPC API.
 //!
-//! - [`http`] answers curl, pandas, a browser and a Prometheus server;
-//! - [`flight_sql`] answers ADBC and JDBC, and the Python package.
+//! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
+//! fairness, coverage and deadlines apply as for any other client.
 //!
-//! Each is a feature of the same name, on unless a build leaves it out.
+//! - [`http`] serves curl, pandas, browsers and Prometheus.
+//! - [`flight_sql`] serves ADBC, JDBC and the Python package.
+//! - `result_rows` reads result rows for both.
+//!
+//! Each frontend is a Cargo feature of the same name, enabled by default.
 
 use std::sync::Arc;
 
@@ -23,7 +26,7 @@ mod result_rows;
 type Service = Arc<dyn ClientService>;
 
 /// Returns the HTTP routes; empty in a build without HTTP.
-#[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "there is no HTTP"))]
+#[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "the HTTP frontend is disabled"))]
 pub(crate) fn http_routes(clients: &Service) -> Router {
     #[cfg(feature = "http")]
     return http::routes(Arc::clone(clients));
@@ -31,8 +34,8 @@ pub(crate) fn http_routes(clients: &Service) -> Router {
     Router::new()
 }
 
-/// What the other front ends of this build answer.
-#[cfg_attr(not(feature = "flight-sql"), expect(unused_variables, reason = "there is no other"))]
+/// Returns the Flight SQL routes; empty in a build without Flight SQL.
+#[cfg_attr(not(feature = "flight-sql"), expect(unused_variables, reason = "the Flight SQL frontend is disabled"))]
 pub(crate) fn grpc_routes(clients: &Service) -> Router {
     #[cfg(feature = "flight-sql")]
     return flight_sql::routes(Arc::clone(clients));
@@ -40,8 +43,11 @@ pub(crate) fn grpc_routes(clients: &Service) -> Router {
     Router::new()
 }
 
-/// Formats an access failure for the front end that serves `path`. Returns `None` if no front end does.
-#[cfg_attr(not(any(feature = "flight-sql", feature = "http")), expect(unused_variables, reason = "no front end"))]
+/// Formats an access failure for the frontend that serves `path`. Returns `None` if no frontend does.
+#[cfg_attr(
+    not(any(feature = "flight-sql", feature = "http")),
+    expect(unused_variables, reason = "all frontends are disabled")
+)]
 pub(crate) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
     #[cfg(feature = "flight-sql")]
     if let Some(response) = flight_sql::rejection(path, failure) {
@@ -49,7 +55,7 @@ pub(crate) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
     }
     #[cfg(feature = "http")]
     if http::paths().any(|served| served == path) {
-        return Some(http::refused(failure));
+        return Some(http::error_response(failure));
     }
     None
 }

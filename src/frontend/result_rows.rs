@@ -1,5 +1,5 @@
-//! The rows of an answer, as every front end reads them: out of the messages of our own protocol, and whole only with
-//! the footer.
+//! Decodes the chunk messages of a result into Arrow batches for the frontends. A result is complete only once its
+//! footer has arrived.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,27 +20,28 @@ use tokio::sync::oneshot;
 
 use super::Service;
 
-/// An answer of no more is read by the thread that sends it: that takes less than to hand it to another.
-const READ_HERE_ROWS: u64 = 32;
-const READ_HERE_BYTES: usize = 4 << 10;
+/// A result within both limits is decoded on the sending thread, which is cheaper than passing it to the CPU pool.
+const INLINE_ROWS_MAX: u64 = 32;
+const INLINE_BYTES_MAX: usize = 4 << 10;
 
-/// Rows that are unpacked and written in one turn, at the least. Spelled out they take 600 kB, which stay in the processor's
-/// cache until they are sent, and whose memory the next ones get. Fewer: more turns, and more batches for the client.
+/// The minimum number of rows decoded and encoded per time slice. Decoded, they take 600 kB, which stays in the CPU
+/// cache until sent and is reused for the next rows. Fewer rows would mean more time slices and more batches for the
+/// client.
 const PART_ROWS: usize = 4096;
 
-/// Reads the answer to a query, which must have been asked for as packed rows. Dropped before the end it gives the
-/// query up, if that is what the query says.
-pub struct AnswerRows {
+/// Reads a result, which must have been requested in the row block encoding. Dropping the reader early cancels the
+/// query if its `cancel_on_disconnect` is set.
+pub struct ResultRowReader {
     service: Service,
     id: QueryId,
     messages: BoxStream<'static, Result<ChunkMessage, Failure>>,
-    /// Until the first message says which columns there are.
+    /// `None` until the first message provides the schema.
     schema: Option<SchemaRef>,
-    /// Of a part, how many chunks are still to come.
+    /// The number of chunks still expected, when reading a range of chunks.
     chunks_left: Option<u64>,
-    /// What is left of the last message.
+    /// The unread remainder of the last message.
     unread: Option<OpenMessage>,
-    /// Bytes that were billed as sent when they were handed over here.
+    /// Bytes already billed as sent when the frontend received them.
     prepaid: usize,
 }
 
@@ -49,76 +50,86 @@ struct OpenMessage {
     rows: PackedRows,
     footer: Option<Footer>,
     is_last: bool,
-    /// The one behind its last.
+    /// The index of the chunk that follows this message.
     next_chunk: Option<u64>,
 }
 
-/// Some rows of an answer.
-#[cfg_attr(not(feature = "flight-sql"), expect(dead_code, reason = "HTTP reads no parts"))]
-pub struct AnswerPart {
-    /// They may be none. The columns are the same in every part.
+/// A batch of result rows and its position in the result.
+#[cfg_attr(not(feature = "flight-sql"), expect(dead_code, reason = "only Flight SQL reads chunk ranges"))]
+pub struct FrontendBatch {
+    /// The rows, possibly none. All batches of a result have the same schema.
     pub rows: RecordBatch,
-    /// With the last rows, and with them alone: the answer is whole, or says what is missing.
+    /// The footer, which reports any missing data. Present only with the last rows of the result.
     pub footer: Option<Footer>,
-    /// Nothing follows that was asked for.
+    /// Whether this is the last batch of the requested chunks.
     pub is_last: bool,
-    /// Where the rows end with a chunk: the one that follows.
+    /// The index of the next chunk, if the batch ends at a chunk boundary.
     pub next_chunk: Option<u64>,
 }
 
 impl OpenMessage {
-    /// The next rows, and what is left then.
-    fn split(mut self) -> Result<(AnswerPart, Option<OpenMessage>), Failure> {
-        let rows = self.rows.next_batch(&self.schema, PART_ROWS).map_err(|error| broken(&error))?;
+    /// Decodes the next batch and returns it with the remainder of the message.
+    fn split(mut self) -> Result<(FrontendBatch, Option<OpenMessage>), Failure> {
+        let rows = self.rows.next_batch(&self.schema, PART_ROWS).map_err(|error| conversion_failure(&error))?;
         Ok(match self.rows.is_empty() {
             true => {
-                (AnswerPart { rows, footer: self.footer, is_last: self.is_last, next_chunk: self.next_chunk }, None)
+                (FrontendBatch { rows, footer: self.footer, is_last: self.is_last, next_chunk: self.next_chunk }, None)
             }
-            false => (AnswerPart { rows, footer: None, is_last: false, next_chunk: None }, Some(self)),
+            false => (FrontendBatch { rows, footer: None, is_last: false, next_chunk: None }, Some(self)),
         })
     }
 }
 
-impl AnswerRows {
-    /// From the first row on, or of these chunks alone.
-    pub fn open(service: &Service, id: QueryId, chunks: Option<Range<u64>>) -> AnswerRows {
+impl ResultRowReader {
+    /// Opens the given range of chunks, or the whole result.
+    pub fn open(service: &Service, id: QueryId, chunks: Option<Range<u64>>) -> ResultRowReader {
         let (from, until) = chunks.as_ref().map_or((0, None), |chunks| (chunks.start, Some(chunks.end)));
         let messages = service.stream(id, from, until, None);
         let chunks_left = chunks.map(|chunks| chunks.end - chunks.start);
-        AnswerRows { service: Arc::clone(service), id, messages, schema: None, chunks_left, unread: None, prepaid: 0 }
+        ResultRowReader {
+            service: Arc::clone(service),
+            id,
+            messages,
+            schema: None,
+            chunks_left,
+            unread: None,
+            prepaid: 0,
+        }
     }
 
-    /// The next rows as they are.
+    /// Returns the next batch.
     #[cfg(feature = "http")]
-    pub async fn next(&mut self) -> Result<AnswerPart, Failure> {
+    pub async fn next(&mut self) -> Result<FrontendBatch, Failure> {
         self.next_as(Ok).await
     }
 
-    /// What this makes of the next rows, computed in one go with reading them. To be called until they are the last, and
-    /// not after an error.
+    /// Decodes the next batch and applies `convert` to it in the same time slice. Must not be called after the last
+    /// batch or an error.
     pub async fn next_as<T: Send + 'static>(
         &mut self,
-        make: impl FnOnce(AnswerPart) -> Result<T, Failure> + Send + 'static,
+        convert: impl FnOnce(FrontendBatch) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (message, is_little) = match self.unread.take() {
+        let (message, is_small) = match self.unread.take() {
             Some(unread) => (unread, false),
             None => self.next_message().await?,
         };
-        let read = move || message.split().and_then(|(part, unread)| Ok((make(part)?, unread)));
-        let (made, unread) = if is_little { read()? } else { self.in_turn(read).await?? };
+        let read = move || message.split().and_then(|(part, unread)| Ok((convert(part)?, unread)));
+        let (converted, unread) = if is_small { read()? } else { self.run_on_cpu_pool(read).await?? };
         self.unread = unread;
-        Ok(made)
+        Ok(converted)
     }
 
-    /// With whether it is all of an answer that is not worth a turn.
+    /// Receives the next message. The flag is set if it is a complete result small enough to decode inline.
     async fn next_message(&mut self) -> Result<(OpenMessage, bool), Failure> {
         let message = match self.messages.next().await {
             Some(message) => message?,
-            None => return Err(Failure::new(Reason::NoFooter, "the answer broke off: it ended without its footer")),
+            None => {
+                return Err(Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer"));
+            }
         };
         let schema = match &self.schema {
             Some(schema) => Arc::clone(schema),
-            None => schema::decode_schema(&message.schema).map_err(|error| broken(&error))?,
+            None => schema::decode_schema(&message.schema).map_err(|error| conversion_failure(&error))?,
         };
         let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
         let ChunkMessage { data, chunks, footer, .. } = message;
@@ -128,35 +139,35 @@ impl AnswerRows {
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
-        let is_little = is_first && is_last && rows <= READ_HERE_ROWS && data.len() <= READ_HERE_BYTES;
+        let is_small = is_first && is_last && rows <= INLINE_ROWS_MAX && data.len() <= INLINE_BYTES_MAX;
         let next_chunk = chunks.last().map(|chunk| chunk.index.saturating_add(1));
-        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk }, is_little))
+        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk }, is_small))
     }
 
-    /// So many bytes were made of the rows, and are sent now.
+    /// Bills the query for `bytes` of encoded output, less the bytes already billed.
     pub fn bill_sent(&mut self, bytes: usize) {
         let paid = bytes.min(self.prepaid);
         self.prepaid -= paid;
         self.service.bill_sent(self.id, (bytes - paid) as u64);
     }
 
-    /// Computes it on the node's CPU pool, in turn with its other work, and bills it to the query.
-    pub async fn in_turn<T: Send + 'static>(
+    /// Runs `work` on the node's CPU pool under fair scheduling and bills it to the query.
+    pub async fn run_on_cpu_pool<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let work = Box::new(move || {
-            // Nobody reads any more.
-            let _ = tell.send(work());
+            // Sending fails only if the reader has been dropped.
+            let _ = sender.send(work());
         });
         self.service.compute(self.id, work).await?;
-        told.await.map_err(|_| Failure::new(Reason::Panic, "rows could not be written: their encoder panicked"))
+        receiver.await.map_err(|_| Failure::new(Reason::Panic, "cannot encode the result: the encoder panicked"))
     }
 }
 
-/// Begins with the next item when one is taken, so that it is made while that one is on its way.
-pub fn one_ahead<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
+/// Prefetches one item, so that the next item is computed while the current one is being sent.
+pub fn prefetch_one<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
     let mut ahead: Option<Option<S::Item>> = None;
     stream::poll_fn(move |cx| {
         let item = match ahead.take() {
@@ -172,7 +183,7 @@ pub fn one_ahead<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item
     })
 }
 
-/// For rows, or what is said of them, that cannot be brought into another form.
-pub fn broken(error: &dyn std::error::Error) -> Failure {
+/// Builds the failure for rows or metadata that cannot be converted to another format.
+pub fn conversion_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(Reason::Encoding, error.to_string())
 }

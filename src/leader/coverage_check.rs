@@ -1,5 +1,7 @@
-//! The verdict on an answer: every partition of the pinned manifest must have ended, in every leaf, in a way that the
-//! plan allows. What is not accounted for is a violation, never an answer.
+//! Verifies that a result accounts for all data.
+//!
+//! In every leaf, every partition of the pinned manifest must have an outcome that the plan allows. A partition that is
+//! not accounted for fails the query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +13,18 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
 use overlay_engine::exchange::leaf_reader::PinnedTable;
 
-/// Judges a query that ended well. `tables` are what it was pinned to, by data set, `unheard` the members whose
-/// partitions nobody knows. Those of data sets that no leaf reads are not counted.
-pub fn judge(
+/// Verifies and summarizes the coverage of a query that finished without error.
+///
+/// `tables` are the query's pinned tables, indexed by dataset. `unheard` lists the members whose partitions are
+/// unknown. Datasets that no leaf reads are not counted.
+pub fn verify(
     sink: &CoverageSink,
     tables: &[PinnedTable],
     manifest_version: u128,
     unheard: Vec<NodeId>,
 ) -> Result<(CoverageSummary, Vec<NodeWork>), Failure> {
     let leaves = sink.leaves();
-    // A partition counts where it fared worst: missing, then answered, not needed, pruned.
+    // A partition counts with its worst outcome in any leaf. From worst to best: missing, answered, not needed, pruned.
     let mut worst: BTreeMap<PartitionId, PartitionOutcome> = BTreeMap::new();
     let mut work: Vec<NodeWork> = Vec::new();
     let mut read = BTreeSet::new();
@@ -28,24 +32,24 @@ pub fn judge(
         read.insert(report.dataset);
         for id in ids(report.dataset, tables) {
             let outcome = outcome(*leaf, report, &id)?;
-            let known = worst.entry(id).or_insert_with(|| outcome.clone());
-            if rank(&outcome) > rank(known) {
-                *known = outcome;
+            let current = worst.entry(id).or_insert_with(|| outcome.clone());
+            if rank(&outcome) > rank(current) {
+                *current = outcome;
             }
         }
         for done in &report.work {
-            match work.iter_mut().find(|known| known.node == done.node && known.route == done.route) {
-                Some(known) => {
-                    known.cpu = known.cpu.saturating_add(done.cpu);
-                    known.rows_scanned = known.rows_scanned.saturating_add(done.rows_scanned);
-                    known.bytes_scanned = known.bytes_scanned.saturating_add(done.bytes_scanned);
-                    known.bytes_sent = known.bytes_sent.saturating_add(done.bytes_sent);
+            match work.iter_mut().find(|total| total.node == done.node && total.route == done.route) {
+                Some(total) => {
+                    total.cpu = total.cpu.saturating_add(done.cpu);
+                    total.rows_scanned = total.rows_scanned.saturating_add(done.rows_scanned);
+                    total.bytes_scanned = total.bytes_scanned.saturating_add(done.bytes_scanned);
+                    total.bytes_sent = total.bytes_sent.saturating_add(done.bytes_sent);
                 }
                 None => work.push(done.clone()),
             }
         }
     }
-    // A plan without a leaf reads nothing: what it does not need is the first data set.
+    // A plan without leaves reads nothing. Report the partitions of the first dataset as not needed.
     if read.is_empty() {
         read.insert(DatasetId::default());
     }
@@ -63,12 +67,12 @@ pub fn judge(
     Ok((summary, work))
 }
 
-/// The partitions of a data set that the query was pinned to.
+/// Returns the ids of a dataset's pinned partitions.
 fn ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
-    dataset.of(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
+    dataset.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
 }
 
-/// A gap in the words of an answer.
+/// Converts a gap to the form reported to clients.
 pub fn missing(id: &PartitionId, gap: &Gap) -> MissingPartition {
     MissingPartition {
         date: id.date.to_string(),
@@ -89,12 +93,12 @@ fn outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<Partition
     if report.may_stop {
         return Ok(PartitionOutcome::NotNeeded);
     }
-    let how = match report.end {
+    let leaf_state = match report.end {
         LeafEnd::NotExecuted => "was never executed",
-        LeafEnd::Dropped => "was dropped before its end",
-        LeafEnd::Ended => "ended without it",
+        LeafEnd::Dropped => "was dropped before it finished",
+        LeafEnd::Ended => "finished without reading all partitions",
     };
-    let message = format!("COVERAGE_VIOLATION: leaf {leaf} {how}: partition {id} is not accounted for");
+    let message = format!("COVERAGE_VIOLATION: leaf {leaf} {leaf_state}: partition {id} is not accounted for");
     Err(Failure::new(Reason::CoverageViolation, message))
 }
 
@@ -112,7 +116,7 @@ mod tests {
     use overlay_core::Date;
     use overlay_core::api::reason::FailureKind;
     use overlay_engine::exchange::leaf_reader::PinnedPartition;
-    use overlay_engine::message::How;
+    use overlay_engine::message::ZoneAccess;
 
     use super::*;
 
@@ -131,7 +135,7 @@ mod tests {
     }
 
     fn answered(rows: u64) -> PartitionOutcome {
-        PartitionOutcome::Answered { rows, how: How::Scanned }
+        PartitionOutcome::Answered { rows, how: ZoneAccess::Scanned }
     }
 
     fn check(
@@ -141,24 +145,24 @@ mod tests {
         expected: Result<(u64, u64, u64), &str>,
     ) {
         let sink = CoverageSink::default();
-        sink.planned(0, OTHER, may_stop, &[id(3)]);
+        sink.register_leaf(0, OTHER, may_stop, &[id(3)]);
         if let Some(end) = end {
             let outcomes = outcomes.iter().map(|(day, outcome)| (id(*day), outcome.clone())).collect();
-            sink.ended(0, end, outcomes, Vec::new());
+            sink.finish_leaf(0, end, outcomes, Vec::new());
         }
-        // What is not read is not counted.
-        let judged = judge(&sink, &[table(&[4]), table(&[1, 2, 3])], 7, Vec::new());
-        match (judged, expected) {
+        // The first dataset is not read, so it is not counted.
+        let verified = verify(&sink, &[table(&[4]), table(&[1, 2, 3])], 7, Vec::new());
+        match (verified, expected) {
             (Ok((summary, _)), Ok((answered, pruned, not_needed))) => {
                 assert_eq!((summary.answered, summary.pruned, summary.not_needed), (answered, pruned, not_needed));
             }
-            (Err(failure), Err(words)) => assert!(failure.message.contains(words), "{failure}"),
-            (judged, expected) => panic!("{judged:?}, expected {expected:?}"),
+            (Err(failure), Err(part)) => assert!(failure.message.contains(part), "{failure}"),
+            (verified, expected) => panic!("{verified:?}, expected {expected:?}"),
         }
     }
 
     #[test]
-    fn every_partition_must_have_ended_in_a_way_the_plan_allows() {
+    fn every_partition_needs_an_outcome_that_the_plan_allows() {
         let both = [(1, answered(5)), (2, answered(6))];
         check(false, Some(LeafEnd::Ended), &both, Ok((2, 1, 0)));
         check(false, None, &[], Err("was never executed"));
@@ -178,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_one_leaf_is_a_gap_of_the_answer() {
+    fn gap_in_one_leaf_makes_result_incomplete() {
         let gap = Gap { node: None, route: Vec::new(), code: FailureKind::Unavailable, message: "gone".into() };
         let sink = CoverageSink::default();
         for (leaf, outcome) in [(0, answered(1)), (1, PartitionOutcome::Missing(gap)), (2, answered(1))] {
-            sink.planned(leaf, OTHER, false, &[]);
-            sink.ended(leaf, LeafEnd::Ended, BTreeMap::from([(id(1), outcome)]), Vec::new());
+            sink.register_leaf(leaf, OTHER, false, &[]);
+            sink.finish_leaf(leaf, LeafEnd::Ended, BTreeMap::from([(id(1), outcome)]), Vec::new());
         }
-        let (summary, _) = judge(&sink, &[table(&[]), table(&[1])], 7, Vec::new()).unwrap();
+        let (summary, _) = verify(&sink, &[table(&[]), table(&[1])], 7, Vec::new()).unwrap();
         assert_eq!(summary.gaps.len(), 1);
         assert!(!summary.is_complete());
     }

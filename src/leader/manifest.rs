@@ -1,15 +1,16 @@
-//! The Leader's view of all partitions of a data set: which there are, of which team, and who has their files. It is
-//! made from what live nodes announce and from what the dead last said, which is stored. Who holds a partition right
-//! now is not in it (`routing::assignment`), nor what a query does about what is missing (coverage).
+//! The Leader's list of a dataset's partitions, with the team of each and the nodes that have its source files.
 //!
-//! A node's word counts for the days of its own team only; what it says of others' only shows which days the data set
-//! has that none of their team can hold ([`super::unassigned_days`]). What a live node says beats what a dead one said; of
-//! what only dead nodes said, the latest change stands. Two ids said now by live nodes for one day are a conflict:
-//! nobody can know which is meant, and queries that touch the day must be refused. Its entry stays, with the id that
-//! most nodes say and with all who say one, so that placement does not move data about while files are being replaced.
+//! It is built from the announcements of live nodes and the stored last announcements of dead ones. It does not record
+//! which nodes currently serve a partition (`routing::assignment`) or how a query handles missing data (coverage).
 //!
-//! Invariants: the version is a function of the ids and the teams' dates, whoever said them. A node is `unheard` as
-//! long as its list is neither here nor stored; until `unheard` is empty for a team, that team's list may lack days.
+//! A node's report counts only for the days of its own team. Its reports of other days only reveal days that the
+//! responsible team cannot store ([`super::unassigned_days`]). A live node's report overrides a dead node's; among dead
+//! nodes the latest change wins. If live nodes report different ids for one day, the day is in conflict: the correct id
+//! is unknown, and queries that touch the day must be rejected. The entry remains, with the id that most nodes report
+//! and all nodes that report any id, so that placement does not move data while files are being replaced.
+//!
+//! Invariants: the version depends only on the ids and the teams' date ranges, not on which nodes reported them. A node
+//! is `unreported` while its list has been neither received nor stored; a team with such a node may lack partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,25 +22,25 @@ use overlay_core::{Date, DateRange, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::unassigned_days::{LeftOut, LeftOutDay};
+use super::unassigned_days::{UnassignedDay, UnassignedDaySet};
 
-/// What the configuration says about data.
+/// The configuration settings that determine the manifests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectedData {
     /// The members that hold data, and their teams.
     pub members: BTreeMap<NodeId, Team>,
-    /// The days of each team; disjoint.
+    /// The date range of each team. Ranges are disjoint.
     pub ranges: BTreeMap<Team, DateRange>,
-    /// What the data sets are called where they are asked.
+    /// The table names of the configured datasets.
     pub tables: Vec<String>,
     /// Whether the only configured dataset is a placeholder, which is hidden once a dataset has been added.
     pub has_placeholder: bool,
-    /// Those members that joined later: before they speak, nothing is missing.
+    /// Members that joined later. They are not considered missing before their first report.
     pub joined: BTreeSet<NodeId>,
 }
 
 impl ExpectedData {
-    /// The team that owns the day; of a day that is nobody's the one whose dates are nearest. `None` without teams.
+    /// Returns the team whose date range contains `date` or is nearest to it; `None` if there are no teams.
     fn team_near(&self, date: Date) -> Option<&Team> {
         let day = date.days();
         let distance = |range: &DateRange| (range.from.days() - day).max(day - range.to.days()).max(0);
@@ -47,36 +48,38 @@ impl ExpectedData {
     }
 }
 
-/// All partitions there are of a data set, as known at one moment.
+/// All partitions of a dataset at one point in time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
-    /// Digest of the sorted ids and the teams' dates: equal versions are the same data, cut the same way.
+    /// A digest of the sorted ids and the teams' date ranges. Equal versions mean the same data, divided between teams
+    /// in the same way.
     pub version: u128,
     pub partitions: BTreeMap<Date, ManifestEntry>,
-    /// Configured members that hold data whose list is not known, by id.
-    pub unheard: Vec<NodeId>,
-    /// Days for which live nodes say more than one id, with who says which.
+    /// Configured data nodes whose partition list is unknown, ordered by id.
+    pub unreported: Vec<NodeId>,
+    /// Days for which live nodes report more than one id, with each node's id.
     pub conflicts: BTreeMap<Date, Vec<(NodeId, PartitionId)>>,
-    /// Days that the data set has and the partitions lack.
-    pub left_out: LeftOut,
+    /// Days that exist in the dataset but have no entry in `partitions`.
+    pub unassigned: UnassignedDaySet,
 }
 
 /// One partition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ManifestEntry {
-    pub known: KnownPartition,
+    pub partition: KnownPartition,
     pub team: Team,
-    /// Who has its files, alive or not, by id.
-    pub knowers: Vec<NodeId>,
+    /// The nodes, live or dead, that have the partition's files, ordered by id.
+    pub source_nodes: Vec<NodeId>,
 }
 
 impl Manifest {
-    /// The partition of that id.
+    /// Returns the partition with this id.
     pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
-        self.partitions.get(&id.date).filter(|entry| entry.known.id == *id)
+        self.partitions.get(&id.date).filter(|entry| entry.partition.id == *id)
     }
 
-    /// Makes the view of one data set. `alive` are the newest announcements of the nodes that are alive, in any order.
+    /// Builds the manifest of a configured dataset. `alive` holds the latest announcement of each live node, in any
+    /// order.
     pub fn build<'a>(
         expected: &ExpectedData,
         dataset: DatasetId,
@@ -84,56 +87,58 @@ impl Manifest {
         stored: &StoredManifest,
     ) -> Manifest {
         let alive: BTreeMap<&NodeId, &Announcement> = alive.into_iter().map(|a| (&a.origin, a)).collect();
-        let mut unheard = Vec::new();
-        let mut said: BTreeMap<Date, Vec<Saying>> = BTreeMap::new();
-        let mut of_others: Vec<(&KnownPartition, bool)> = Vec::new();
+        let mut unreported = Vec::new();
+        let mut reports_by_date: BTreeMap<Date, Vec<PartitionReport>> = BTreeMap::new();
+        let mut foreign: Vec<(&KnownPartition, bool)> = Vec::new();
         for (node, team) in &expected.members {
-            let Some(word) = word_of(alive.get(node).copied(), stored.nodes.get(node)) else {
-                unheard.extend((!expected.joined.contains(node)).then(|| node.clone()));
+            let Some(inventory) = inventory_of(alive.get(node).copied(), stored.nodes.get(node)) else {
+                unreported.extend((!expected.joined.contains(node)).then(|| node.clone()));
                 continue;
             };
             let Some(range) = expected.ranges.get(team) else { continue };
-            for known in word.known.iter().filter(|known| known.dataset == dataset) {
+            for known in inventory.known.iter().filter(|known| known.dataset == dataset) {
                 if !range.contains(known.id.date) {
-                    of_others.push((known, word.alive));
+                    foreign.push((known, inventory.alive));
                     continue;
                 }
-                let saying = Saying { node, team, known, alive: word.alive, changed: word.changed };
-                said.entry(known.id.date).or_default().push(saying);
+                let report = PartitionReport { node, team, known, alive: inventory.alive, changed: inventory.changed };
+                reports_by_date.entry(known.id.date).or_default().push(report);
             }
         }
         let mut partitions = BTreeMap::new();
         let mut conflicts = BTreeMap::new();
-        for (date, sayings) in said {
-            let live: Vec<&Saying> = sayings.iter().filter(|saying| saying.alive).collect();
-            let live_ids: BTreeSet<PartitionId> = live.iter().map(|saying| saying.known.id).collect();
+        for (date, reports) in reports_by_date {
+            let live: Vec<&PartitionReport> = reports.iter().filter(|report| report.alive).collect();
+            let live_ids: BTreeSet<PartitionId> = live.iter().map(|report| report.known.id).collect();
             if live_ids.len() > 1 {
-                conflicts.insert(date, live.iter().map(|saying| (saying.node.clone(), saying.known.id)).collect());
+                conflicts.insert(date, live.iter().map(|report| (report.node.clone(), report.known.id)).collect());
             }
-            partitions.insert(date, entry(&sayings));
+            partitions.insert(date, entry(&reports));
         }
-        of_others.sort_by_key(|(_, alive)| !alive);
-        let of_others = of_others.iter().map(|(known, _)| *known);
-        let left_out = left_out(expected, dataset, of_others, &partitions, &unheard);
-        Manifest { version: digest_of(&partitions, expected), partitions, unheard, conflicts, left_out }
+        foreign.sort_by_key(|(_, alive)| !alive);
+        let foreign = foreign.iter().map(|(known, _)| *known);
+        let unassigned = find_unassigned(expected, dataset, foreign, &partitions, &unreported);
+        Manifest { version: digest_of(&partitions, expected), partitions, unreported, conflicts, unassigned }
     }
 
-    /// The view of a data set that was added: what there is of it everybody knows, whoever has the files. `names` are
-    /// those of all tables, `holders` who held each partition last.
-    pub fn of_added(
+    /// Builds the manifest of an added dataset, whose partitions are listed in the catalog regardless of which nodes
+    /// store them.
+    ///
+    /// `names` are the names of all tables. `replica_nodes` lists the nodes that last stored each partition.
+    pub fn for_added_dataset(
         expected: &ExpectedData,
         dataset: DatasetId,
         names: &[String],
         version: &DatasetVersion,
-        holders: &BTreeMap<PartitionId, Vec<NodeId>>,
+        replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     ) -> Manifest {
         let entry = |partition: &DatasetPartition| {
             let date = partition.known.id.date;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
             let entry = ManifestEntry {
-                known: KnownPartition { dataset, ..partition.known.clone() },
+                partition: KnownPartition { dataset, ..partition.known.clone() },
                 team: team.or_else(|| expected.team_near(date))?.clone(),
-                knowers: holders.get(&partition.known.id).cloned().unwrap_or_default(),
+                source_nodes: replica_nodes.get(&partition.known.id).cloned().unwrap_or_default(),
             };
             Some((date, entry))
         };
@@ -141,42 +146,42 @@ impl Manifest {
         Manifest {
             version: digest_of(&partitions, expected),
             partitions,
-            unheard: Vec::new(),
+            unreported: Vec::new(),
             conflicts: BTreeMap::new(),
-            left_out: LeftOut::of(dataset, names),
+            unassigned: UnassignedDaySet::new(dataset, names),
         }
     }
 
-    /// The partitions of these days, in order.
+    /// Returns the partitions within a date range, in order.
     pub fn within(&self, range: DateRange) -> impl Iterator<Item = &ManifestEntry> {
         self.partitions.iter().filter(move |(date, _)| range.contains(**date)).map(|(_, entry)| entry)
     }
 }
 
-/// The days that only nodes of other teams have, in whose words they come, the living first. While a member of the
-/// day's own team was never heard, it may have it.
-fn left_out<'a>(
+/// Finds the days that only nodes of other teams report. `foreign` lists those reports, from live nodes first. A day is
+/// skipped while a member of its own team has not reported, because that member may have it.
+fn find_unassigned<'a>(
     expected: &ExpectedData,
     dataset: DatasetId,
-    of_others: impl Iterator<Item = &'a KnownPartition>,
+    foreign: impl Iterator<Item = &'a KnownPartition>,
     partitions: &BTreeMap<Date, ManifestEntry>,
-    unheard: &[NodeId],
-) -> LeftOut {
-    let may_come = |team: &Team| unheard.iter().any(|node| expected.members.get(node) == Some(team));
-    let mut left_out = LeftOut::of(dataset, &expected.tables);
-    for known in of_others.filter(|known| !partitions.contains_key(&known.id.date)) {
+    unreported: &[NodeId],
+) -> UnassignedDaySet {
+    let has_unreported_member = |team: &Team| unreported.iter().any(|node| expected.members.get(node) == Some(team));
+    let mut unassigned = UnassignedDaySet::new(dataset, &expected.tables);
+    for known in foreign.filter(|known| !partitions.contains_key(&known.id.date)) {
         let date = known.id.date;
         let team = expected.ranges.iter().find(|(_, range)| range.contains(date)).map(|(team, _)| team);
-        if !team.is_some_and(may_come) {
+        if !team.is_some_and(has_unreported_member) {
             let rows = known.stats.as_ref().map(|stats| stats.rows);
-            left_out.insert(date, LeftOutDay { team: team.cloned(), rows });
+            unassigned.insert(date, UnassignedDay { team: team.cloned(), rows });
         }
     }
-    left_out
+    unassigned
 }
 
-/// One node's word for one day.
-struct Saying<'a> {
+/// One node's report of one partition.
+struct PartitionReport<'a> {
     node: &'a NodeId,
     team: &'a Team,
     known: &'a KnownPartition,
@@ -184,54 +189,61 @@ struct Saying<'a> {
     changed: u64,
 }
 
-/// What a node says it knows.
-struct Word<'a> {
+/// The partitions that one node reports.
+struct NodeInventory<'a> {
     known: &'a [KnownPartition],
     alive: bool,
-    /// When the word last changed, in the order of the stored manifest; only compared between dead nodes.
+    /// The stored manifest's change count when this list last changed. Compared only between dead nodes.
     changed: u64,
 }
 
-/// `None` if the node's list is not known. A live node whose list has not arrived yet counts with its stored list only
-/// if that is the one it means; while it has not listed its files, what it last said stands as if it were dead.
-fn word_of<'a>(said: Option<&'a Announcement>, stored: Option<&'a StoredNode>) -> Option<Word<'a>> {
+/// Returns a node's partition list, or `None` if it is unknown.
+///
+/// If a live node's list has not arrived, its stored list is used only if the digest matches. While the node has not
+/// listed its files yet, its stored list counts like that of a dead node.
+fn inventory_of<'a>(
+    announcement: Option<&'a Announcement>,
+    stored: Option<&'a StoredNode>,
+) -> Option<NodeInventory<'a>> {
     let as_stored =
-        |alive| stored.map(|stored| Word { known: &stored.inventory.known, alive, changed: stored.changed });
-    match said {
+        |alive| stored.map(|stored| NodeInventory { known: &stored.inventory.known, alive, changed: stored.changed });
+    match announcement {
         None => as_stored(false),
-        Some(said) if said.known_digest == UNLISTED => as_stored(false),
-        Some(Announcement { known: Some(known), .. }) => Some(Word { known, alive: true, changed: 0 }),
-        Some(said) if stored.is_some_and(|stored| stored.inventory.known_digest == said.known_digest) => {
+        Some(announcement) if announcement.known_digest == UNLISTED => as_stored(false),
+        Some(Announcement { known: Some(known), .. }) => Some(NodeInventory { known, alive: true, changed: 0 }),
+        Some(announcement)
+            if stored.is_some_and(|stored| stored.inventory.known_digest == announcement.known_digest) =>
+        {
             as_stored(true)
         }
         Some(_) => None,
     }
 }
 
-/// The entry of a day; there is at least one saying.
-fn entry(sayings: &[Saying]) -> ManifestEntry {
-    let live_votes = |id: PartitionId| sayings.iter().filter(|s| s.alive && s.known.id == id).count();
-    let chosen = sayings
+/// Merges the reports for one day into its entry. `reports` must not be empty.
+fn entry(reports: &[PartitionReport]) -> ManifestEntry {
+    let live_votes = |id: PartitionId| reports.iter().filter(|s| s.alive && s.known.id == id).count();
+    let chosen = reports
         .iter()
-        .max_by_key(|saying| (live_votes(saying.known.id), saying.changed, saying.known.id))
-        .expect("a day is listed because somebody said it");
+        .max_by_key(|report| (live_votes(report.known.id), report.changed, report.known.id))
+        .expect("every listed day has at least one report");
     let id = chosen.known.id;
-    let agreeing: Vec<&Saying> = sayings.iter().filter(|saying| saying.known.id == id).collect();
-    let stats: Option<&PartitionStats> = agreeing.iter().find_map(|saying| saying.known.stats.as_ref());
-    // Of the dead only those who agree: what they have is another partition for good, as far as anybody can tell.
-    let knowers = sayings.iter().filter(|saying| saying.alive || saying.known.id == id);
-    let knowers: BTreeSet<&NodeId> = knowers.map(|saying| saying.node).collect();
+    let agreeing: Vec<&PartitionReport> = reports.iter().filter(|report| report.known.id == id).collect();
+    let stats: Option<&PartitionStats> = agreeing.iter().find_map(|report| report.known.stats.as_ref());
+    // Include dead nodes only if they agree. Otherwise their files must be assumed to be a different partition.
+    let source_nodes = reports.iter().filter(|report| report.alive || report.known.id == id);
+    let knowers: BTreeSet<&NodeId> = source_nodes.map(|report| report.node).collect();
     ManifestEntry {
-        known: KnownPartition { stats: stats.cloned(), ..*chosen.known },
+        partition: KnownPartition { stats: stats.cloned(), ..*chosen.known },
         team: chosen.team.clone(),
-        knowers: knowers.into_iter().cloned().collect(),
+        source_nodes: knowers.into_iter().cloned().collect(),
     }
 }
 
 fn digest_of(partitions: &BTreeMap<Date, ManifestEntry>, expected: &ExpectedData) -> u128 {
     let mut text = String::new();
     for entry in partitions.values() {
-        text.push_str(&format!("{}\n", entry.known.id));
+        text.push_str(&format!("{}\n", entry.partition.id));
     }
     for (team, range) in &expected.ranges {
         text.push_str(&format!("{team} {}..{}\n", range.from, range.to));
@@ -239,19 +251,21 @@ fn digest_of(partitions: &BTreeMap<Date, ManifestEntry>, expected: &ExpectedData
     xxh3_128(text.as_bytes())
 }
 
-/// What every node last said of its partitions, kept on the Leader's disk so that the dead are not forgotten with it.
-/// It belongs to certain data sets, members and dates; with others start with an empty one. At most one entry per
-/// member is kept by a caller that offers only accepted announcements.
+/// The last partition list of every node, stored on the Leader's disk so that dead nodes' partitions survive a Leader
+/// restart.
+///
+/// It is valid for one set of datasets, members and date ranges; start with an empty one if those change. It has at
+/// most one entry per member, provided that the caller passes only accepted announcements.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct StoredManifest {
-    /// Counts the changes.
+    /// The number of changes applied.
     changes: u64,
     nodes: BTreeMap<NodeId, StoredNode>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StoredNode {
-    /// The count of changes when its list last changed.
+    /// The value of `changes` when this node's list last changed.
     changed: u64,
     #[serde(flatten)]
     inventory: Inventory,
@@ -289,7 +303,7 @@ impl StoredManifest {
         Some(change)
     }
 
-    /// Takes an inventory that another node stored if it has a newer list, and returns the change.
+    /// Imports an inventory that another node stored, if its list is newer, and returns the change.
     pub fn import(&mut self, node: NodeId, inventory: Inventory) -> Option<StoredChange> {
         let before = self.nodes.get(&node).map(|node| node.inventory.version());
         let change =
@@ -334,33 +348,37 @@ impl StoredManifest {
         hash.digest()
     }
 
-    /// Counts the changes that this process and those before it have seen: as long as it stays, so does what is stored,
-    /// but for how often the nodes said it.
+    /// Returns the number of changes, including those of earlier runs. While it is constant, so is the content, apart
+    /// from incarnations and sequence numbers.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// What the node said last that it knows; `None` if it never did.
-    pub fn known_by(&self, node: &NodeId) -> Option<&[KnownPartition]> {
+    /// Returns the partitions that a node last reported, or `None` if it never reported.
+    pub fn reported_by(&self, node: &NodeId) -> Option<&[KnownPartition]> {
         self.nodes.get(node).map(|node| node.inventory.known.as_slice())
     }
 
-    /// What the node held when it was heard last.
-    pub fn held_by(&self, node: &NodeId) -> &[PartitionId] {
+    /// Returns the partitions that a node was serving at its last report.
+    pub fn served_by(&self, node: &NodeId) -> &[PartitionId] {
         self.nodes.get(node).map_or(&[], |node| &node.inventory.holds)
     }
 
-    /// Who held each partition when last heard, by id.
-    pub fn last_held(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
-        let mut held: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
+    /// Returns, for each partition, the nodes that were serving it at their last report, ordered by id.
+    pub fn replica_nodes_by_partition(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
+        let mut by_partition: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            node.inventory.holds.iter().for_each(|partition| held.entry(*partition).or_default().push(id.clone()));
+            node.inventory
+                .holds
+                .iter()
+                .for_each(|partition| by_partition.entry(*partition).or_default().push(id.clone()));
         }
-        held
+        by_partition
     }
 
-    /// Who held the partition when last heard, by id: to name whose loss made a hole.
-    pub fn last_holders(&self, partition: &PartitionId) -> Vec<NodeId> {
+    /// Returns the nodes that were serving a partition at their last report, ordered by id. Errors about missing data
+    /// name them.
+    pub fn last_replica_nodes(&self, partition: &PartitionId) -> Vec<NodeId> {
         self.nodes
             .iter()
             .filter(|(_, node)| node.inventory.holds.binary_search(partition).is_ok())

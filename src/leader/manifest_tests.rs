@@ -32,8 +32,8 @@ fn ids(text: &str) -> Vec<PartitionId> {
     text.split_whitespace().map(id).collect()
 }
 
-/// What a node says: what it knows, and that it holds the same.
-fn says(node: &str, known: &str) -> Announcement {
+/// Builds the announcement of a node that lists and serves the given partitions.
+fn announce(node: &str, known: &str) -> Announcement {
     let holds = Arc::new(ids(known));
     let known = holds
         .iter()
@@ -63,33 +63,33 @@ fn says(node: &str, known: &str) -> Announcement {
     }
 }
 
-fn stored(said: &[Announcement]) -> StoredManifest {
+fn stored(announcements: &[Announcement]) -> StoredManifest {
     let mut stored = StoredManifest::default();
-    for announcement in said {
+    for announcement in announcements {
         assert!(stored.replace(announcement).is_some());
     }
     stored
 }
 
-/// `"10:1 BC | 13:1 D"`, then what is unheard and in conflict.
+/// Formats the entries as `"10:1 BC | 13:1 D"`, followed by unreported nodes, conflicts and unassigned days.
 fn show(manifest: &Manifest) -> String {
     let join = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<String>();
     let entries: Vec<String> = manifest
         .partitions
         .values()
-        .map(|e| format!("{}:{} {}", e.known.id.date.ymd().2, e.known.id.digest, join(&e.knowers)))
+        .map(|e| format!("{}:{} {}", e.partition.id.date.ymd().2, e.partition.id.digest, join(&e.source_nodes)))
         .collect();
     let mut shown = entries.join(" | ");
-    if !manifest.unheard.is_empty() {
-        shown += &format!("; unheard {}", join(&manifest.unheard));
+    if !manifest.unreported.is_empty() {
+        shown += &format!("; unheard {}", join(&manifest.unreported));
     }
-    for (date, sayings) in &manifest.conflicts {
-        let sayings: Vec<String> = sayings.iter().map(|(node, id)| format!("{node}={}", id.digest)).collect();
-        shown += &format!("; conflict {} {}", date.ymd().2, sayings.join(" "));
+    for (date, reports) in &manifest.conflicts {
+        let reports: Vec<String> = reports.iter().map(|(node, id)| format!("{node}={}", id.digest)).collect();
+        shown += &format!("; conflict {} {}", date.ymd().2, reports.join(" "));
     }
-    for days in manifest.left_out.days(|_| true) {
-        let of = days.team.map(|team| format!(" of {team}")).unwrap_or_default();
-        shown += &format!("; left out {} to {}{of}", days.from.ymd().2, days.to.ymd().2);
+    for days in manifest.unassigned.days(|_| true) {
+        let team_suffix = days.team.map(|team| format!(" of {team}")).unwrap_or_default();
+        shown += &format!("; left out {} to {}{team_suffix}", days.from.ymd().2, days.to.ymd().2);
     }
     shown
 }
@@ -99,94 +99,98 @@ fn check(alive: &[Announcement], dead: &[Announcement], shown: &str) {
 }
 
 #[test]
-fn the_list_is_what_all_members_say() {
-    let all = [says("B", "10:1 11:1"), says("C", "10:1 11:1 12:1"), says("D", "13:1")];
+fn manifest_is_union_of_member_reports() {
+    let all = [announce("B", "10:1 11:1"), announce("C", "10:1 11:1 12:1"), announce("D", "13:1")];
     check(&all, &[], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
     check(&all[..2], &all[2..], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
     check(&all[..2], &[], "10:1 BC | 11:1 BC | 12:1 C; unheard D");
     check(&[], &[], "; unheard BCD");
-    check(&[says("B", ""), says("C", ""), says("D", "")], &[], "");
-    check(&[says("B", ""), says("C", ""), says("D", ""), says("A", "10:1")], &[], "");
+    check(&[announce("B", ""), announce("C", ""), announce("D", "")], &[], "");
+    check(&[announce("B", ""), announce("C", ""), announce("D", ""), announce("A", "10:1")], &[], "");
 }
 
 #[test]
-fn days_of_other_teams_are_not_taken_but_missed_where_nobody_can_hold_them() {
-    let d = || says("D", "12:7 13:1");
-    check(&[says("B", "10:1 13:9"), says("C", ""), says("D", "10:7 13:1")], &[], "10:1 B | 13:1 D");
-    let all = [says("B", "10:1 13:9"), says("C", "09:1 15:1 16:1"), d()];
+fn days_reported_only_by_other_teams_are_unassigned() {
+    let d = || announce("D", "12:7 13:1");
+    check(&[announce("B", "10:1 13:9"), announce("C", ""), announce("D", "10:7 13:1")], &[], "10:1 B | 13:1 D");
+    let all = [announce("B", "10:1 13:9"), announce("C", "09:1 15:1 16:1"), d()];
     let expected = "10:1 B | 13:1 D; left out 9 to 9; left out 12 to 12 of green; left out 15 to 16";
     check(&all, &[], expected);
     check(&all[..1], &all[1..], expected);
     // C may have the 12th.
-    check(&[says("B", "10:1"), d()], &[], "10:1 B | 13:1 D; unheard C");
+    check(&[announce("B", "10:1"), d()], &[], "10:1 B | 13:1 D; unheard C");
 }
 
 #[test]
-fn the_living_beat_the_dead_and_two_living_words_are_a_conflict() {
-    let d = says("D", "");
-    check(&[says("B", "10:1"), d.clone()], &[says("C", "10:2 11:2")], "10:1 B | 11:2 C");
-    check(&[says("B", "10:1"), says("C", "10:2"), d.clone()], &[], "10:2 BC; conflict 10 B=1 C=2");
-    check(&[says("B", "10:1 10:2"), says("C", "10:1"), d.clone()], &[], "10:1 BC; conflict 10 B=1 B=2 C=1");
-    check(std::slice::from_ref(&d), &[says("B", "10:1"), says("C", "10:2")], "10:2 C");
-    check(std::slice::from_ref(&d), &[says("C", "10:2"), says("B", "10:1")], "10:1 B");
-    // The dead agree with the living: they have the files too.
-    check(&[says("B", "10:1"), d], &[says("C", "10:1")], "10:1 BC");
+fn live_reports_override_dead_ones_and_can_conflict() {
+    let d = announce("D", "");
+    check(&[announce("B", "10:1"), d.clone()], &[announce("C", "10:2 11:2")], "10:1 B | 11:2 C");
+    check(&[announce("B", "10:1"), announce("C", "10:2"), d.clone()], &[], "10:2 BC; conflict 10 B=1 C=2");
+    check(&[announce("B", "10:1 10:2"), announce("C", "10:1"), d.clone()], &[], "10:1 BC; conflict 10 B=1 B=2 C=1");
+    check(std::slice::from_ref(&d), &[announce("B", "10:1"), announce("C", "10:2")], "10:2 C");
+    check(std::slice::from_ref(&d), &[announce("C", "10:2"), announce("B", "10:1")], "10:1 B");
+    // A dead node that reports the same id is listed as having the files.
+    check(&[announce("B", "10:1"), d], &[announce("C", "10:1")], "10:1 BC");
 }
 
 #[test]
-fn a_live_node_without_its_list_counts_as_it_means() {
+fn stored_list_of_live_node_is_used_only_if_digest_matches() {
     let without_list = |announcement: &Announcement| Announcement { known: None, ..announcement.clone() };
-    let unlisted = |node| Announcement { known_digest: UNLISTED, known: None, ..says(node, "") };
-    let (b, c, d) = (says("B", "10:1"), says("C", "10:2"), says("D", ""));
+    let unlisted = |node| Announcement { known_digest: UNLISTED, known: None, ..announce(node, "") };
+    let (b, c, d) = (announce("B", "10:1"), announce("C", "10:2"), announce("D", ""));
     check(&[b.clone(), without_list(&c), d.clone()], &[], "10:1 B; unheard C");
-    check(&[b.clone(), without_list(&c), d.clone()], &[says("C", "11:1")], "10:1 B; unheard C");
+    check(&[b.clone(), without_list(&c), d.clone()], &[announce("C", "11:1")], "10:1 B; unheard C");
     check(&[b.clone(), without_list(&c), d.clone()], std::slice::from_ref(&c), "10:2 BC; conflict 10 B=1 C=2");
     check(&[b.clone(), unlisted("C"), d.clone()], &[c], "10:1 B");
     check(&[b, unlisted("C"), d], &[], "10:1 B; unheard C");
 }
 
 #[test]
-fn the_version_is_of_the_ids_and_the_dates() {
+fn version_depends_on_ids_and_date_ranges() {
     let version = |expected: &ExpectedData, alive: &[Announcement]| {
         Manifest::build(expected, FIRST, alive, &StoredManifest::default()).version
     };
-    let base = version(&expected(), &[says("B", "10:1 11:1")]);
-    assert_eq!(base, version(&expected(), &[says("C", "11:1"), says("B", "10:1")]), "whoever says it");
-    assert_ne!(base, version(&expected(), &[says("B", "10:1 11:2")]));
-    assert_ne!(base, version(&expected(), &[says("B", "10:1")]));
+    let base = version(&expected(), &[announce("B", "10:1 11:1")]);
+    assert_eq!(
+        base,
+        version(&expected(), &[announce("C", "11:1"), announce("B", "10:1")]),
+        "the reporting node does not matter"
+    );
+    assert_ne!(base, version(&expected(), &[announce("B", "10:1 11:2")]));
+    assert_ne!(base, version(&expected(), &[announce("B", "10:1")]));
     let mut longer = expected();
     longer.ranges.get_mut(&Team::from("pink")).unwrap().to = "20200815".parse().unwrap();
-    assert_ne!(base, version(&longer, &[says("B", "10:1 11:1")]));
+    assert_ne!(base, version(&longer, &[announce("B", "10:1 11:1")]));
 }
 
 #[test]
-fn statistics_that_somebody_has_are_used() {
-    let mut counted = says("C", "10:1");
+fn uses_statistics_from_any_node() {
+    let mut counted = announce("C", "10:1");
     let known = counted.known.as_ref().unwrap()[0].clone();
-    let stats = PartitionStats::of_rows(9);
+    let stats = PartitionStats::from_row_count(9);
     counted.known = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
-    let alive = [says("B", "10:1"), counted, says("D", "")];
+    let alive = [announce("B", "10:1"), counted, announce("D", "")];
     let manifest = Manifest::build(&expected(), FIRST, &alive, &StoredManifest::default());
     let entry = manifest.within(expected().ranges[&Team::from("green")]).next().unwrap();
-    assert_eq!(entry.known.stats, Some(stats));
+    assert_eq!(entry.partition.stats, Some(stats));
     assert_eq!(manifest.within(expected().ranges[&Team::from("pink")]).count(), 0);
 }
 
 #[test]
-fn an_announcement_replaces_all_that_was_stored_of_its_node() {
-    let mut stored = stored(&[says("B", "10:1 11:1"), says("C", "10:1")]);
-    assert_eq!(stored.last_holders(&id("10:1")), ["B", "C"].map(NodeId::from));
-    let later = Announcement { sequence: 9, ..says("B", "10:1 11:1") };
-    assert!(stored.replace(&later).is_none(), "being alive is not worth a write");
+fn announcement_replaces_stored_inventory() {
+    let mut stored = stored(&[announce("B", "10:1 11:1"), announce("C", "10:1")]);
+    assert_eq!(stored.last_replica_nodes(&id("10:1")), ["B", "C"].map(NodeId::from));
+    let later = Announcement { sequence: 9, ..announce("B", "10:1 11:1") };
+    assert!(stored.replace(&later).is_none(), "a heartbeat alone causes no write");
     let moved = Announcement { known: None, holds: Arc::new(ids("11:1")), ..later };
     assert!(stored.replace(&moved).is_some(), "holds changed");
-    assert_eq!(stored.last_holders(&id("10:1")), [NodeId::from("C")]);
-    let pending = Announcement { known: None, ..says("B", "12:1") };
-    assert!(stored.replace(&pending).is_none(), "its list is not here yet");
+    assert_eq!(stored.last_replica_nodes(&id("10:1")), [NodeId::from("C")]);
+    let pending = Announcement { known: None, ..announce("B", "12:1") };
+    assert!(stored.replace(&pending).is_none(), "its list has not arrived");
     assert!(stored.replace(&Announcement { known_digest: UNLISTED, ..pending }).is_none());
-    assert_eq!(stored.last_holders(&id("11:1")), [NodeId::from("B")]);
-    assert!(stored.replace(&says("B", "12:1")).is_some());
-    assert!(stored.last_holders(&id("11:1")).is_empty());
+    assert_eq!(stored.last_replica_nodes(&id("11:1")), [NodeId::from("B")]);
+    assert!(stored.replace(&announce("B", "12:1")).is_some());
+    assert!(stored.last_replica_nodes(&id("11:1")).is_empty());
     let text = serde_json::to_string(&stored).unwrap();
     assert_eq!(serde_json::from_str::<StoredManifest>(&text).unwrap(), stored);
     let manifest = Manifest::build(&expected(), FIRST, [], &stored);

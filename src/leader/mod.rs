@@ -1,12 +1,12 @@
-//! Takes a client's query and answers for it.
+//! The Leader's state for coordinating queries.
 //!
-//! - [`manifest`] is what there is to be asked for of a data set, [`catalog_snapshot`] of all; a query is pinned to one version
-//!   of it.
-//! - [`unassigned_days`] are the days of the data set that no query can be answered from.
-//! - [`query_registry`] follows every query from its arrival to its one end, with the result that is left of it.
-//! - [`coverage_check`] judges whether what came together is the answer.
+//! - [`manifest`] lists the partitions of one dataset, and [`catalog_snapshot`] those of all datasets. A query is
+//!   pinned to one snapshot.
+//! - [`unassigned_days`] tracks the days of a dataset that no node can serve.
+//! - [`query_registry`] tracks each query from arrival to completion, together with its result.
+//! - [`coverage_check`] verifies that a result accounts for every partition.
 //!
-//! Plain synchronous code: `now` is a [`overlay_core::moment::Moment`].
+//! The code is synchronous; callers pass the time as a [`overlay_core::moment::Moment`].
 
 pub mod catalog_snapshot;
 pub mod coverage_check;

@@ -1,73 +1,75 @@
-//! Days that the data set has and no answer: those that are in no team's dates, and those of a team whose nodes do not
-//! have their files. Nobody can be given them, so they are no holes, and answers are complete without them; but who
-//! asks for their dates is told, and so is who looks after the cluster.
+//! Days that exist in a dataset but appear in no result: those outside every team's date range, and those whose team's
+//! nodes lack the files.
+//!
+//! They cannot be assigned to any node, so they are not gaps and results count as complete without them. They are
+//! reported to clients that query those dates, and to operators.
 
 use std::collections::BTreeMap;
 
 use overlay_cluster::routing::DatasetId;
-use overlay_core::api::response::LeftOutDays;
+use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team};
 
-/// Such days of one data set, by date.
+/// The unassigned days of one dataset, by date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeftOut {
-    /// What the data set is called where it is asked, if it is not the first.
+pub struct UnassignedDaySet {
+    /// The dataset's table name, unless it is the first dataset.
     table: Option<String>,
-    days: BTreeMap<Date, LeftOutDay>,
+    days: BTreeMap<Date, UnassignedDay>,
 }
 
-/// One such day.
+/// One unassigned day.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeftOutDay {
-    /// Whose it is; `None` if it is in no team's dates.
+pub struct UnassignedDay {
+    /// The team whose date range contains the day, if any.
     pub team: Option<Team>,
-    /// `None` where nobody has counted.
+    /// The row count, if any node has reported one.
     pub rows: Option<u64>,
 }
 
-impl LeftOut {
-    /// None yet of this data set; `tables` are the names of all.
-    pub fn of(dataset: DatasetId, tables: &[String]) -> LeftOut {
-        let table = dataset.of(tables).filter(|_| dataset != DatasetId::default()).cloned();
-        LeftOut { table, days: BTreeMap::new() }
+impl UnassignedDaySet {
+    /// Creates an empty set for a dataset. `tables` are the names of all datasets.
+    pub fn new(dataset: DatasetId, tables: &[String]) -> UnassignedDaySet {
+        let table = dataset.get_in(tables).filter(|_| dataset != DatasetId::default()).cloned();
+        UnassignedDaySet { table, days: BTreeMap::new() }
     }
 
-    /// What the data set is called, if it is not the first.
+    /// Returns the dataset's table name, unless it is the first dataset.
     pub fn table(&self) -> &Option<String> {
         &self.table
     }
 
-    /// Takes in what somebody says of a day that no node can be given. The first word of one who has counted stands.
-    pub fn insert(&mut self, date: Date, day: LeftOutDay) {
-        if self.days.get(&date).is_none_or(|known| known.rows.is_none()) {
+    /// Records a node's report of an unassigned day. The first report with a row count wins.
+    pub fn insert(&mut self, date: Date, day: UnassignedDay) {
+        if self.days.get(&date).is_none_or(|existing| existing.rows.is_none()) {
             self.days.insert(date, day);
         }
     }
 
-    /// The days, ascending. One without rows leaves nothing out.
+    /// Returns the days in ascending order, excluding those known to be empty.
     pub fn dates(&self) -> impl Iterator<Item = Date> + '_ {
         self.with_rows().map(|(date, _)| *date)
     }
 
-    fn with_rows(&self) -> impl Iterator<Item = (&Date, &LeftOutDay)> {
+    fn with_rows(&self) -> impl Iterator<Item = (&Date, &UnassignedDay)> {
         self.days.iter().filter(|(_, day)| day.rows != Some(0))
     }
 
-    /// Those of them that are meant, neighbours together.
-    pub fn days(&self, is_meant: impl Fn(&Date) -> bool) -> Vec<LeftOutDays> {
-        let mut together: Vec<LeftOutDays> = Vec::new();
-        for (date, LeftOutDay { team, rows }) in self.with_rows().filter(|(date, _)| is_meant(date)) {
-            match together.last_mut() {
+    /// Returns the days that match `filter`, merging consecutive days of one team into ranges.
+    pub fn days(&self, filter: impl Fn(&Date) -> bool) -> Vec<UnassignedDays> {
+        let mut ranges: Vec<UnassignedDays> = Vec::new();
+        for (date, UnassignedDay { team, rows }) in self.with_rows().filter(|(date, _)| filter(date)) {
+            match ranges.last_mut() {
                 Some(last) if last.to.next() == *date && last.team == *team => {
                     last.to = *date;
                     last.rows = last.rows.zip(*rows).map(|(before, rows)| before.saturating_add(rows));
                 }
                 _ => {
                     let (table, team) = (self.table.clone(), team.clone());
-                    together.push(LeftOutDays { table, from: *date, to: *date, team, rows: *rows });
+                    ranges.push(UnassignedDays { table, from: *date, to: *date, team, rows: *rows });
                 }
             }
         }
-        together
+        ranges
     }
 }

@@ -1,4 +1,4 @@
-//! Why a node ends, and what its user can do about it.
+//! Fatal node errors, with hints for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,26 +10,26 @@ use super::membership::key_file;
 use super::runtime::state_dir;
 use crate::rpc::server;
 
-/// Why a node could not start or go on. All of it needs a person.
+/// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    #[error("there is no process {id} in the configuration; there are {known}")]
+    #[error("process {id} is not in the configuration; configured processes: {known}")]
     UnknownProcess { id: NodeId, known: String },
     #[error("{id} cannot listen on {address}")]
     Listen { id: NodeId, address: String, source: io::Error },
     #[error("ID_IN_USE: another process has the id {id}: {evidence}")]
     IdInUse { id: NodeId, evidence: String },
-    #[error("the data of {team} cannot be used")]
+    #[error("cannot use the data of team {team}")]
     Data { team: String, dataset_root: PathBuf, source: overlay_ingest::Error },
     #[error(transparent)]
     State(#[from] state_dir::StateError),
     #[error(transparent)]
     Key(#[from] key_file::KeyError),
-    #[error("the engine cannot start: {0}")]
+    #[error("cannot start the query engine: {0}")]
     Engine(String),
-    #[error("loading failed")]
+    #[error("cannot load the data")]
     Load(#[from] read_partitions::LoadError),
-    #[error("serving failed")]
+    #[error("the server failed")]
     Serve(#[source] server::ServeError),
 }
 
@@ -39,7 +39,7 @@ impl NodeError {
         NodeError::IdInUse { id: id.clone(), evidence: format!("it runs at {address}") }
     }
 
-    /// What is wrong with the data, if that is what it is.
+    /// Returns the underlying data error, if there is one.
     pub fn data(&self) -> Option<&overlay_ingest::Error> {
         match self {
             NodeError::Data { source, .. } | NodeError::Load(read_partitions::LoadError::Data(source)) => Some(source),
@@ -47,7 +47,7 @@ impl NodeError {
         }
     }
 
-    /// The folder of the data set that is meant, if it is one of them.
+    /// Returns the root directory of the affected dataset, if the error concerns one.
     pub fn dataset_root(&self) -> Option<&Path> {
         match self {
             NodeError::Data { dataset_root, .. } => Some(dataset_root),
@@ -55,15 +55,15 @@ impl NodeError {
         }
     }
 
-    /// What to type or change next, where that is known.
+    /// Returns a suggested remedy, if one is known.
     pub fn hint(&self) -> Option<String> {
         if let Some(error) = self.data() {
             return error.hint().map(str::to_owned);
         }
         match self {
             NodeError::Load(read_partitions::LoadError::TooLarge { .. }) => {
-                let hint =
-                    "run overlay-ingest: what does not fit is then read from its cache; or raise limits.data_bytes_max";
+                let hint = "run overlay-ingest so that data that does not fit in memory is read from the cache, or \
+                         raise limits.data_bytes_max";
                 Some(hint.to_owned())
             }
             NodeError::IdInUse { .. } => Some(
@@ -73,7 +73,8 @@ impl NodeError {
             ),
             NodeError::Key(error) => Some(error.hint()),
             NodeError::Listen { id, .. } => Some(format!(
-                "{id} or another program uses that port, or did for a connection within the last minute; see `overlay status`, or change the port"
+                "{id} or another program is using that port, or used it for a connection within the last minute; \
+                     check `overlay status`, or change the port"
             )),
             _ => None,
         }

@@ -1,6 +1,16 @@
-//! Builds a node from its configuration and carries decisions out: serves, announces, loads, runs queries, drains.
+//! The node: builds a server process from its configuration, then serves, announces, loads data, runs queries and
+//! drains.
 //!
-//! Tasks, timers and connections live here and in `client` and `transport`; what they decide by lives in the parts.
+//! Tasks, timers and connections live here and in the client and transport crates. The policies that they apply are in
+//! the other library crates.
+//!
+//! - [`data`]: local partitions, replicas, uploads and dataset writes.
+//! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
+//! - [`query`]: planning, execution and result delivery on the Leader.
+//! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
+//! - [`services`]: the handlers for calls from clients and peers.
+//! - [`start`]: assembles these components and spawns their tasks.
+//! - [`error`]: fatal errors.
 
 pub mod data;
 mod error;
@@ -16,7 +26,7 @@ use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_engine::storage::store::Store;
-use overlay_host::HostFolder;
+use overlay_host::HostDirectory;
 use overlay_ingest::schema::{LAYOUT_VERSION, observations};
 use overlay_scheduler::admission::AdmissionCounters;
 use overlay_scheduler::cpu_pool::CpuPool;
@@ -30,9 +40,9 @@ use crate::config::{Config, join_host_port};
 use crate::rpc::peer_link::PeerLink;
 use crate::rpc::server;
 
-pub use data::local_partitions::{DataSource, LocalData, LocalDates, days_here};
+pub use data::local_partitions::{DataSource, LocalData, LocalDates, local_row_counts};
 pub use error::NodeError;
-pub use runtime::threads::{THREADS_VARIABLE, begin_to_serve, io_threads};
+pub use runtime::threads::{THREADS_VARIABLE, init_io_thread, io_threads};
 
 use query::runner::QueryRunner;
 use runtime::context::NodeContext;
@@ -42,22 +52,23 @@ use runtime::threads::SideRuntime;
 use membership::adopted_links::AdoptedLinks;
 use membership::retirement::RetiredDirectory;
 
-/// Changes with every change of the wire that old nodes do not understand.
+/// The protocol version. Incremented for every wire change that older nodes cannot handle.
 pub const PROTOCOL_VERSION: u32 = 7;
 
-/// How long a draining node lets running queries end.
+/// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
-/// How long connections may take to close after that; idle ones can hold a server open for ever.
-const CLOSE_MAX: Duration = Duration::from_millis(500);
-/// The fingerprint of a configuration with this program.
+/// How long connections may take to close after draining. Idle connections could otherwise keep the server open
+/// forever.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Returns the fingerprint of a configuration combined with this build.
 pub fn fingerprint(config: &Config) -> Fingerprint {
     let release = format!("{} with DataFusion {}", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
-    Fingerprint::of(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
-        .of_release(&release)
+    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
+        .with_release(&release)
 }
 
-/// The address that a process of the configuration can be dialled at: that of the file, or with port 0 what the
-/// process wrote to `state_dir` when it bound one.
+/// Returns the address at which a configured process can be dialled. For port 0, this is the address that the process
+/// wrote to `state_dir` after binding.
 pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
     let process = config.process(id)?;
     match process.port {
@@ -66,7 +77,7 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
     }
 }
 
-/// Fails with `ID_IN_USE` if the node runs at its configured address. To be called before it starts here.
+/// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
     let (key, dialled) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
@@ -76,7 +87,7 @@ pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeE
     if membership::identity::is_in_use(&link, hello).await { Err(NodeError::runs_at(id, &address)) } else { Ok(()) }
 }
 
-/// A node that runs. Dropping it ends it at once; [`Node::drain`] ends it in order.
+/// A running node. Dropping it stops it immediately; [`Node::drain`] shuts it down gracefully.
 pub struct Node {
     node: Arc<NodeContext>,
     runner: Arc<QueryRunner>,
@@ -92,42 +103,42 @@ pub struct Node {
 }
 
 impl Node {
-    /// Where it listens.
+    /// Returns the node's address.
     pub fn address(&self) -> &str {
         &self.node.address
     }
 
-    /// Where it answers HTTP and nothing else, if it has a port for that.
+    /// Returns the address of the HTTP-only port, if there is one.
     pub fn http_address(&self) -> Option<&str> {
         self.http_address.as_deref()
     }
 
-    /// This process writes its log to that file from now on, which others may ask for.
-    pub fn has_log(&self, path: PathBuf) {
-        self.log.found_at(path);
+    /// Records the path of this process's log file, so that clients can read it.
+    pub fn set_log_path(&self, path: PathBuf) {
+        self.log.set_path(path);
     }
 
-    /// The process has no other node: from now on all of its memory is held against what this node's limits add up to.
-    pub fn has_process(&self) {
+    /// Counts all of the process's memory against this node's limits. Call this only if the process runs no other node.
+    pub fn enable_memory_monitor(&self) {
         self.runner.memory.enable();
     }
 
-    /// Who takes turns on it. Tests take all turns to keep queries where they are.
+    /// Returns the CPU pool. Tests occupy all of its slots to stall queries.
     pub fn pool(&self) -> &CpuPool {
         self.runner.pool()
     }
 
-    /// What admission did and how it stands, for every flow.
+    /// Returns the admission counters of every flow.
     pub fn admission(&self) -> AdmissionCounters {
         self.runner.registry().admission()
     }
 
-    /// What it holds. Tests damage it to see the damage found.
+    /// Returns the partition store. Tests corrupt it to check that corruption is detected.
     pub fn store(&self) -> &Arc<Store> {
         &self.runner.relay.store
     }
 
-    /// What a person should know of where the rows come from; `None` if all is as usual.
+    /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.
     pub fn data_remark(&self) -> Option<&str> {
         self.data_remark.as_deref()
     }
@@ -139,26 +150,25 @@ impl Node {
         membership.has_left().then(retired)
     }
 
-    /// Waits until somebody asks the node to end, by the Shutdown call; gives whether gracefully. Fails if the node
-    /// cannot go on.
+    /// Waits for a shutdown request and returns whether it is graceful. Fails if the node cannot continue.
     pub async fn run(&mut self) -> Result<bool, NodeError> {
         loop {
             tokio::select! {
                 ended = self.tasks.join_next() => match ended {
                     Some(Ok(Err(error))) => return Err(error),
                     Some(Ok(Ok(()))) => {}
-                    Some(Err(error)) => return Err(NodeError::Engine(format!("a task of the node ended: {error}"))),
-                    None => return Err(NodeError::Engine("all tasks of the node ended".into())),
+                    Some(Err(error)) => return Err(NodeError::Engine(format!("a node task terminated unexpectedly: {error}"))),
+                    None => return Err(NodeError::Engine("all node tasks terminated unexpectedly".into())),
                 },
-                asked = self.shutdown.wait_for(Option::is_some) => {
-                    return Ok(asked.map_or(true, |graceful| graceful.unwrap_or(true)));
+                requested = self.shutdown.wait_for(Option::is_some) => {
+                    return Ok(requested.map_or(true, |graceful| graceful.unwrap_or(true)));
                 }
             }
         }
     }
 
-    /// Ends the node: takes no new work, lets running queries end for a while, then closes.
-    pub async fn drain(mut self, patience: Duration) {
+    /// Shuts the node down: rejects new work, waits up to `timeout` for running queries, then closes its connections.
+    pub async fn drain(mut self, timeout: Duration) {
         self.health.set_serving(false).await;
         self.node.shutdown.send_replace(Some(true));
         self.node.membership.set_draining();
@@ -167,24 +177,24 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        if tokio::time::timeout(patience, idle).await.is_err() {
-            tracing::warn!("queries were still running when the time to drain was over");
+        if tokio::time::timeout(timeout, idle).await.is_err() {
+            tracing::warn!("the drain timeout expired with queries still running");
         }
         self.runner.end_all(&format!("{} was shut down", self.node.membership.me()));
-        // While the port is this node's, so is the socket of that name.
-        if let Ok(folder) = HostFolder::open(&self.node.membership.config().state_dir) {
-            folder.remove_socket(self.address());
+        // The socket is named after the port, so it must be removed while this node still owns the port.
+        if let Ok(dir) = HostDirectory::open(&self.node.membership.config().state_dir) {
+            dir.remove_socket(self.address());
         }
         if let Some(cache) = &self.runner.cache {
             cache.writer.withdraw();
         }
         self.close.send_replace(true);
-        // Serving ends when the last connection does; the other tasks never end by themselves.
+        // The server stops when its last connection closes. The other tasks run until they are aborted.
         let closed = async { while let Some(Ok(Ok(()))) = self.tasks.join_next().await {} };
-        let _ = tokio::time::timeout(CLOSE_MAX, closed).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
-        // It can only fail by a panic of its own, and then the next start does it.
+        // This fails only if it panics, and the next start then removes the files.
         let _ = tokio::task::spawn_blocking(move || runner.results.clear()).await;
         self.node.membership.state_dir().remove_address();
     }
@@ -193,7 +203,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.tasks.abort_all();
-        self.adopted.end_all();
+        self.adopted.close_all();
     }
 }
 
@@ -202,21 +212,26 @@ mod tests {
     use super::runtime::environment::Environment;
     use super::*;
 
-    /// What a registry says after an invariant failed may be wrong, so nobody is to hear it.
+    /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_node_ends_after_an_invariant_of_its_registry_failed() {
-        let state = tempfile::tempdir().expect("a folder");
-        let mut config = Config::parse(include_str!("../../configs/one_host.json"), "one_host.json").expect("shipped");
+    async fn node_stops_after_registry_invariant_fails() {
+        let state = tempfile::tempdir().expect("a temporary directory can be created");
+        let mut config = Config::parse(include_str!("../../configs/one_host.json"), "one_host.json")
+            .expect("the shipped configuration is valid");
         config.state_dir = state.path().to_owned();
         config.processes.values_mut().for_each(|process| process.port = 0);
-        let mut node = Node::start(Arc::new(config), &"A".into(), Environment::system()).await.expect("it starts");
+        let mut node =
+            Node::start(Arc::new(config), &"A".into(), Environment::system()).await.expect("the node starts");
         let runner = Arc::clone(&node.runner);
         let failing = std::thread::spawn(move || {
             let _registry = runner.registry();
-            panic!("as an invariant would, under the lock");
+            panic!("simulated invariant failure while holding the lock");
         });
         assert!(failing.join().is_err());
-        let ended = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("it ends by itself");
-        assert!(matches!(&ended, Err(NodeError::Engine(why)) if why.contains("a task of the node ended")), "{ended:?}");
+        let ended = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("the node stops by itself");
+        assert!(
+            matches!(&ended, Err(NodeError::Engine(message)) if message.contains("a task of the node ended")),
+            "{ended:?}"
+        );
     }
 }

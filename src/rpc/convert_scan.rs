@@ -11,15 +11,17 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, Team};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::message::{
-    BranchFailure, ColumnOrder, How, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows,
-    ZoneAnswer, ZonePayload, ZoneScan,
+    BranchFailure, ColumnOrder, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows, ZoneAccess,
+    ZonePayload, ZoneResult, ZoneScan,
 };
 use overlay_engine::wire_predicate::WirePredicate;
-use overlay_transport::convert::bounds::{columns, core_time, each_once, of_a_scan, of_a_zone, within_a_day};
+use overlay_transport::convert::bounds::{
+    check_column_count, check_cpu_time, check_partition_size, check_scan_size, check_unique, check_zone_size,
+};
 use overlay_transport::convert::membership::{
     load_from_wire, load_to_wire, names, nodes, partition_id, partition_ids, partition_ref, position,
 };
@@ -56,11 +58,11 @@ pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::R
     })
 }
 
-/// What is wanted of each zone, and nothing of who asks.
+/// Converts the part of a request that describes the work per zone, leaving the query and routing fields empty.
 pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
     Ok(wire::ScanRequest {
         leaf: scan.leaf,
-        projection: scan.projection.iter().map(|column| in_32_bits(*column)).collect(),
+        projection: scan.projection.iter().map(|column| to_u32(*column)).collect(),
         predicate: scan.predicate.encoded()?.to_vec(),
         scan_path: position(&PATHS, &scan.scan_path),
         stage: scan.stage.as_deref().map(stage_to_wire),
@@ -73,11 +75,11 @@ fn stage_to_wire(stage: &PartialStage) -> wire::scan_request::Stage {
         PartialStage::Aggregate(aggregate) => wire::scan_request::Stage::Aggregate(aggregate_to_wire(aggregate)),
         PartialStage::Top(TopRows { count, order }) => {
             let order = order.iter().map(|ColumnOrder { column, descending, nulls_first }| wire::ColumnOrder {
-                column: in_32_bits(*column),
+                column: to_u32(*column),
                 descending: *descending,
                 nulls_first: *nulls_first,
             });
-            wire::scan_request::Stage::Top(wire::TopRows { count: in_32_bits(*count), order: order.collect() })
+            wire::scan_request::Stage::Top(wire::TopRows { count: to_u32(*count), order: order.collect() })
         }
     }
 }
@@ -103,19 +105,20 @@ fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
     };
     wire::PartialAggregate {
         keys: aggregate.keys.iter().map(|key| key.0.clone()).collect(),
-        further_keys: in_32_bits(aggregate.further_keys),
+        further_keys: to_u32(aggregate.extra_keys),
         states: aggregate.states.iter().map(state).collect(),
     }
 }
 
 fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggregate, Failure> {
     let state = |state: wire::PartialState| {
-        let kind = *PARTIAL_STATES.get(state.kind as usize).ok_or_else(|| malformed("an unknown partial state"))?;
+        let kind =
+            *PARTIAL_STATES.get(state.kind as usize).ok_or_else(|| malformed("unknown partial aggregate state"))?;
         Ok(PartialState { kind, argument: (!state.argument.is_empty()).then_some(WireExpression(state.argument)) })
     };
     Ok(PartialAggregate {
         keys: aggregate.keys.into_iter().map(WireExpression).collect(),
-        further_keys: aggregate.further_keys as usize,
+        extra_keys: aggregate.further_keys as usize,
         states: aggregate.states.into_iter().map(state).collect::<Result<_, Failure>>()?,
     })
 }
@@ -124,7 +127,7 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
     let query: [u8; 16] = request
         .query_id
         .try_into()
-        .map_err(|id: Vec<u8>| malformed(format!("a query id has {} bytes, not 16", id.len())))?;
+        .map_err(|id: Vec<u8>| malformed(format!("query id has {} bytes; expected 16", id.len())))?;
     let orders = request
         .orders
         .into_iter()
@@ -138,18 +141,18 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
         .into_iter()
         .map(|list| Ok((partition_id(list.partition)?, list.zones)))
         .collect::<Result<BTreeMap<_, _>, Failure>>()?;
-    // What is named twice would be scanned twice, and in an answer twice.
-    each_once(orders.iter().flat_map(|order| &order.partitions), "partition")?;
-    columns(request.projection.len())?;
+    // A duplicate would be scanned twice and appear twice in the result.
+    check_unique(orders.iter().flat_map(|order| &order.partitions), "partition")?;
+    check_column_count(request.projection.len())?;
     for zones in zones.values() {
-        each_once(zones, "zone")?;
+        check_unique(zones, "zone")?;
     }
     let scan = ZoneScan {
         leaf: request.leaf,
         projection: request.projection.iter().map(|column| *column as usize).collect(),
         predicate: WirePredicate::received(request.predicate),
         stage: request.stage.map(stage_from_wire).transpose()?.map(Arc::new),
-        scan_path: *PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("an unknown way to scan"))?,
+        scan_path: *PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
     };
     Ok(ScanRequest {
         query: QueryId(u128::from_be_bytes(query)),
@@ -172,7 +175,7 @@ const PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Refere
 
 const PARTIAL_STATES: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
 
-const HOW: [How; 4] = [How::Scanned, How::Index, How::ZoneMap, How::Cache];
+const ZONE_ACCESSES: [ZoneAccess; 4] = [ZoneAccess::Scanned, ZoneAccess::Index, ZoneAccess::ZoneMap, ZoneAccess::Cache];
 
 const CODES: [FailureKind; 8] = [
     FailureKind::Unavailable,
@@ -188,8 +191,8 @@ const CODES: [FailureKind; 8] = [
 pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
     use wire::scan_reply::Message;
     let message = match message {
-        ScanMessage::Zones(answers) => {
-            Message::Zones(wire::ZoneAnswers { answers: answers.into_iter().map(zone_to_wire).collect() })
+        ScanMessage::Zones(results) => {
+            Message::Zones(wire::ZoneAnswers { answers: results.into_iter().map(zone_to_wire).collect() })
         }
         ScanMessage::Failed(failure) => Message::Failed(wire::BranchFailure {
             node: failure.node.to_string(),
@@ -215,7 +218,7 @@ pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
 
 pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessage, Failure> {
     use wire::scan_reply::Message;
-    Ok(match reply.message.ok_or_else(|| malformed("a scan's reply is empty"))? {
+    Ok(match reply.message.ok_or_else(|| malformed("empty scan response"))? {
         Message::Zones(zones) => {
             ScanMessage::Zones(zones.answers.into_iter().map(zone_from_wire).collect::<Result<_, _>>()?)
         }
@@ -231,10 +234,10 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
             work: NodeWork {
                 node: NodeId::from(done.node.as_str()),
                 route: nodes(done.route),
-                cpu: core_time(Duration::from_micros(done.cpu_us))?,
-                rows_scanned: of_a_scan(done.rows_scanned, "rows scanned")?,
-                bytes_scanned: of_a_scan(done.bytes_scanned, "bytes scanned")?,
-                bytes_sent: of_a_scan(done.bytes_sent, "bytes sent")?,
+                cpu: check_cpu_time(Duration::from_micros(done.cpu_us))?,
+                rows_scanned: check_scan_size(done.rows_scanned, "rows scanned")?,
+                bytes_scanned: check_scan_size(done.bytes_scanned, "bytes scanned")?,
+                bytes_sent: check_scan_size(done.bytes_sent, "bytes sent")?,
             },
             skipped: partition_ids(done.skipped)?,
             load: done.load.map(load_from_wire).transpose()?,
@@ -242,55 +245,55 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
     })
 }
 
-fn zone_to_wire(answer: ZoneAnswer) -> wire::ZoneAnswer {
-    let (checksum, block, answers) = match answer.payload {
-        ZonePayload::Packed { bytes, xxh3, answers } => (xxh3, bytes, answers),
-        // Only a reader in this process asks for these, and it does not come through here.
+fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
+    let (checksum, block, answers) = match result.payload {
+        ZonePayload::Packed { bytes, xxh3, result_count } => (xxh3, bytes, result_count),
+        // Unpacked payloads go only to consumers in this process, so they never reach the wire.
         ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Block { .. } => (0, Bytes::new(), 1),
     };
     wire::ZoneAnswer {
-        asked: Some(partition_ref(&answer.asked)),
-        partition: Some(partition_ref(&answer.partition)),
-        zone: answer.zone,
-        zone_count: answer.zone_count,
-        part: answer.part,
-        last: answer.last,
-        rows: answer.rows,
-        rows_scanned: answer.rows_scanned,
-        bytes_scanned: answer.bytes_scanned,
-        cpu_ns: u64::try_from(answer.cpu.as_nanos()).unwrap_or(u64::MAX),
-        how: position(&HOW, &answer.how),
-        cut: answer.cut,
-        node: answer.node.to_string(),
+        asked: Some(partition_ref(&result.requested)),
+        partition: Some(partition_ref(&result.partition)),
+        zone: result.zone,
+        zone_count: result.zone_count,
+        part: result.part,
+        last: result.last,
+        rows: result.rows,
+        rows_scanned: result.rows_scanned,
+        bytes_scanned: result.bytes_scanned,
+        cpu_ns: u64::try_from(result.cpu.as_nanos()).unwrap_or(u64::MAX),
+        how: position(&ZONE_ACCESSES, &result.access),
+        cut: result.truncated,
+        node: result.node.to_string(),
         checksum,
         block,
         sharing: answers.saturating_sub(1),
     }
 }
 
-fn zone_from_wire(answer: wire::ZoneAnswer) -> Result<ZoneAnswer, Failure> {
-    Ok(ZoneAnswer {
-        asked: partition_id(answer.asked)?,
-        partition: partition_id(answer.partition)?,
-        zone: answer.zone,
-        zone_count: answer.zone_count,
-        part: answer.part,
-        last: answer.last,
-        rows: within_a_day(answer.rows, "rows")?,
-        rows_scanned: within_a_day(answer.rows_scanned, "rows scanned")?,
-        bytes_scanned: of_a_zone(answer.bytes_scanned, "bytes scanned")?,
-        cpu: core_time(Duration::from_nanos(answer.cpu_ns))?,
-        how: *HOW.get(answer.how as usize).ok_or_else(|| malformed(format!("{} is no way to scan", answer.how)))?,
-        cut: answer.cut,
-        node: NodeId::from(answer.node.as_str()),
-        payload: match answer.block.is_empty() {
+fn zone_from_wire(result: wire::ZoneAnswer) -> Result<ZoneResult, Failure> {
+    Ok(ZoneResult {
+        requested: partition_id(result.asked)?,
+        partition: partition_id(result.partition)?,
+        zone: result.zone,
+        zone_count: result.zone_count,
+        part: result.part,
+        last: result.last,
+        rows: check_partition_size(result.rows, "rows")?,
+        rows_scanned: check_partition_size(result.rows_scanned, "rows scanned")?,
+        bytes_scanned: check_zone_size(result.bytes_scanned, "bytes scanned")?,
+        cpu: check_cpu_time(Duration::from_nanos(result.cpu_ns))?,
+        access: *ZONE_ACCESSES
+            .get(result.how as usize)
+            .ok_or_else(|| malformed(format!("unknown zone access method {}", result.how)))?,
+        truncated: result.cut,
+        node: NodeId::from(result.node.as_str()),
+        payload: match result.block.is_empty() {
             true => ZonePayload::None,
             false => {
-                let answers = answer.sharing.saturating_add(1);
-                ZonePayload::Packed { bytes: answer.block, xxh3: answer.checksum, answers }
+                let result_count = result.sharing.saturating_add(1);
+                ZonePayload::Packed { bytes: result.block, xxh3: result.checksum, result_count }
             }
         },
     })
 }
-
-// --- announcements ---

@@ -1,4 +1,4 @@
-//! Calls to a neighbour. One connection a link, dialled by this end, made again by itself when it breaks.
+//! The client side of calls to neighbours. Each link has one outgoing connection, which reconnects automatically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan};
 use overlay_engine::message::{ScanMessage, ScanRequest};
-use overlay_scheduler::cancellation::{Stop, StopReason};
-use overlay_transport::channel::{AddressOf, channel};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
+use overlay_transport::channel::{AddressResolver, channel};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::convert::membership::{
     announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes,
     partition_ids, partition_ref,
 };
-use overlay_transport::convert::replica::{copy_piece_from_wire, fetch_request_to_wire};
+use overlay_transport::convert::replica::{fetch_request_to_wire, replica_fragment_from_wire};
 use overlay_transport::convert::trace::trace_request_to_wire;
 use overlay_transport::convert::{Wire, dataset};
 use overlay_transport::grpc_status::{from_status, millis};
 use overlay_transport::services::{
-    CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, LinkKind, ReplicaStream, SharedStateUpdate,
 };
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
@@ -37,40 +37,40 @@ use tonic::transport::Channel;
 
 use super::convert_scan::{scan_message_from_wire, scan_request_to_wire};
 
-/// A neighbour.
+/// A connection to one neighbour.
 #[derive(Clone)]
 pub struct PeerLink {
     client: PeerClient<InterceptedService<Channel, ClusterKey>>,
     connector: SharedConnector,
-    address: AddressOf,
+    address: AddressResolver,
     key: ClusterKey,
-    /// Raised when nothing more is expected over this connection.
-    given_up: Stop,
+    /// Set when the connection is considered dead.
+    abandoned: CancelToken,
 }
 
 impl PeerLink {
-    /// Dials when it is first used. Must be made within the runtime that drives the connection.
-    pub fn new(connector: SharedConnector, address: AddressOf, key: ClusterKey) -> PeerLink {
+    /// Creates a link that connects on first use. Must be called within the runtime that drives the connection.
+    pub fn new(connector: SharedConnector, address: AddressResolver, key: ClusterKey) -> PeerLink {
         let channel = channel(Arc::clone(&connector), Arc::clone(&address));
         let client = PeerClient::with_interceptor(channel, key.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        PeerLink { client, connector, address, key, given_up: Stop::default() }
+        PeerLink { client, connector, address, key, abandoned: CancelToken::default() }
     }
 
-    /// A link to the same neighbour over a new connection: what hangs on the old one does not hold it up.
+    /// Returns a link to the same neighbour over a new connection, unaffected by calls stalled on the old one.
     pub fn reconnected(&self) -> PeerLink {
         PeerLink::new(Arc::clone(&self.connector), Arc::clone(&self.address), self.key.clone())
     }
 
-    /// Ends the scans under way over this connection, which may be silent for longer than its probes take to notice.
-    /// Others go over [`PeerLink::reconnected`].
-    pub fn give_up(&self) {
-        self.given_up.set(StopReason::Cancelled);
+    /// Fails the scans in progress on this connection without waiting for its keepalive timeout. Use
+    /// [`PeerLink::reconnected`] for further calls.
+    pub fn abandon(&self) {
+        self.abandoned.cancel(CancelReason::Cancelled);
     }
 
-    /// Introduces this node.
-    pub async fn hello(&self, hello: Hello, timeout: Duration) -> Result<HelloAnswer, Failure> {
+    /// Performs the link handshake.
+    pub async fn hello(&self, hello: Hello, timeout: Duration) -> Result<HelloResponse, Failure> {
         let kind = match hello.kind {
             LinkKind::Configured => wire::LinkKind::Configured,
             LinkKind::Adopted => wire::LinkKind::Adopted,
@@ -84,8 +84,8 @@ impl PeerLink {
             nonce: hello.nonce,
         };
         let mut client = self.client.clone();
-        let reply = within(timeout, client.hello(message)).await?;
-        Ok(HelloAnswer {
+        let reply = call_with_timeout(timeout, client.hello(message)).await?;
+        Ok(HelloResponse {
             process_id: NodeId::from(reply.process_id.as_str()),
             incarnation: reply.incarnation,
             newest_incarnation: incarnation(reply.newest_incarnation, "this node")?,
@@ -94,62 +94,72 @@ impl PeerLink {
         })
     }
 
-    /// Passes news on.
-    pub async fn announce(&self, news: News, timeout: Duration) -> Result<NewsAnswer, Failure> {
+    /// Sends announcements to the neighbour.
+    pub async fn announce(&self, batch: AnnouncementBatch, timeout: Duration) -> Result<AnnounceResponse, Failure> {
         let message = wire::AnnounceRequest {
-            from: news.from.to_string(),
-            incarnation: news.incarnation,
-            announcements: news.announcements.iter().map(announcement_to_wire).collect(),
-            bases: news.bases.iter().map(|(origin, sequence)| (origin.to_string(), *sequence)).collect(),
+            from: batch.from.to_string(),
+            incarnation: batch.incarnation,
+            announcements: batch.announcements.iter().map(announcement_to_wire).collect(),
+            bases: batch.bases.iter().map(|(origin, sequence)| (origin.to_string(), *sequence)).collect(),
         };
         let mut client = self.client.clone();
-        let reply = within(timeout, client.announce(message)).await?;
+        let reply = call_with_timeout(timeout, client.announce(message)).await?;
         let load = reply.load.map(load_from_wire).transpose()?;
-        Ok(NewsAnswer { wanted: nodes(reply.wanted), nonce: reply.nonce, load, digest: reply.digest })
+        Ok(AnnounceResponse { resend: nodes(reply.wanted), nonce: reply.nonce, load, digest: reply.digest })
     }
 
-    /// Visits what lies behind the neighbour.
+    /// Traces the routes through the neighbour.
     pub async fn trace(&self, request: TraceRequest, timeout: Duration) -> Result<TraceHop, Failure> {
         let mut client = self.client.clone();
-        Wire::from_wire(within(timeout, client.trace(trace_request_to_wire(request))).await?)
+        Wire::from_wire(call_with_timeout(timeout, client.trace(trace_request_to_wire(request))).await?)
     }
 
-    /// A copy of a partition that the neighbour has, or one behind it. Each piece may take so long, from the asking on.
-    pub async fn fetch(&self, request: FetchRequest, piece_timeout: Duration) -> Result<CopyStream, Failure> {
+    /// Fetches a replica from the neighbour or a node behind it. `fragment_timeout` applies to the call and then to
+    /// each fragment.
+    pub async fn fetch(&self, request: FetchRequest, fragment_timeout: Duration) -> Result<ReplicaStream, Failure> {
         let mut client = self.client.clone();
-        let pieces = within(piece_timeout, client.fetch_partition(fetch_request_to_wire(&request))).await?;
-        let next = move |mut pieces: tonic::Streaming<wire::CopyPiece>| async move {
-            let piece = match tokio::time::timeout(piece_timeout, pieces.message()).await {
-                Ok(Ok(piece)) => copy_piece_from_wire(piece?),
+        let fragments =
+            call_with_timeout(fragment_timeout, client.fetch_partition(fetch_request_to_wire(&request))).await?;
+        let next = move |mut fragments: tonic::Streaming<wire::CopyPiece>| async move {
+            let fragment = match tokio::time::timeout(fragment_timeout, fragments.message()).await {
+                Ok(Ok(fragment)) => replica_fragment_from_wire(fragment?),
                 Ok(Err(status)) => Err(from_status(&status)),
-                Err(_) => Err(no_answer(piece_timeout)),
+                Err(_) => Err(timed_out(fragment_timeout)),
             };
-            Some((piece, pieces))
+            Some((fragment, fragments))
         };
-        // Whoever reads it stops at the first failure.
-        Ok(stream::unfold(pieces, next).boxed())
+        // The stream does not end after an error; consumers stop at the first one.
+        Ok(stream::unfold(fragments, next).boxed())
     }
 
-    /// The copies in the node's folder.
-    pub async fn list_copies(&self, timeout: Duration) -> Result<Vec<PartitionId>, Failure> {
+    /// Lists the replicas in the neighbour's directory.
+    pub async fn list_replicas(&self, timeout: Duration) -> Result<Vec<PartitionId>, Failure> {
         let mut client = self.client.clone();
-        partition_ids(within(timeout, client.list_partitions(wire::ListPartitionsRequest {})).await?.partitions)
+        partition_ids(
+            call_with_timeout(timeout, client.list_partitions(wire::ListPartitionsRequest {})).await?.partitions,
+        )
     }
 
-    /// Has it check its copy, or make one; gives whether it made one.
+    /// Requests that the neighbour verify its replica or create one. Returns whether it created one.
     pub async fn replicate(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
-        Ok(within(timeout, self.client.clone().replicate_partition(partition_ref(partition))).await?.changed)
+        Ok(call_with_timeout(timeout, self.client.clone().replicate_partition(partition_ref(partition))).await?.changed)
     }
 
-    /// Has it remove its copy; gives whether there was one.
-    pub async fn delete_copy(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
-        Ok(within(timeout, self.client.clone().delete_partition(partition_ref(partition))).await?.changed)
+    /// Requests that the neighbour delete its replica. Returns whether one existed.
+    pub async fn delete_replica(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
+        Ok(call_with_timeout(timeout, self.client.clone().delete_partition(partition_ref(partition))).await?.changed)
     }
 
     /// Sends one message of a catalog exchange and returns the neighbour's response.
-    pub async fn exchange_shared(&self, news: SharedNews, timeout: Duration) -> Result<SharedNews, Failure> {
+    pub async fn exchange_shared(
+        &self,
+        update: SharedStateUpdate,
+        timeout: Duration,
+    ) -> Result<SharedStateUpdate, Failure> {
         let mut client = self.client.clone();
-        dataset::news_from_wire(within(timeout, client.exchange_shared(dataset::news_to_wire(news))).await?)
+        dataset::shared_update_from_wire(
+            call_with_timeout(timeout, client.exchange_shared(dataset::shared_update_to_wire(update))).await?,
+        )
     }
 
     async fn scan(
@@ -162,10 +172,10 @@ impl PeerLink {
         let mut message = Request::new(request);
         message.set_timeout(time_left);
         let mut client = self.client.clone();
-        let given_up = self.given_up.clone();
+        let abandoned = self.abandoned.clone();
         let mut silent = async move {
-            given_up.raised().await;
-            RemoteError { code: FailureKind::Unavailable, message: "the link has fallen silent".into() }
+            abandoned.cancelled().await;
+            RemoteError { code: FailureKind::Unavailable, message: "the neighbour stopped responding".into() }
         }
         .boxed();
         let opened = tokio::select! {
@@ -177,7 +187,10 @@ impl PeerLink {
             Ok(Ok(reply)) => reply.into_inner(),
             Ok(Err(status)) => return Err(remote_error(from_status(&status))),
             Err(_) => {
-                return Err(RemoteError { code: FailureKind::DeadlineExceeded, message: "no answer in time".into() });
+                return Err(RemoteError {
+                    code: FailureKind::DeadlineExceeded,
+                    message: "no response to the scan request before the deadline".into(),
+                });
             }
         };
         let messages = replies.map(|reply| {
@@ -197,19 +210,19 @@ impl PeerLink {
     }
 }
 
-async fn within<T>(
+async fn call_with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, Failure> {
     match tokio::time::timeout(timeout, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(from_status(&status)),
-        Err(_) => Err(no_answer(timeout)),
+        Err(_) => Err(timed_out(timeout)),
     }
 }
 
-fn no_answer(timeout: Duration) -> Failure {
-    Failure::new(Reason::Timeout, format!("no answer within {} ms", millis(timeout)))
+fn timed_out(timeout: Duration) -> Failure {
+    Failure::new(Reason::Timeout, format!("no response within {} ms", millis(timeout)))
 }
 
 fn remote_error(failure: Failure) -> RemoteError {
@@ -224,7 +237,7 @@ fn remote_error(failure: Failure) -> RemoteError {
     RemoteError { code, message: failure.message }
 }
 
-/// The links of this node, by neighbour: the way scans leave it.
+/// This node's links, by neighbour. Outgoing scans are sent through them.
 #[derive(Default)]
 pub struct PeerLinks {
     links: RwLock<BTreeMap<NodeId, PeerLink>>,
@@ -236,12 +249,12 @@ impl PeerLinks {
         self.links.write().insert(node, link);
     }
 
-    /// Takes a link away: scans that run over it go on, new ones do not take it.
+    /// Removes a link. Scans in progress continue, but new scans do not use it.
     pub fn remove(&self, node: &NodeId) {
         self.links.write().remove(node);
     }
 
-    /// The link to a neighbour.
+    /// Returns the link to a neighbour.
     pub fn get(&self, node: &NodeId) -> Option<PeerLink> {
         self.links.read().get(node).cloned()
     }
@@ -265,8 +278,8 @@ impl RemoteScan for PeerLinks {
     }
 }
 
-pub(crate) fn news_from_wire(request: wire::AnnounceRequest) -> Result<News, Failure> {
-    Ok(News {
+pub(crate) fn announcement_batch_from_wire(request: wire::AnnounceRequest) -> Result<AnnouncementBatch, Failure> {
+    Ok(AnnouncementBatch {
         from: NodeId::from(request.from.as_str()),
         incarnation: request.incarnation,
         announcements: request.announcements.into_iter().map(announcement_from_wire).collect::<Result<_, _>>()?,
@@ -274,11 +287,11 @@ pub(crate) fn news_from_wire(request: wire::AnnounceRequest) -> Result<News, Fai
     })
 }
 
-pub(crate) fn news_answer_to_wire(answer: NewsAnswer) -> wire::AnnounceReply {
+pub(crate) fn announce_response_to_wire(response: AnnounceResponse) -> wire::AnnounceReply {
     wire::AnnounceReply {
-        wanted: names(&answer.wanted),
-        nonce: answer.nonce,
-        load: answer.load.map(load_to_wire),
-        digest: answer.digest,
+        wanted: names(&response.resend),
+        nonce: response.nonce,
+        load: response.load.map(load_to_wire),
+        digest: response.digest,
     }
 }

@@ -6,35 +6,37 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_engine::exchange::scan_relay::ScanStream;
 use overlay_engine::message::ScanRequest;
-use overlay_transport::services::{CopyStream, FetchRequest, Hello, HelloAnswer, News, NewsAnswer, SharedNews};
+use overlay_transport::services::{
+    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, ReplicaStream, SharedStateUpdate,
+};
 
-/// For neighbours.
+/// Handles calls from neighbours.
 #[async_trait]
 pub trait PeerService: Send + Sync + 'static {
-    /// Whether this neighbour may link to us.
-    async fn hello(&self, hello: Hello) -> Result<HelloAnswer, Failure>;
+    /// Accepts or rejects a neighbour's link handshake.
+    async fn hello(&self, hello: Hello) -> Result<HelloResponse, Failure>;
 
-    /// Takes news in; quick and without waiting.
-    fn announce(&self, news: News) -> Result<NewsAnswer, Failure>;
+    /// Applies a neighbour's announcements. Must return quickly and not block.
+    fn announce(&self, batch: AnnouncementBatch) -> Result<AnnounceResponse, Failure>;
 
     /// Starts a scan. The work ends when the stream is dropped.
     fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure>;
 
-    /// Visits what lies behind this node.
+    /// Traces the routes to the nodes behind this one.
     async fn trace(&self, request: TraceRequest) -> Result<TraceHop, Failure>;
 
-    /// A copy of a partition that this node has, or one behind it.
-    async fn fetch(&self, request: FetchRequest) -> Result<CopyStream, Failure>;
+    /// Streams a replica from this node or a node behind it.
+    async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure>;
 
-    /// The copies in this node's folder, ascending.
-    fn list_copies(&self) -> Vec<PartitionId>;
+    /// Lists the replicas in this node's directory, in ascending order.
+    fn list_replicas(&self) -> Vec<PartitionId>;
 
-    /// Sees to it that a whole copy is there; gives whether it had to be made.
+    /// Ensures that this node has an intact replica. Returns whether one had to be created.
     async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure>;
 
-    /// Removes a copy, unless it may be the last; gives whether there was one.
-    async fn delete_copy(&self, partition: PartitionId) -> Result<bool, Failure>;
+    /// Deletes a replica, unless it may be the last one. Returns whether it existed.
+    async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure>;
 
-    /// Takes in what the neighbour knows, and says what it lacks.
-    fn exchange_shared(&self, news: SharedNews) -> SharedNews;
+    /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
+    fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate;
 }

@@ -1,4 +1,4 @@
-//! Serves a node's services over whatever listener is passed in.
+//! Serves a node's gRPC services and HTTP routes on a listener supplied by the caller.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::AnswerHead;
-use overlay_engine::message::{ScanMessage, ZoneAnswer};
+use overlay_core::api::response::ResultHeader;
+use overlay_engine::message::{ScanMessage, ZoneResult};
 use overlay_engine::scan::PART_BYTES_MAX;
 use overlay_transport::access_control::{self, AccessControl, not_found};
 use overlay_transport::call_tracking::CountedCalls;
@@ -24,11 +24,11 @@ use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::connector::{Caller, Incoming};
 use overlay_transport::convert::membership::{partition_id, partition_ref};
 use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, query_id, spec_from_wire};
-use overlay_transport::convert::replica::{copy_piece_to_wire, fetch_request_from_wire};
+use overlay_transport::convert::replica::{fetch_request_from_wire, replica_fragment_to_wire};
 use overlay_transport::convert::trace::trace_request_from_wire;
 use overlay_transport::convert::{Wire, dataset};
 use overlay_transport::grpc_status::to_status;
-use overlay_transport::node_connection::WANTS_LEADER;
+use overlay_transport::node_connection::LEADER_ONLY_HEADER;
 use overlay_transport::services::{ClientService, ClientServices, Hello, LinkKind, LogRequest};
 use overlay_transport::wire::overlay_server::{Overlay, OverlayServer};
 use overlay_transport::wire::peer_server::{Peer, PeerServer};
@@ -45,23 +45,23 @@ use tonic_health::ServingStatus;
 use tower::layer::layer_fn;
 
 use super::convert_scan::{scan_message_to_wire, scan_request_from_wire};
-use super::peer_link::{news_answer_to_wire, news_from_wire};
+use super::peer_link::{announce_response_to_wire, announcement_batch_from_wire};
 use super::peer_service::PeerService;
 
-/// How often clients and neighbours are probed, and how long they may take to answer.
+/// The interval and timeout of keepalive pings to clients and neighbours.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a route probe may take that names no time, and at most.
+/// The default and maximum timeout of a route trace.
 const TRACE_TIME: Duration = Duration::from_secs(2);
 const TRACE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Says whether the node serves, in the words of grpc.health.v1.
+/// Reports the node's status through the `grpc.health.v1` service.
 #[derive(Clone)]
 pub struct Health(tonic_health::server::HealthReporter);
 
 impl Health {
-    /// Says so from now on, for the whole server and for the service of clients.
+    /// Sets the status of the whole server and of the client service.
     pub async fn set_serving(&self, serving: bool) {
         let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         self.0.set_service_status("", status).await;
@@ -69,30 +69,30 @@ impl Health {
     }
 }
 
-/// Serving ended by itself.
+/// The server stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct ServeError(tonic::transport::Error);
 
-/// Serves HTTP on a port of its own, until `end` is done and the answers under way have ended.
+/// Serves HTTP on a dedicated port until `shutdown` completes and all responses have finished.
 pub fn serve_http(
     incoming: Incoming,
     routes: Router,
     access: Arc<AccessControl>,
-    end: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
-    serve_routes(incoming, Routes::from(routes.fallback(not_found)), access, end)
+    serve_routes(incoming, Routes::from(routes.fallback(not_found)), access, shutdown)
 }
 
-/// Serves gRPC, and the front ends beside it, until `end` is done and the calls under way have ended. `health` starts
-/// as not serving.
+/// Serves gRPC and the frontends on one port until `shutdown` completes and all calls have finished. The returned
+/// [`Health`] starts as not serving.
 pub fn serve(
     incoming: Incoming,
     peers: Arc<dyn PeerService>,
     clients: ClientServices,
-    fronts: Router,
+    frontends: Router,
     access: Arc<AccessControl>,
-    end: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> (Health, impl Future<Output = Result<(), ServeError>> + Send) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let peers = PeerServer::new(PeerWire(peers))
@@ -103,21 +103,22 @@ pub fn serve(
     let clients = OverlayServer::new(ClientWire { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let described = || {
+    let reflection_builder = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(wire::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let written = "the build wrote descriptors";
-    // Older tools ask for the older version.
-    let (reflection, alpha) = (described().build_v1().expect(written), described().build_v1alpha().expect(written));
-    let routes = Routes::from(fronts.fallback(not_found))
+    let invariant = "the build script generates valid descriptors";
+    // Older tools use the v1alpha reflection service.
+    let (reflection, alpha) =
+        (reflection_builder().build_v1().expect(invariant), reflection_builder().build_v1alpha().expect(invariant));
+    let routes = Routes::from(frontends.fallback(not_found))
         .add_service(health)
         .add_service(peers)
         .add_service(clients)
         .add_service(datasets)
         .add_service(members);
-    let serving = serve_routes(incoming, routes.add_service(reflection).add_service(alpha), access, end);
+    let serving = serve_routes(incoming, routes.add_service(reflection).add_service(alpha), access, shutdown);
     (Health(reporter), serving)
 }
 
@@ -126,7 +127,7 @@ fn serve_routes(
     incoming: Incoming,
     routes: Routes,
     access: Arc<AccessControl>,
-    end: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
     let routes = routes.into_axum_router().layer(middleware::from_fn_with_state(access, access_control::enforce));
     let serving = Server::builder()
@@ -139,7 +140,7 @@ fn serve_routes(
         .accept_http1(true)
         .layer(layer_fn(CountedCalls))
         .add_routes(Routes::from(routes))
-        .serve_with_incoming_shutdown(incoming, end);
+        .serve_with_incoming_shutdown(incoming, shutdown);
     async move { serving.await.map_err(ServeError) }
 }
 
@@ -161,23 +162,23 @@ impl Peer for PeerWire {
             },
             fingerprint: request.fingerprint.into_iter().collect(),
         };
-        let answer = self.0.hello(hello).await.map_err(to_status)?;
-        if let Some(place) = caller.place {
-            place.is_neighbors();
+        let response = self.0.hello(hello).await.map_err(to_status)?;
+        if let Some(slot) = caller.lease {
+            slot.mark_neighbor();
         }
         Ok(Response::new(wire::HelloReply {
-            process_id: answer.process_id.to_string(),
-            incarnation: answer.incarnation,
-            newest_incarnation: answer.newest_incarnation,
-            nonce: answer.nonce,
+            process_id: response.process_id.to_string(),
+            incarnation: response.incarnation,
+            newest_incarnation: response.newest_incarnation,
+            nonce: response.nonce,
             over_unix_socket: caller.is_over_unix_socket,
         }))
     }
 
     async fn announce(&self, request: Request<wire::AnnounceRequest>) -> Result<Response<wire::AnnounceReply>, Status> {
-        let news = news_from_wire(request.into_inner()).map_err(to_status)?;
-        let answer = self.0.announce(news).map_err(to_status)?;
-        Ok(Response::new(news_answer_to_wire(answer)))
+        let batch = announcement_batch_from_wire(request.into_inner()).map_err(to_status)?;
+        let response = self.0.announce(batch).map_err(to_status)?;
+        Ok(Response::new(announce_response_to_wire(response)))
     }
 
     type ScanStream = WireStream<wire::ScanReply>;
@@ -185,7 +186,7 @@ impl Peer for PeerWire {
     async fn scan(&self, request: Request<wire::ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
         let request = scan_request_from_wire(request.into_inner()).map_err(to_status)?;
         let messages = self.0.scan(request).map_err(to_status)?;
-        let replies = merged(messages).map(|message| Ok(scan_message_to_wire(message)));
+        let replies = coalesce(messages).map(|message| Ok(scan_message_to_wire(message)));
         Ok(Response::new(replies.boxed()))
     }
 
@@ -201,15 +202,15 @@ impl Peer for PeerWire {
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchPartitionStream>, Status> {
         let request = fetch_request_from_wire(request.into_inner()).map_err(to_status)?;
-        let pieces = self.0.fetch(request).await.map_err(to_status)?;
-        Ok(Response::new(pieces.map(|piece| piece.map(copy_piece_to_wire).map_err(to_status)).boxed()))
+        let fragments = self.0.fetch(request).await.map_err(to_status)?;
+        Ok(Response::new(fragments.map(|fragment| fragment.map(replica_fragment_to_wire).map_err(to_status)).boxed()))
     }
 
     async fn list_partitions(
         &self,
         _: Request<wire::ListPartitionsRequest>,
     ) -> Result<Response<wire::CopyList>, Status> {
-        Ok(Response::new(wire::CopyList { partitions: self.0.list_copies().iter().map(partition_ref).collect() }))
+        Ok(Response::new(wire::CopyList { partitions: self.0.list_replicas().iter().map(partition_ref).collect() }))
     }
 
     async fn replicate_partition(
@@ -225,38 +226,38 @@ impl Peer for PeerWire {
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<wire::CopyChange>, Status> {
         let partition = partition_id(Some(request.into_inner())).map_err(to_status)?;
-        Ok(Response::new(wire::CopyChange { changed: self.0.delete_copy(partition).await.map_err(to_status)? }))
+        Ok(Response::new(wire::CopyChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
     }
 
     async fn exchange_shared(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {
-        let news = dataset::news_from_wire(request.into_inner()).map_err(to_status)?;
-        Ok(Response::new(dataset::news_to_wire(self.0.exchange_shared(news))))
+        let update = dataset::shared_update_from_wire(request.into_inner()).map_err(to_status)?;
+        Ok(Response::new(dataset::shared_update_to_wire(self.0.exchange_shared(update))))
     }
 }
 
-/// Puts the answers that are ready at the same time into messages of up to about the size of a part: many zones of a
-/// selective query have few rows or none, and one zone with long texts has many parts.
-fn merged(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Item = ScanMessage> + Send {
+/// Coalesces the zone results that are ready into messages of up to about `PART_BYTES_MAX`. A selective query yields
+/// many zones with few or no rows, whereas a zone with long strings yields many parts.
+fn coalesce(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Item = ScanMessage> + Send {
     const READY_MAX: usize = 64;
     messages.ready_chunks(READY_MAX).flat_map(|ready| {
         let mut merged: Vec<ScanMessage> = Vec::with_capacity(ready.len());
         let mut bytes = 0;
         for message in ready {
-            let ScanMessage::Zones(answers) = message else {
+            let ScanMessage::Zones(results) = message else {
                 merged.push(message);
                 continue;
             };
-            // Answers that share a payload stay with the first of them, which has it.
+            // Results that share a payload must stay in the message of the first one, which carries it.
             let mut sharing = 0;
-            for answer in answers {
-                let (added, shared) = (answer_bytes(&answer), answer.payload.answers());
+            for result in results {
+                let (added, shared) = (zone_result_bytes(&result), result.payload.result_count());
                 match merged.last_mut() {
-                    Some(ScanMessage::Zones(before)) if sharing > 0 || bytes + added <= PART_BYTES_MAX => {
-                        before.push(answer);
+                    Some(ScanMessage::Zones(current)) if sharing > 0 || bytes + added <= PART_BYTES_MAX => {
+                        current.push(result);
                         bytes += added;
                     }
                     _ => {
-                        merged.push(ScanMessage::Zones(vec![answer]));
+                        merged.push(ScanMessage::Zones(vec![result]));
                         bytes = added;
                     }
                 }
@@ -267,15 +268,15 @@ fn merged(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Item 
     })
 }
 
-/// What is said of a zone beside its rows: two partitions, names, counts.
-const ANSWER_HEAD_BYTES: usize = 200;
+/// The estimated size of a zone result without its rows: two partition ids, names and counts.
+const ZONE_HEADER_BYTES: usize = 200;
 
-fn answer_bytes(answer: &ZoneAnswer) -> usize {
-    ANSWER_HEAD_BYTES + answer.payload.bytes_sent() as usize
+fn zone_result_bytes(result: &ZoneResult) -> usize {
+    ZONE_HEADER_BYTES + result.payload.bytes_sent() as usize
 }
 
-/// What is asked, and who asks: by the name that the client gives itself, else by the address that it calls from.
-fn asked(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, String), Status> {
+/// Returns the query and the client's name, which defaults to the caller's address.
+fn parse_query(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, String), Status> {
     let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
     let request = request.into_inner();
     let client = match (request.client_id.as_str(), caller) {
@@ -286,18 +287,20 @@ fn asked(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, String), St
 }
 
 fn batch(message: Result<ChunkMessage, Failure>) -> Result<ChunkBatch, Status> {
-    fitting(batch_to_wire(message.map_err(to_status)?))
+    check_size(batch_to_wire(message.map_err(to_status)?))
 }
 
-/// The message, if any client takes it. Rows are cut to fit, but names of columns and lists of gaps have no bound; a
-/// client is to hear why its answer ends, and not from its own library that a message was too large.
-fn fitting<M: Message>(message: M) -> Result<M, Status> {
+/// Rejects a message that exceeds the clients' size limit.
+///
+/// Rows are split to fit, but column names and lists of gaps are unbounded. This error explains the cause, unlike the
+/// one that the client's gRPC library would raise.
+fn check_size<M: Message>(message: M) -> Result<M, Status> {
     match message.encoded_len() {
         ..=CLIENT_MESSAGE_BYTES_MAX => Ok(message),
         bytes => {
             let message = format!(
-                "a message of the answer has {bytes} bytes, and clients take {CLIENT_MESSAGE_BYTES_MAX}: ask for fewer \
-                 columns, or give them shorter names"
+                "result message of {bytes} bytes exceeds the limit of {CLIENT_MESSAGE_BYTES_MAX}; select fewer \
+                     columns or use shorter column names"
             );
             Err(to_status(Failure::new(Reason::MessageBytes, message)))
         }
@@ -309,34 +312,34 @@ struct ClientWire {
 }
 
 impl ClientWire {
-    fn of(&self, metadata: &MetadataMap) -> &dyn ClientService {
-        let wants_leader = metadata.contains_key(WANTS_LEADER);
-        if wants_leader { self.clients.direct.as_ref() } else { self.clients.any_node.as_ref() }
+    fn service_for(&self, metadata: &MetadataMap) -> &dyn ClientService {
+        let requires_leader = metadata.contains_key(LEADER_ONLY_HEADER);
+        if requires_leader { self.clients.direct.as_ref() } else { self.clients.any_node.as_ref() }
     }
 }
 
 #[async_trait]
 impl Overlay for ClientWire {
     async fn query(&self, request: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReply>, Status> {
-        let clients = self.of(request.metadata());
-        let (spec, client) = asked(request)?;
+        let clients = self.service_for(request.metadata());
+        let (spec, client) = parse_query(request)?;
         let submitted = clients.submit(spec, &client).await.map_err(to_status)?;
         Ok(Response::new(Wire::into_wire(submitted)))
     }
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let (clients, id) = (self.of(&metadata), query_id(&request.uid).map_err(to_status)?);
+        let (clients, id) = (self.service_for(&metadata), query_id(&request.uid).map_err(to_status)?);
         if request.columns_only {
-            let AnswerHead { schema, total_chunks, total_records } = clients.head(id).await.map_err(to_status)?;
-            let broken = |error: EncodeError| to_status(Failure::new(Reason::Encoding, error.to_string()));
-            let (uid, schema) = (request.uid, encode_schema(&schema).map_err(broken)?);
+            let ResultHeader { schema, total_chunks, total_records } = clients.head(id).await.map_err(to_status)?;
+            let encoding_error = |error: EncodeError| to_status(Failure::new(Reason::Encoding, error.to_string()));
+            let (uid, schema) = (request.uid, encode_schema(&schema).map_err(encoding_error)?);
             let rows = total_records.unwrap_or_default();
             return Ok(Response::new(wire::ChunkReply { uid, schema, total_chunks, rows, ..Default::default() }));
         }
         let chunk = clients.chunk(id, request.chunk_index, request.acknowledged_through).await.map_err(to_status)?;
         let state = clients.query_status(id).await.map_err(to_status)?.state;
-        fitting(chunk_to_wire(id, chunk, state)).map(Response::new)
+        check_size(chunk_to_wire(id, chunk, state)).map(Response::new)
     }
 
     type StreamChunksStream = WireStream<ChunkBatch>;
@@ -348,15 +351,15 @@ impl Overlay for ClientWire {
         let (metadata, _, request) = request.into_parts();
         let id = query_id(&request.uid).map_err(to_status)?;
         let wire::StreamRequest { from_index, until_index, acknowledged_through, .. } = request;
-        let messages = self.of(&metadata).stream(id, from_index, until_index, acknowledged_through);
+        let messages = self.service_for(&metadata).stream(id, from_index, until_index, acknowledged_through);
         Ok(Response::new(messages.map(batch).boxed()))
     }
 
     type AskStream = WireStream<ChunkBatch>;
 
     async fn ask(&self, request: Request<wire::QueryRequest>) -> Result<Response<Self::AskStream>, Status> {
-        let clients = self.of(request.metadata());
-        let (spec, client) = asked(request)?;
+        let clients = self.service_for(request.metadata());
+        let (spec, client) = parse_query(request)?;
         let id = clients.submit(spec, &client).await.map_err(to_status)?.id;
         let opened = ChunkBatch { uid: id.to_string(), ..ChunkBatch::default() };
         let messages = clients.stream(id, 0, None, None).map(batch);
@@ -366,7 +369,7 @@ impl Overlay for ClientWire {
     async fn cancel(&self, request: Request<wire::CancelRequest>) -> Result<Response<wire::CancelReply>, Status> {
         let (metadata, _, request) = request.into_parts();
         let id = query_id(&request.uid).map_err(to_status)?;
-        let before = self.of(&metadata).cancel(id).await.map_err(to_status)?;
+        let before = self.service_for(&metadata).cancel(id).await.map_err(to_status)?;
         Ok(Response::new(wire::CancelReply { status: before.name().to_owned() }))
     }
 
@@ -377,7 +380,7 @@ impl Overlay for ClientWire {
             reply.node = Some(Wire::into_wire(self.clients.direct.node_status()));
         } else {
             let id = query_id(&uid).map_err(to_status)?;
-            reply.query = Some(Wire::into_wire(self.of(&metadata).query_status(id).await.map_err(to_status)?));
+            reply.query = Some(Wire::into_wire(self.service_for(&metadata).query_status(id).await.map_err(to_status)?));
         }
         Ok(Response::new(reply))
     }
@@ -392,14 +395,14 @@ impl Overlay for ClientWire {
     ) -> Result<Response<wire::DataVersionReply>, Status> {
         let version = self.clients.direct.data_version().map_err(to_status)?;
         Ok(Response::new(wire::DataVersionReply {
-            version: version.map_or(Vec::new(), |of| of.to_be_bytes().to_vec()),
+            version: version.map_or(Vec::new(), |version| version.to_be_bytes().to_vec()),
         }))
     }
 
     async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardReply>, Status> {
         let time_left = match request.into_inner().time_left_ms {
             0 => TRACE_TIME,
-            given => Duration::from_millis(given).min(TRACE_TIME_MAX),
+            requested => Duration::from_millis(requested).min(TRACE_TIME_MAX),
         };
         Ok(Response::new(Wire::into_wire(self.clients.direct.forward(time_left).await)))
     }
@@ -408,12 +411,12 @@ impl Overlay for ClientWire {
 
     async fn get_logs(&self, request: Request<wire::LogsRequest>) -> Result<Response<Self::GetLogsStream>, Status> {
         let request = request.into_inner();
-        let asked = LogRequest {
+        let log_request = LogRequest {
             node: NodeId::from(request.process_id.as_str()),
             lines: request.lines,
             follow: request.follow,
         };
-        let lines = self.clients.direct.logs(asked).map_err(to_status)?;
+        let lines = self.clients.direct.logs(log_request).map_err(to_status)?;
         let replies = lines.map(|lines| lines.map(|lines| wire::LogsReply { lines }).map_err(to_status));
         Ok(Response::new(replies.boxed()))
     }

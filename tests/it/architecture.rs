@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use crate::support::program::project;
+use crate::support::program::project_dir;
 
 /// The modules of the top crate, and the other modules that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// Returns the code of the shipped crates by path, without comment lines and unit tests.
 fn sources() -> BTreeMap<String, String> {
     fn visit(path: &Path, sources: &mut BTreeMap<String, String>) {
-        let name = path.strip_prefix(project()).unwrap().to_string_lossy().replace('\\', "/");
+        let name = path.strip_prefix(project_dir()).unwrap().to_string_lossy().replace('\\', "/");
         if name == "crates/devbench" || name.trim_end_matches(".rs").ends_with("tests") {
             return;
         }
@@ -34,7 +34,7 @@ fn sources() -> BTreeMap<String, String> {
         }
     }
     let mut sources = BTreeMap::new();
-    ["src", "crates", "ingest"].iter().for_each(|root| visit(&project().join(root), &mut sources));
+    ["src", "crates", "ingest"].iter().for_each(|root| visit(&project_dir().join(root), &mut sources));
     assert!(sources.len() > 400, "found only {} source files", sources.len());
     sources
 }
@@ -54,7 +54,7 @@ fn assert_confined(patterns: &[&str], allowed: &[&str]) {
 
 /// Returns the packages that `package` depends on in `Cargo.lock`, directly or indirectly, including for its tests.
 fn dependencies(package: &str) -> BTreeSet<String> {
-    let lock = fs::read_to_string(project().join("Cargo.lock")).unwrap();
+    let lock = fs::read_to_string(project_dir().join("Cargo.lock")).unwrap();
     let (mut reached, mut pending) = (BTreeSet::new(), vec![package.to_owned()]);
     while let Some(name) = pending.pop() {
         let header = format!("\nname = {name:?}\n");

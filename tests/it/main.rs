@@ -1,5 +1,5 @@
-//! The one integration binary: questions put to whole nodes in this process, to the engine across a graph of them, and
-//! to the programs as they are installed, with answers computed from the CSV text.
+//! The single integration test binary. It tests in-process nodes, the engine on simulated networks, and the built
+//! executables, against expected results computed from the CSV files.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,5 +1,5 @@
-//! What is known of a run while it goes on: counts, the last latencies, the first words of each kind of failure. Shared
-//! between the generator, which writes, and the live view, which looks.
+//! Live statistics of a run: counts, recent latencies and grouped failures. The load generator updates them, and the
+//! live view reads them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,27 +7,27 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::record::{Record, Status};
 
-/// Latencies that are kept for the live view.
+/// Number of recent latencies retained for the live view.
 const LATENCIES_MAX: usize = 2000;
-/// Different failures that are told.
+/// Maximum number of distinct failure messages that are tracked.
 const FAILURES_MAX: usize = 8;
 
-/// What it shows.
+/// The statistics of a run at one point in time.
 #[derive(Debug, Clone, Default)]
-pub struct Shown {
+pub struct BoardSnapshot {
     pub total: u64,
     pub ok: u64,
     pub refused: u64,
-    /// Neither ok nor refused.
+    /// Requests that neither succeeded nor were rejected.
     pub failed: u64,
     pub rows: u64,
-    /// Of the last requests that ended well, in milliseconds, oldest first.
+    /// Latencies of the most recent successful requests, in milliseconds, oldest first.
     pub latencies_ms: VecDeque<f64>,
-    /// How often what went wrong, by its status and words; beyond a number of different ones, only the known count.
+    /// Failure counts by status and normalized message. Once the map is full, only existing keys are counted.
     pub failures: BTreeMap<(&'static str, String), u64>,
 }
 
-impl Shown {
+impl BoardSnapshot {
     fn count(&mut self, record: &Record) {
         self.total += 1;
         match record.status {
@@ -39,74 +39,74 @@ impl Shown {
                 }
                 self.latencies_ms.push_back(record.latency_ms());
             }
-            Status::Refused => self.refused += 1,
+            Status::Rejected => self.refused += 1,
             _ => self.failed += 1,
         }
     }
 }
 
-/// One run's.
+/// The shared live statistics of one run.
 #[derive(Debug, Default)]
-pub struct Board(Mutex<Shown>);
+pub struct Board(Mutex<BoardSnapshot>);
 
 impl Board {
-    /// A request has ended; `why` it did not end well. Of one that belongs to the warm-up only that is told.
-    pub fn add(&self, record: &Record, why: Option<&str>) {
-        let mut shown = self.lock();
+    /// Records a finished request and its error message, if any. For a warm-up request, only the error is recorded.
+    pub fn add(&self, record: &Record, error: Option<&str>) {
+        let mut state = self.lock();
         if record.is_measured() {
-            shown.count(record);
+            state.count(record);
         }
-        if let Some(why) = why {
-            // Figures and particulars in the words would make each refusal a kind of its own.
-            let what = why.split(';').next().unwrap_or_default();
-            let words = what.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect::<String>();
-            let is_full = shown.failures.len() >= FAILURES_MAX;
-            let key = (record.status.name(), squeeze(&words));
-            if !is_full || shown.failures.contains_key(&key) {
-                *shown.failures.entry(key).or_insert(0) += 1;
+        if let Some(error) = error {
+            // Strip details and numbers, which would otherwise make every rejection a distinct failure.
+            let summary = error.split(';').next().unwrap_or_default();
+            let masked = summary.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect::<String>();
+            let is_full = state.failures.len() >= FAILURES_MAX;
+            let key = (record.status.name(), collapse_masks(&masked));
+            if !is_full || state.failures.contains_key(&key) {
+                *state.failures.entry(key).or_insert(0) += 1;
             }
         }
     }
 
-    /// How it stands.
-    pub fn look(&self) -> Shown {
+    /// Returns a copy of the current statistics.
+    pub fn snapshot(&self) -> BoardSnapshot {
         self.lock().clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shown> {
+    fn lock(&self) -> MutexGuard<'_, BoardSnapshot> {
         self.0.lock()
     }
 }
 
-/// Several digits in a row as one mark.
-fn squeeze(words: &str) -> String {
-    let mut squeezed = String::with_capacity(words.len());
-    for c in words.chars() {
-        if c != '#' || !squeezed.ends_with('#') {
-            squeezed.push(c);
+/// Collapses each run of `#` into one.
+fn collapse_masks(message: &str) -> String {
+    let mut collapsed = String::with_capacity(message.len());
+    for c in message.chars() {
+        if c != '#' || !collapsed.ends_with('#') {
+            collapsed.push(c);
         }
     }
-    squeezed
+    collapsed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::ended;
+    use crate::record::tests::ok_record;
 
     #[test]
-    fn a_board_is_bounded_and_groups_what_went_wrong() {
+    fn board_is_bounded_and_groups_failures() {
         let board = Board::default();
-        let ok = ended("a", "q", 0, 5);
-        let refused = Record { status: Status::Refused, ..ok.clone() };
+        let ok = ok_record("a", "q", 0, 5);
+        let rejected = Record { status: Status::Rejected, ..ok.clone() };
         (0..5000).for_each(|_| board.add(&ok, None));
-        board.add(&ended("a", "q", -1, 5), None);
-        (0..300).for_each(|n| board.add(&refused, Some(&format!("{n} queries are waiting; try again in {n} ms"))));
-        (0..50).for_each(|n| board.add(&refused, Some(&"x".repeat(n))));
-        let shown = board.look();
-        assert_eq!((shown.total, shown.ok, shown.refused, shown.rows), (5350, 5000, 350, 50_000));
-        assert_eq!(shown.latencies_ms.len(), LATENCIES_MAX);
-        assert_eq!(shown.failures.len(), FAILURES_MAX);
-        assert_eq!(shown.failures[&("refused", "# queries are waiting".to_owned())], 300);
+        board.add(&ok_record("a", "q", -1, 5), None);
+        (0..300).for_each(|n| board.add(&rejected, Some(&format!("{n} queries are waiting; try again in {n} ms"))));
+        (0..50).for_each(|n| board.add(&rejected, Some(&"x".repeat(n))));
+        let snapshot = board.snapshot();
+        assert_eq!((snapshot.total, snapshot.ok, snapshot.refused, snapshot.rows), (5350, 5000, 350, 50_000));
+        assert_eq!(snapshot.latencies_ms.len(), LATENCIES_MAX);
+        assert_eq!(snapshot.failures.len(), FAILURES_MAX);
+        assert_eq!(snapshot.failures[&("refused", "# queries are waiting".to_owned())], 300);
     }
 }

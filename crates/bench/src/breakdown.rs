@@ -1,40 +1,44 @@
-//! Figures of a run, of each of its teams and of each of its queries.
+//! Statistics of a run, overall and grouped by team and by query.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::board::Shown;
-use crate::figures::{Figures, figures};
+use crate::board::BoardSnapshot;
+use crate::figures::{RunSummary, summarize};
 use crate::record::Record;
 
-/// All together, and in parts.
+/// The overall statistics of a run, and those of each team and query.
 #[derive(Debug, Clone, Serialize)]
 pub struct Breakdown {
-    pub all: Figures,
-    pub teams: BTreeMap<String, Figures>,
-    pub queries: BTreeMap<String, Figures>,
+    pub all: RunSummary,
+    pub teams: BTreeMap<String, RunSummary>,
+    pub queries: BTreeMap<String, RunSummary>,
 }
 
 impl Breakdown {
-    /// From the records of a run.
-    pub fn of(records: &[Record]) -> Breakdown {
-        let by = |name: fn(&Record) -> &str| {
+    /// Computes the statistics from the records of a run.
+    pub fn from_records(records: &[Record]) -> Breakdown {
+        let group_by = |name: fn(&Record) -> &str| {
             let mut parts: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
             for record in records {
                 parts.entry(name(record)).or_default().push(record);
             }
-            parts.into_iter().map(|(name, part)| (name.to_owned(), figures(part.into_iter()))).collect()
+            parts.into_iter().map(|(name, part)| (name.to_owned(), summarize(part.into_iter()))).collect()
         };
-        Breakdown { all: figures(records.iter()), teams: by(|record| &record.team), queries: by(|record| &record.kind) }
+        Breakdown {
+            all: summarize(records.iter()),
+            teams: group_by(|record| &record.team),
+            queries: group_by(|record| &record.kind),
+        }
     }
 }
 
-/// What went wrong, most frequent first.
-pub fn failures(shown: &Shown) -> Vec<(String, u64)> {
+/// Returns the failure messages with their counts, most frequent first.
+pub fn failures(snapshot: &BoardSnapshot) -> Vec<(String, u64)> {
     let mut failures: Vec<(String, u64)> =
-        shown.failures.iter().map(|((status, words), count)| (format!("{status}: {words}"), *count)).collect();
+        snapshot.failures.iter().map(|((status, message), count)| (format!("{status}: {message}"), *count)).collect();
     failures.sort_by_key(|(_, count)| Reverse(*count));
     failures
 }
@@ -43,12 +47,13 @@ pub fn failures(shown: &Shown) -> Vec<(String, u64)> {
 mod tests {
     use super::*;
     use crate::record::Status;
-    use crate::record::tests::ended;
+    use crate::record::tests::ok_record;
 
     #[test]
-    fn teams_and_queries_are_told_apart() {
-        let wrong = Record { status: Status::Wrong, ..ended("pink", "scan", 0, 9) };
-        let parts = Breakdown::of(&[ended("green", "small", 0, 10), ended("pink", "small", 0, 30), wrong]);
+    fn groups_by_team_and_query() {
+        let wrong = Record { status: Status::Wrong, ..ok_record("pink", "scan", 0, 9) };
+        let parts =
+            Breakdown::from_records(&[ok_record("green", "small", 0, 10), ok_record("pink", "small", 0, 30), wrong]);
         assert_eq!((parts.all.total, parts.teams["pink"].total, parts.queries["small"].ok), (3, 2, 2));
     }
 }

@@ -1,17 +1,17 @@
-//! What the records of a run come to: counts, latency, throughput, and how evenly something was shared. Pure.
+//! Summary statistics of a run: counts, latency and throughput.
 //!
-//! Latency is that of requests which ended well, from the time at which they were due. The others are counted by name,
-//! so that quick refusals make no average look good.
+//! Latency covers only successful requests, and is measured from the time at which each was due. Other outcomes are
+//! counted separately, so that fast rejections cannot improve the averages.
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latencies;
 use crate::record::{Record, Status};
 
-/// The figures of a run. Times in milliseconds, 0 where there is nothing to measure.
+/// The summary statistics of a run. Latencies are in milliseconds, and 0 if there is nothing to measure.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Figures {
-    /// Requests that were due in the measured time; the sum of the next eight.
+pub struct RunSummary {
+    /// Requests that were due in the measurement period; the sum of the next eight fields.
     pub total: u64,
     pub ok: u64,
     pub partial: u64,
@@ -21,29 +21,29 @@ pub struct Figures {
     pub failed: u64,
     pub unissued: u64,
     pub open: u64,
-    /// Of 100 requests, those that are `ok`.
+    /// Percentage of requests that succeeded.
     pub success_percent: f64,
-    /// Sent again after a refusal.
+    /// Number of retries after rejections.
     pub retries: u64,
     pub average_ms: f64,
     pub p50_ms: f64,
     pub p95_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
-    /// From the first request to the last end.
+    /// Time from when the first request was due until the last one finished.
     pub seconds: f64,
-    /// Of requests that are `ok`, in a second.
+    /// Successful requests per second.
     pub throughput: f64,
-    /// Rows of those.
+    /// Rows returned by successful requests.
     pub records: u64,
     pub records_per_second: f64,
     pub bytes: u64,
-    /// How much later than due requests were sent: what the generator adds by itself.
+    /// 99th percentile of the delay between a request being due and being sent. This is the generator's own overhead.
     pub late_p99_ms: f64,
 }
 
-/// The figures of these records; those of the warm-up are left out.
-pub fn figures<'a>(records: impl Iterator<Item = &'a Record>) -> Figures {
+/// Summarizes the records, excluding those of the warm-up.
+pub fn summarize<'a>(records: impl Iterator<Item = &'a Record>) -> RunSummary {
     let records: Vec<&Record> = records.filter(|record| record.is_measured()).collect();
     let count = |status| records.iter().filter(|record| record.status == status).count() as u64;
     let ok: Vec<&Record> = records.iter().copied().filter(|record| record.status == Status::Ok).collect();
@@ -55,12 +55,12 @@ pub fn figures<'a>(records: impl Iterator<Item = &'a Record>) -> Figures {
     let seconds = (last - first) as f64 / 1e6;
     let per_second = |number: u64| if seconds > 0.0 { number as f64 / seconds } else { 0.0 };
     let rows = ok.iter().map(|record| record.rows).sum();
-    Figures {
+    RunSummary {
         total: records.len() as u64,
         ok: count(Status::Ok),
         partial: count(Status::Partial),
         wrong: count(Status::Wrong),
-        refused: count(Status::Refused),
+        refused: count(Status::Rejected),
         expired: count(Status::Expired),
         failed: count(Status::Failed),
         unissued: count(Status::Unissued),
@@ -84,23 +84,24 @@ pub fn figures<'a>(records: impl Iterator<Item = &'a Record>) -> Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::ended;
+    use crate::record::tests::ok_record;
 
     #[test]
-    fn a_run_is_summed_up_without_its_warm_up() {
-        let refused = Record { status: Status::Refused, tries: 4, rows: 0, bytes: 0, ..ended("green", "q", 100, 101) };
-        let late = Record { start_us: 204_000, ..ended("green", "q", 200, 240) };
-        let warm = ended("green", "q", -10, 900);
-        let all = [warm, ended("green", "q", 0, 20), refused, late];
-        let found = figures(all.iter());
-        assert_eq!((found.total, found.ok, found.refused, found.failed, found.retries), (3, 2, 1, 0, 3));
-        assert!((found.success_percent - 200.0 / 3.0).abs() < 1e-9);
-        assert_eq!((found.average_ms, found.p50_ms, found.p99_ms, found.max_ms), (30.0, 20.0, 40.0, 40.0));
-        assert_eq!((found.seconds, found.records, found.bytes), (0.24, 20, 200));
-        assert!((found.throughput - 2.0 / 0.24).abs() < 1e-9);
-        assert_eq!(found.late_p99_ms, 4.0);
-        let sum = found.ok + found.partial + found.wrong + found.refused + found.expired + found.failed;
-        assert_eq!(sum + found.unissued + found.open, found.total);
-        assert_eq!(figures([].iter()), Figures::default());
+    fn summary_excludes_warm_up() {
+        let rejected =
+            Record { status: Status::Rejected, tries: 4, rows: 0, bytes: 0, ..ok_record("green", "q", 100, 101) };
+        let late = Record { start_us: 204_000, ..ok_record("green", "q", 200, 240) };
+        let warm = ok_record("green", "q", -10, 900);
+        let all = [warm, ok_record("green", "q", 0, 20), rejected, late];
+        let summary = summarize(all.iter());
+        assert_eq!((summary.total, summary.ok, summary.refused, summary.failed, summary.retries), (3, 2, 1, 0, 3));
+        assert!((summary.success_percent - 200.0 / 3.0).abs() < 1e-9);
+        assert_eq!((summary.average_ms, summary.p50_ms, summary.p99_ms, summary.max_ms), (30.0, 20.0, 40.0, 40.0));
+        assert_eq!((summary.seconds, summary.records, summary.bytes), (0.24, 20, 200));
+        assert!((summary.throughput - 2.0 / 0.24).abs() < 1e-9);
+        assert_eq!(summary.late_p99_ms, 4.0);
+        let sum = summary.ok + summary.partial + summary.wrong + summary.refused + summary.expired + summary.failed;
+        assert_eq!(sum + summary.unissued + summary.open, summary.total);
+        assert_eq!(summarize([].iter()), RunSummary::default());
     }
 }

@@ -1,14 +1,14 @@
-//! Latencies in a histogram (HdrHistogram): to a ten-thousandth, however many there are.
+//! Latency percentiles from an HdrHistogram, accurate to 0.01% for any number of samples.
 
 use hdrhistogram::Histogram;
 
-/// Longer times count as this: an hour, in microseconds.
+/// Maximum recorded latency in microseconds (one hour). Longer latencies are clamped to it.
 const TIME_MAX_US: u64 = 3_600_000_000;
-/// Digits that are kept. Fewer: a p99 that is compared with its double would be rounded visibly. More: ten times the
-/// memory, which is 2 MB.
+/// Significant digits of the histogram. With fewer, rounding would be visible when a p99 is compared with its double.
+/// One more would take ten times the memory, which is 2 MB.
 const DIGITS: u8 = 4;
 
-/// Times of requests, in milliseconds.
+/// A distribution of request latencies, in milliseconds.
 pub struct Latencies {
     histogram: Histogram<u64>,
     sum_ms: f64,
@@ -16,9 +16,9 @@ pub struct Latencies {
 }
 
 impl FromIterator<f64> for Latencies {
-    /// From times in milliseconds; what is below 0 counts as 0.
+    /// Collects latencies in milliseconds. The histogram records negative values as 0.
     fn from_iter<I: IntoIterator<Item = f64>>(times_ms: I) -> Latencies {
-        let histogram = Histogram::new_with_max(TIME_MAX_US, DIGITS).expect("bounds that it takes");
+        let histogram = Histogram::new_with_max(TIME_MAX_US, DIGITS).expect("the histogram bounds are valid constants");
         let mut latencies = Latencies { histogram, sum_ms: 0.0, max_ms: 0.0 };
         for time_ms in times_ms {
             latencies.histogram.saturating_record((time_ms * 1e3).round() as u64);
@@ -30,18 +30,18 @@ impl FromIterator<f64> for Latencies {
 }
 
 impl Latencies {
-    /// The time that so many percent do not exceed; 0 of none.
+    /// Returns the given percentile (0 to 100), or 0 if there are no samples.
     pub fn percentile(&self, percent: f64) -> f64 {
-        // The histogram gives the upper end of a step, which may be above all that occurred.
+        // The histogram returns the upper bound of a bucket, which may exceed the maximum sample.
         (self.histogram.value_at_quantile(percent / 100.0) as f64 / 1e3).min(self.max_ms)
     }
 
-    /// The mean; 0 of none.
+    /// Returns the mean, or 0 if there are no samples.
     pub fn average(&self) -> f64 {
         if self.histogram.is_empty() { 0.0 } else { self.sum_ms / self.histogram.len() as f64 }
     }
 
-    /// The longest; 0 of none.
+    /// Returns the maximum, or 0 if there are no samples.
     pub fn max(&self) -> f64 {
         self.max_ms
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_those_of_a_sorted_list() {
+    fn percentiles_match_a_sorted_list() {
         for seed in 0..50 {
             let mut random = fastrand::Rng::with_seed(seed);
             let mut times: Vec<f64> =
@@ -69,12 +69,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_one_have_figures() {
-        let of = |times: &[f64]| times.iter().copied().collect::<Latencies>();
-        let figures = |times: &[f64]| (of(times).percentile(99.0), of(times).average(), of(times).max());
-        assert_eq!(figures(&[]), (0.0, 0.0, 0.0));
-        assert_eq!(figures(&[7.0]), (7.0, 7.0, 7.0));
+    fn handles_zero_and_one_sample() {
+        let collect = |times: &[f64]| times.iter().copied().collect::<Latencies>();
+        let summary = |times: &[f64]| (collect(times).percentile(99.0), collect(times).average(), collect(times).max());
+        assert_eq!(summary(&[]), (0.0, 0.0, 0.0));
+        assert_eq!(summary(&[7.0]), (7.0, 7.0, 7.0));
         let hour_ms = 3_600_000.0;
-        assert!((of(&[1e9]).percentile(99.0) / hour_ms - 1.0).abs() < 1e-4, "longer counts as an hour");
+        assert!(
+            (collect(&[1e9]).percentile(99.0) / hour_ms - 1.0).abs() < 1e-4,
+            "longer latencies are clamped to one hour"
+        );
     }
 }

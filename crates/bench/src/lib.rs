@@ -1,12 +1,23 @@
-//! What load tests are made of, whatever they load.
+//! Building blocks for load tests, independent of the system under test.
 //!
-//! - [`schedule`] says when which request is due, before anything is sent.
-//! - [`record`] is a request as it was measured, and a file of them; [`board`] what is known while a run goes on.
-//! - [`latency`] and [`figures`] sum records up: percentiles and throughput; [`breakdown`] does so by team
-//!   and query.
+//! - [`schedule`] computes when each request is due, before any is sent.
+//! - [`record`] defines the measurement of one request and its file format.
+//! - [`board`] tracks live statistics during a run.
+//! - [`latency`] and [`figures`] compute percentiles and throughput; [`breakdown`] groups them by team and query.
 //!
-//! Nothing here sends, waits or reads a clock: `overlay bench` does, and a file of its records gives every figure
-//! again.
+//! This crate depends on no other Overlay crate, and never sends requests, sleeps or reads a clock. `overlay bench`
+//! does that, so every statistic can be recomputed from a file of records.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_bench::latency::Latencies;
+//!
+//! let latencies: Latencies = [1.0, 2.0, 9.0].into_iter().collect();
+//! assert_eq!(latencies.average(), 4.0);
+//! assert_eq!(latencies.percentile(50.0), 2.0);
+//! assert_eq!(latencies.max(), 9.0);
+//! ```
 
 pub mod board;
 pub mod breakdown;

@@ -1,30 +1,30 @@
-//! One request as it was measured, and the file of them that `--raw` writes.
+//! The measurement of one request, and the file format that `--raw` writes.
 //!
-//! The file is CSV with a header, one request a line, times in microseconds of one clock that begins with the measured
-//! time of its run: what was due before, in the warm-up, is negative. Every figure of requests can be computed from it.
+//! The file is CSV with a header and one request per line. Times are microseconds since the start of the run's
+//! measurement period, so warm-up requests have negative times. All request statistics can be recomputed from the file.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// How a request ended.
+/// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Status {
-    /// Every row came, and as many as were expected.
+    /// The result was complete and had the expected number of rows.
     Ok,
-    /// It ended with gaps that were allowed.
+    /// The result had gaps, which the request allowed.
     Partial,
-    /// It ended, but not with the rows that were expected.
+    /// The result had an unexpected number of rows.
     Wrong,
-    /// Admission had no place for it, and it was not tried again, or not in time.
-    Refused,
-    /// Its time was over.
+    /// Admission control rejected the request, and it was not retried successfully in time.
+    Rejected,
+    /// The deadline passed.
     Expired,
-    /// Anything else: the connection broke, a node failed.
+    /// Any other error, such as a broken connection or a failed node.
     Failed,
-    /// It was due, but as many requests were under way as the generator allows; it was never sent.
+    /// The request was never sent, because the generator had reached its limit of outstanding requests.
     Unissued,
-    /// The run ended before its answer did.
+    /// The run ended before the request finished.
     Open,
 }
 
@@ -33,20 +33,20 @@ impl Status {
         Status::Ok,
         Status::Partial,
         Status::Wrong,
-        Status::Refused,
+        Status::Rejected,
         Status::Expired,
         Status::Failed,
         Status::Unissued,
         Status::Open,
     ];
 
-    /// The name in files.
+    /// Returns the name used in files.
     pub fn name(self) -> &'static str {
         match self {
             Status::Ok => "ok",
             Status::Partial => "partial",
             Status::Wrong => "wrong",
-            Status::Refused => "refused",
+            Status::Rejected => "refused",
             Status::Expired => "expired",
             Status::Failed => "failed",
             Status::Unissued => "unissued",
@@ -59,40 +59,40 @@ impl Status {
     }
 }
 
-/// One request.
+/// The measurement of one request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
-    /// Which run of several it belongs to, such as `fair_queue/equal_10x`.
+    /// The name of the run, such as `fair_queue/equal_10x`.
     pub run: Arc<str>,
-    /// The team that was billed; `none` for none.
+    /// The team that was charged, or `none`.
     pub team: Arc<str>,
-    /// The query's name in its mix.
+    /// The name of the query in the workload mix.
     pub kind: Arc<str>,
-    /// When it was to be sent. Latency counts from here.
+    /// When the request was scheduled to be sent. Latency is measured from this time.
     pub due_us: i64,
-    /// When it was sent first.
+    /// When the request was first sent.
     pub start_us: i64,
-    /// When its last byte, or its refusal, had come.
+    /// When the last byte or the rejection arrived.
     pub end_us: i64,
-    /// The time that the Leader worked on it, by the footer: without the queue. 0 if it did not end well.
+    /// Execution time on the Leader according to the footer, excluding queueing. 0 if the request did not succeed.
     pub run_us: u64,
     pub rows: u64,
     pub bytes: u64,
-    /// How often it was sent.
+    /// Number of attempts.
     pub tries: u32,
     pub status: Status,
 }
 
-/// The first line of the file.
+/// The CSV header.
 pub const HEADER: &str = "run,team,kind,due_us,start_us,end_us,run_us,rows,bytes,tries,status";
 
 impl Record {
-    /// From when it was due to its end, in milliseconds.
+    /// Returns the time from when the request was due until it finished, in milliseconds.
     pub fn latency_ms(&self) -> f64 {
         (self.end_us - self.due_us) as f64 / 1e3
     }
 
-    /// Whether it was due in the measured time.
+    /// Returns whether the request was due in the measurement period, rather than the warm-up.
     pub fn is_measured(&self) -> bool {
         self.due_us >= 0
     }
@@ -101,7 +101,7 @@ impl Record {
         let mut line = String::with_capacity(96);
         let Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, tries, status } = self;
         let status = status.name();
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ =
             write!(line, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{tries},{status}");
         line
@@ -109,7 +109,7 @@ impl Record {
 
     fn parse(line: &str) -> Option<Record> {
         let fields: Vec<&str> = line.split(',').collect();
-        let [run, team, kind, due, start, end, ran, rows, bytes, tries, status] = fields[..] else { return None };
+        let [run, team, kind, due, start, end, run_time, rows, bytes, tries, status] = fields[..] else { return None };
         Some(Record {
             run: run.into(),
             team: team.into(),
@@ -117,7 +117,7 @@ impl Record {
             due_us: due.parse().ok()?,
             start_us: start.parse().ok()?,
             end_us: end.parse().ok()?,
-            run_us: ran.parse().ok()?,
+            run_us: run_time.parse().ok()?,
             rows: rows.parse().ok()?,
             bytes: bytes.parse().ok()?,
             tries: tries.parse().ok()?,
@@ -126,23 +126,24 @@ impl Record {
     }
 }
 
-/// Writes the file. Names of runs, teams and kinds have no commas or line ends: whoever makes them sees to it.
-pub fn write(records: &[Record], to: impl Write) -> io::Result<()> {
-    let mut to = io::BufWriter::new(to);
-    writeln!(to, "{HEADER}")?;
+/// Writes the records as CSV. The caller must ensure that run, team and query names contain no commas or line breaks.
+pub fn write(records: &[Record], out: impl Write) -> io::Result<()> {
+    let mut out = io::BufWriter::new(out);
+    writeln!(out, "{HEADER}")?;
     for record in records {
-        writeln!(to, "{}", record.line())?;
+        writeln!(out, "{}", record.line())?;
     }
-    to.flush()
+    out.flush()
 }
 
-/// Reads the file back. The error tells the first line that is not one of such a file.
+/// Parses the output of [`write()`]. The error identifies the first invalid line.
 pub fn read(text: &str) -> Result<Vec<Record>, String> {
     let mut lines = text.lines();
     if lines.next() != Some(HEADER) {
-        return Err(format!("line 1 is not {HEADER:?}"));
+        return Err(format!("line 1: expected the header {HEADER:?}"));
     }
-    let parse = |(index, line)| Record::parse(line).ok_or_else(|| format!("line {}: {line:?}", index + 2));
+    let parse =
+        |(index, line)| Record::parse(line).ok_or_else(|| format!("line {}: invalid record {line:?}", index + 2));
     lines.enumerate().map(parse).collect()
 }
 
@@ -150,8 +151,8 @@ pub fn read(text: &str) -> Result<Vec<Record>, String> {
 pub(crate) mod tests {
     use super::*;
 
-    /// A request that ended well; times in milliseconds.
-    pub(crate) fn ended(team: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
+    /// Returns the record of a successful request. Times are in milliseconds.
+    pub(crate) fn ok_record(team: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
         Record {
             run: "run".into(),
             team: team.into(),
@@ -168,9 +169,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
-        let mut records = vec![ended("green", "small", -5, 7), ended("none", "scan", 3, 900)];
-        records.extend(Status::ALL.map(|status| Record { status, tries: 3, ..ended("pink", "q", 1, 2) }));
+    fn records_round_trip() {
+        let mut records = vec![ok_record("green", "small", -5, 7), ok_record("none", "scan", 3, 900)];
+        records.extend(Status::ALL.map(|status| Record { status, tries: 3, ..ok_record("pink", "q", 1, 2) }));
         let mut file = Vec::new();
         write(&records, &mut file).unwrap();
         let text = String::from_utf8(file).unwrap();
@@ -181,7 +182,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_file_is_refused_by_its_line() {
+    fn error_reports_the_invalid_line() {
         assert!(read("").unwrap_err().contains("line 1"));
         let text = format!("{HEADER}\nrun,t,k,1,2,3,4,5,6,1,ok\nrun,t,k,1,2,3,4,5,6,1,good\n");
         assert!(read(&text).unwrap_err().starts_with("line 3"));

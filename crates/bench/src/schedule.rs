@@ -1,22 +1,24 @@
-//! When which request is due: decided before anything is sent, from a seed, so that a slow server does not slow its
-//! own test down, and so that a run can be repeated.
+//! Request schedules. Arrival times are derived from a seed and do not depend on responses, so a slow server cannot
+//! reduce its own load (coordinated omission) and a run can be repeated.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
-/// How the requests of a source follow each other.
+/// The arrival process of a request source.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Pace {
-    /// Open loop: at random, independent of each other, so many a second on average.
+    /// Open loop with independent random arrivals, at `rate` requests per second on average.
     Poisson { rate: f64 },
-    /// Open loop: at equal distances, so many a second. For requests that must not queue behind each other by chance.
+    /// Open loop with evenly spaced arrivals, at `rate` requests per second. Use it if requests must not queue behind
+    /// each other by chance.
     Steady { rate: f64 },
-    /// Closed loop: so many at once, each next one when one has ended; at most so many in all, if a number is given.
-    Closed { at_once: usize, requests: Option<u64> },
+    /// Closed loop with `concurrency` requests in flight, each replaced when it finishes. `requests` optionally limits
+    /// the total.
+    Closed { concurrency: usize, requests: Option<u64> },
 }
 
-/// When a source is active, from the beginning of the run, and how.
+/// The pace and active period of a source. Times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Timing {
     pub pace: Pace,
@@ -24,19 +26,21 @@ pub struct Timing {
     pub until: Duration,
 }
 
-/// When the requests of one open-loop source are due, from the beginning of the run, in order; a closed loop has none.
+/// An iterator over the due times of one open-loop source, relative to the start of the run. It is empty for a closed
+/// loop.
 pub struct Schedule {
     timing: Timing,
     random: Rng,
-    /// When the last one was.
-    at: Duration,
+    /// The due time of the previous request.
+    last_due: Duration,
 }
 
 impl Schedule {
-    /// Of the source with that number. Each has random numbers of its own: leaving one out does not change the others.
+    /// Creates the schedule for source number `source`. Each source has its own random stream, so omitting one does not
+    /// affect the others.
     pub fn new(timing: Timing, seed: u64, source: usize) -> Schedule {
         let random = Rng::with_seed(seed.wrapping_add(0x9E37_79B9 * (source as u64 + 1)));
-        Schedule { timing, random, at: timing.from }
+        Schedule { timing, random, last_due: timing.from }
     }
 }
 
@@ -45,19 +49,19 @@ impl Iterator for Schedule {
 
     fn next(&mut self) -> Option<Duration> {
         let gap = match &self.timing.pace {
-            // 1 - f64() is above 0: its logarithm is finite.
+            // `1 - f64()` is positive, so its logarithm is finite.
             Pace::Poisson { rate } => -(1.0 - self.random.f64()).ln() / *rate,
             Pace::Steady { rate } => 1.0 / *rate,
             Pace::Closed { .. } => return None,
         };
-        // A rate of next to nothing gives a gap beyond every run.
+        // A tiny rate overflows `Duration`; use a gap longer than any run.
         let gap = Duration::try_from_secs_f64(gap).unwrap_or(Duration::MAX / 2);
-        self.at = self.at.saturating_add(gap);
-        (self.at < self.timing.until).then_some(self.at)
+        self.last_due = self.last_due.saturating_add(gap);
+        (self.last_due < self.timing.until).then_some(self.last_due)
     }
 }
 
-/// Chooses among things by their weights.
+/// A set of items to sample from in proportion to their weights.
 #[derive(Debug, Clone)]
 pub struct WeightedChoice<T> {
     items: Vec<(T, f64)>,
@@ -65,30 +69,37 @@ pub struct WeightedChoice<T> {
 }
 
 impl<T> WeightedChoice<T> {
-    /// At least one item, all weights above 0.
+    /// Creates a choice from `(item, weight)` pairs.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `items` is empty or a weight is not positive.
     pub fn new(items: Vec<(T, f64)>) -> WeightedChoice<T> {
-        assert!(!items.is_empty() && items.iter().all(|(_, weight)| *weight > 0.0), "nothing to choose from");
+        assert!(
+            !items.is_empty() && items.iter().all(|(_, weight)| *weight > 0.0),
+            "a weighted choice needs at least one item, and all weights must be positive"
+        );
         let sum = items.iter().map(|(_, weight)| weight).sum();
         WeightedChoice { items, sum }
     }
 
-    /// Just one thing.
-    pub fn one(item: T) -> WeightedChoice<T> {
+    /// Creates a choice that always returns `item`.
+    pub fn single(item: T) -> WeightedChoice<T> {
         WeightedChoice::new(vec![(item, 1.0)])
     }
 
-    /// One of them.
+    /// Returns a random item.
     pub fn choose(&self, random: &mut Rng) -> &T {
-        let mut left = random.f64() * self.sum;
+        let mut remaining = random.f64() * self.sum;
         let found = self.items.iter().find(|(_, weight)| {
-            left -= weight;
-            left < 0.0
+            remaining -= weight;
+            remaining < 0.0
         });
-        // Rounding may leave a little after the last.
+        // Rounding errors can leave a remainder after the last item.
         &found.unwrap_or(&self.items[self.items.len() - 1]).0
     }
 
-    /// All of them.
+    /// Returns all items.
     pub fn items(&self) -> impl Iterator<Item = &T> {
         self.items.iter().map(|(item, _)| item)
     }
@@ -105,15 +116,15 @@ mod tests {
     }
 
     #[test]
-    fn steady_requests_come_at_equal_distances() {
-        let at = |found: Vec<Duration>| found.iter().map(Duration::as_millis).collect::<Vec<_>>();
-        assert_eq!(at(arrivals(Pace::Steady { rate: 4.0 }, 1, 1, 0)), [250, 500, 750]);
+    fn steady_arrivals_are_evenly_spaced() {
+        let millis = |found: Vec<Duration>| found.iter().map(Duration::as_millis).collect::<Vec<_>>();
+        assert_eq!(millis(arrivals(Pace::Steady { rate: 4.0 }, 1, 1, 0)), [250, 500, 750]);
         let later = Timing { pace: Pace::Steady { rate: 2.0 }, from: SECOND * 3, until: SECOND * 4 };
-        assert_eq!(at(Schedule::new(later, 1, 0).collect()), [3500]);
+        assert_eq!(millis(Schedule::new(later, 1, 0).collect()), [3500]);
     }
 
     #[test]
-    fn random_requests_come_as_often_as_asked_and_again_by_their_seed() {
+    fn poisson_arrivals_match_rate_and_are_reproducible() {
         for seed in 0..20 {
             for (source, rate) in [400.0_f64, 100.0].into_iter().enumerate() {
                 let found = arrivals(Pace::Poisson { rate }, 10, seed, source);
@@ -130,8 +141,8 @@ mod tests {
     }
 
     #[test]
-    fn closed_loops_and_next_to_nothing_are_not_scheduled() {
-        assert_eq!(arrivals(Pace::Closed { at_once: 5, requests: None }, 1000, 3, 0), []);
+    fn closed_loops_and_tiny_rates_have_no_arrivals() {
+        assert_eq!(arrivals(Pace::Closed { concurrency: 5, requests: None }, 1000, 3, 0), []);
         assert_eq!(arrivals(Pace::Poisson { rate: 1e-300 }, 1000, 3, 0), []);
     }
 
@@ -141,6 +152,6 @@ mod tests {
         let weighted = WeightedChoice::new(vec![("a", 1.0), ("b", 3.0)]);
         let b = (0..4000).filter(|_| *weighted.choose(&mut random) == "b").count();
         assert!((2850..3150).contains(&b), "{b}");
-        assert_eq!(*WeightedChoice::one(7).choose(&mut random), 7);
+        assert_eq!(*WeightedChoice::single(7).choose(&mut random), 7);
     }
 }

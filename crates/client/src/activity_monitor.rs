@@ -1,4 +1,4 @@
-//! When something last arrived from one node, whatever it was, and how long one is waited for that is silent.
+//! Tracks when data last arrived from a node, and limits how long the client waits for a silent one.
 
 use std::io;
 use std::pin::pin;
@@ -14,75 +14,77 @@ use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long after a query's time its Leader may be silent. One that is there says within half of it what is missing.
+/// How long the Leader may stay silent after a query's deadline. A live Leader reports missing data within half this
+/// time.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The same of a Leader that is heard: what it says first may be megabytes, on a slow link.
+/// How long after the deadline an active Leader may take to deliver its first message, which can be megabytes on a slow
+/// link.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// How long it may fall silent once it was heard after that time: rows may be on their way, and a network may have its
-/// hiccups. Longer than until a silent connection is probed, so that the answer to that counts.
+/// The longest pause allowed once the Leader has sent data after the deadline: rows may be in transit, and networks
+/// stall briefly. It exceeds the keepalive interval, so a keepalive response counts as activity.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// Makes connections like another connector, and notes when something arrives over one of them.
+/// A connector wrapper that records when data last arrived on any of its connections.
 pub(super) struct ActivityMonitor {
     connector: SharedConnector,
-    at: Arc<Mutex<Instant>>,
+    last_received: Arc<Mutex<Instant>>,
 }
 
 impl ActivityMonitor {
-    /// Counts from now.
+    /// Creates a monitor whose last activity is the current time.
     pub(super) fn new(connector: SharedConnector) -> ActivityMonitor {
-        ActivityMonitor { connector, at: Arc::new(Mutex::new(Instant::now())) }
+        ActivityMonitor { connector, last_received: Arc::new(Mutex::new(Instant::now())) }
     }
 
-    /// Ends once nothing has arrived for so long, counted from now.
-    pub(super) async fn silent_for(&self, time: Duration) {
-        let begun = Instant::now();
+    /// Completes once no data has arrived for `duration`, measured from this call at the earliest.
+    pub(super) async fn silent_for(&self, duration: Duration) {
+        let started = Instant::now();
         loop {
-            let heard = self.at.lock().max(begun);
-            tokio::time::sleep_until(heard + time).await;
-            if self.at.lock().max(begun) == heard {
+            let last_activity = self.last_received.lock().max(started);
+            tokio::time::sleep_until(last_activity + duration).await;
+            if self.last_received.lock().max(started) == last_activity {
                 return;
             }
         }
     }
 
-    /// Waits for something that the Leader does for a query whose time is over then; asks it for a sign of life when it
-    /// is.
+    /// Awaits `work` as long as the Leader remains responsive. When the query's `deadline` passes, probes the Leader
+    /// with a status request.
     ///
     /// # Errors
-    /// If it is silent, or does not begin to answer.
-    pub(super) async fn while_heard<T>(
+    /// `DEADLINE` if the Leader is silent after the deadline or does not start sending rows in time.
+    pub(super) async fn while_responsive<T>(
         &self,
         node: &NodeConnection,
-        over: Option<Instant>,
+        deadline: Option<Instant>,
         has_rows: bool,
         work: impl Future<Output = T>,
     ) -> Result<T, Failure> {
-        let Some(over) = over else { return Ok(work.await) };
-        let (begun, mut work) = (Instant::now(), pin!(work));
+        let Some(deadline) = deadline else { return Ok(work.await) };
+        let (started, mut work) = (Instant::now(), pin!(work));
         loop {
-            let heard = self.at.lock().max(begun);
-            let (until, why) = match heard > over {
-                false => (over + SILENCE_MAX, "the Leader was silent when the query's time was over"),
-                true => (heard + PAUSE_MAX, "the Leader fell silent after the query's time was over"),
+            let last_activity = self.last_received.lock().max(started);
+            let (until, message) = match last_activity > deadline {
+                false => (deadline + SILENCE_MAX, "query deadline exceeded; the Leader is not responding"),
+                true => (last_activity + PAUSE_MAX, "query deadline exceeded; the Leader stopped responding"),
             };
-            let sign_of_life = async {
-                tokio::time::sleep_until(over).await;
+            let probe = async {
+                tokio::time::sleep_until(deadline).await;
                 let _ = node.node_status(SILENCE_MAX).await;
                 std::future::pending().await
             };
             tokio::select! {
                 biased;
                 done = &mut work => return Ok(done),
-                () = sign_of_life => {}
+                () = probe => {}
                 () = tokio::time::sleep_until(until) => {}
             }
-            if *self.at.lock() <= heard {
-                return Err(Failure::new(Reason::Deadline, why));
+            if *self.last_received.lock() <= last_activity {
+                return Err(Failure::new(Reason::Deadline, message));
             }
-            if !has_rows && Instant::now() >= over + LATE_MAX {
-                let why = "the Leader had not begun to answer when the query's time was over";
-                return Err(Failure::new(Reason::Deadline, why));
+            if !has_rows && Instant::now() >= deadline + LATE_MAX {
+                let message = "query deadline exceeded before the Leader returned any rows";
+                return Err(Failure::new(Reason::Deadline, message));
             }
         }
     }
@@ -90,7 +92,7 @@ impl ActivityMonitor {
 
 impl Connector for ActivityMonitor {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (connecting, at) = (self.connector.connect(address), Arc::clone(&self.at));
-        async move { Ok(connecting.await?.telling(move || *at.lock() = Instant::now())) }.boxed()
+        let (connecting, last_received) = (self.connector.connect(address), Arc::clone(&self.last_received));
+        async move { Ok(connecting.await?.with_read_callback(move || *last_received.lock() = Instant::now())) }.boxed()
     }
 }

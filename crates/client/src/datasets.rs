@@ -13,44 +13,45 @@ use overlay_cluster::datasets::ChangeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
-use overlay_ingest::{Cache, CopyHead, PartitionCopy, PartitionEntry};
+use overlay_ingest::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
 use overlay_transport::datasets::DatasetConnection;
 use overlay_transport::node_connection::NodeConnection;
-use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadedPiece};
+use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadFragment};
 use tokio::time::Instant;
 
 use crate::Client;
-use crate::leader_search::{LeaderSearch, is_elsewhere};
+use crate::leader_search::{LeaderSearch, should_try_other_node};
 
-/// A few milliseconds of a fast link.
-const PIECE_BYTES: u64 = 256 << 10;
-/// Partitions on their way at the same time: while one waits for an answer, others go on.
-const SENT_AT_ONCE: usize = 4;
-/// How often a file begins anew that the Leader has forgotten.
+/// The size of an upload fragment: a few milliseconds on a fast link.
+const FRAGMENT_BYTES: u64 = 256 << 10;
+/// Partitions uploaded concurrently, so that the link stays busy while one upload awaits a response.
+const CONCURRENT_UPLOADS: usize = 4;
+/// How often an upload restarts after the Leader has discarded the partial file.
 const RESTARTS_MAX: u32 = 3;
 /// How long a write is retried after its first failure: enough for a failover and the next Leader's synchronisation.
 const WRITE_RETRY_TIME: Duration = Duration::from_secs(30);
 const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Draws the id of a new write.
+/// Generates a random id for a new write.
 ///
 /// # Errors
 /// `RANDOM` if the system provides no random bytes.
 pub fn new_change_id() -> Result<ChangeId, Failure> {
-    let random = getrandom::u64().map_err(|error| Failure::new(Reason::Random, format!("no random bytes: {error}")))?;
+    let random = getrandom::u64()
+        .map_err(|error| Failure::new(Reason::Random, format!("cannot generate a random change id: {error}")))?;
     Ok(ChangeId(random.max(1)))
 }
 
-/// What went over the network for a data set that was added.
+/// Counts the data uploaded while adding a dataset.
 #[derive(Debug, Default)]
 pub struct UploadCount {
-    /// Files that the overlay lacked.
+    /// Partitions that the cluster did not have yet.
     pub partitions: AtomicU64,
     pub bytes: AtomicU64,
 }
 
 impl Client {
-    /// Makes a call that only the Leader answers, of whoever leads.
+    /// Makes a call that only the Leader serves, searching for the current Leader if necessary.
     pub async fn at_leader<T>(&self, call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>) -> Result<T, Failure> {
         // The search begins at the first failure, which can follow a long upload.
         let mut search = None;
@@ -59,9 +60,9 @@ impl Client {
             match call(self.candidates.at(index)).await {
                 Err(failure) => {
                     let search = search.get_or_insert_with(|| LeaderSearch::new(None));
-                    self.candidates.turn_to_next(index, failure, search).await?;
+                    self.candidates.fail_over(index, failure, search).await?;
                 }
-                answered => return answered,
+                result => return result,
             }
         }
     }
@@ -75,11 +76,12 @@ impl Client {
     ) -> Result<AddOutcome, Failure> {
         let entries = &cache.manifest().partitions;
         let upload = async |datasets: &DatasetConnection| {
-            let wanted = datasets.offer(&addition.partitions).await?;
-            let wanted = entries.iter().filter_map(|entry| Some((entry, *wanted.get(&entry.id)?)));
+            let missing = datasets.offer(&addition.partitions).await?;
+            let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
             let team = &addition.team;
-            let sending = wanted.map(|(entry, received)| send(datasets, cache, entry, received, team, sent));
-            stream::iter(sending).buffer_unordered(SENT_AT_ONCE).try_collect::<()>().await
+            let uploads =
+                missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, sent));
+            stream::iter(uploads).buffer_unordered(CONCURRENT_UPLOADS).try_collect::<()>().await
         };
         self.write(upload, async |datasets| datasets.add(&addition).await).await
     }
@@ -106,7 +108,7 @@ impl Client {
                 prepare(node.datasets()).await?;
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
                 let outcome = commit(node.datasets()).await;
-                // A Leader that gives any other reason has not proposed the change.
+                // Any other reason code means that the Leader has not proposed the change.
                 let reason = outcome.as_ref().err().and_then(|failure| failure.reason);
                 if reason.is_some_and(|reason| reason != Reason::OutcomeUnknown) {
                     is_uncertain.store(was_uncertain, Ordering::Relaxed);
@@ -125,7 +127,7 @@ impl Client {
             let is_transient = match failure.reason {
                 Some(Reason::NotSynchronized | Reason::OutcomeUnknown | Reason::NoCopy) => true,
                 None => is_uncertain,
-                Some(_) => is_uncertain && is_elsewhere(&failure),
+                Some(_) => is_uncertain && should_try_other_node(&failure),
             };
             if is_transient && first_failure.get_or_insert_with(Instant::now).elapsed() < WRITE_RETRY_TIME {
                 tokio::time::sleep(WRITE_RETRY_PAUSE).await;
@@ -139,27 +141,27 @@ impl Client {
         }
     }
 
-    /// The file of a partition, checked.
-    pub async fn partition(&self, id: &PartitionId) -> Result<PartitionCopy, Failure> {
+    /// Downloads and verifies a partition's file.
+    pub async fn partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
         self.at_leader(async |node| {
-            let damaged = |error: overlay_ingest::Error| Failure::new(Reason::Damaged, error.to_string());
-            let mut pieces = node.datasets().download(id).await?;
+            let corrupt = |error: overlay_ingest::Error| Failure::new(Reason::Damaged, error.to_string());
+            let mut fragments = node.datasets().download(id).await?;
             let (mut head, mut file) = (None, Vec::new());
-            while let Some(piece) = pieces.next().await {
-                let piece = piece?;
-                if let Some(text) = piece.head {
-                    head = Some(CopyHead::read(&text).map_err(damaged)?);
+            while let Some(fragment) = fragments.next().await {
+                let fragment = fragment?;
+                if let Some(text) = fragment.head {
+                    head = Some(ReplicaManifest::read(&text).map_err(corrupt)?);
                 }
-                file.extend_from_slice(&piece.file);
+                file.extend_from_slice(&fragment.file);
             }
-            let head = head.ok_or_else(|| Failure::new(Reason::Damaged, "a partition came without its head"))?;
-            head.with_file(file).map_err(damaged)
+            let head = head.ok_or_else(|| Failure::new(Reason::Damaged, "the downloaded partition has no header"))?;
+            head.with_file(file).map_err(corrupt)
         })
         .await
     }
 }
 
-async fn send(
+async fn upload_partition(
     datasets: &DatasetConnection,
     cache: &Arc<Cache>,
     entry: &PartitionEntry,
@@ -167,35 +169,35 @@ async fn send(
     team: &Option<Team>,
     sent: &UploadCount,
 ) -> Result<(), Failure> {
-    let (cache, of) = (Arc::clone(cache), entry.clone());
-    let read = tokio::task::spawn_blocking(move || PartitionCopy::of_cache(&cache, &of)).await;
+    let (cache, owned_entry) = (Arc::clone(cache), entry.clone());
+    let read = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
     let read = read.map_err(|error| Failure::new(Reason::Ending, error.to_string()))?;
-    let copy = read.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
-    let head = copy.head().text();
-    let file = Bytes::from(copy.into_file());
+    let replica = read.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
+    let head = replica.header().to_bytes();
+    let file = Bytes::from(replica.into_file());
     sent.partitions.fetch_add(1, Ordering::Relaxed);
-    let (mut at, mut restarts) = (received, 0);
-    while at < file.len() as u64 {
-        let end = (at + PIECE_BYTES).min(file.len() as u64);
-        let piece = UploadedPiece {
+    let (mut offset, mut restarts) = (received, 0);
+    while offset < file.len() as u64 {
+        let end = (offset + FRAGMENT_BYTES).min(file.len() as u64);
+        let fragment = UploadFragment {
             partition: entry.id,
-            head: (at == 0).then(|| head.clone()),
-            offset: at,
-            file: file.slice(at as usize..end as usize),
+            head: (offset == 0).then(|| head.clone()),
+            offset: offset,
+            file: file.slice(offset as usize..end as usize),
             team: team.clone(),
         };
-        let now = datasets.upload(piece).await?;
-        sent.bytes.fetch_add(end - at, Ordering::Relaxed);
-        if now < end {
+        let acknowledged = datasets.upload(fragment).await?;
+        sent.bytes.fetch_add(end - offset, Ordering::Relaxed);
+        if acknowledged < end {
             restarts += 1;
         }
         if restarts > RESTARTS_MAX {
             return Err(Failure::new(
                 Reason::Damaged,
-                format!("the Leader does not keep what is sent of {}", entry.id),
+                format!("cannot upload partition {}: the Leader repeatedly discarded the partial file", entry.id),
             ));
         }
-        at = now;
+        offset = acknowledged;
     }
     Ok(())
 }

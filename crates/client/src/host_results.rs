@@ -1,5 +1,6 @@
-//! Answers that lie in this host's cache, for the user who owns its nodes. They are read where they lie: no node works
-//! for them, so admission does not see them and nobody is billed.
+//! Reads results directly from the host cache, which is accessible to the user that owns the host's nodes.
+//!
+//! No node does any work for such a read, so it bypasses admission control and is not billed.
 
 use std::time::Duration;
 
@@ -7,24 +8,26 @@ use overlay_core::api::request::QuerySpec;
 use overlay_host::CacheReader;
 
 use crate::Client;
-use crate::cached_result::CachedAnswer;
+use crate::cached_result::CachedResult;
 
-/// A Leader that takes longer to tell the version is asked the usual way, which knows what to do about that.
+/// The timeout for requesting the data version. After it, the caller runs a normal query, which handles slow Leaders.
 const VERSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Client {
-    /// The answer over the current data, if the cache has it. Which data those are the Leader is asked, unless it has told
-    /// the cache within `age_max`; it does so ten times a second.
-    pub async fn cached(&self, cache: &CacheReader, spec: &QuerySpec, age_max: Duration) -> Option<CachedAnswer> {
+    /// Returns the cached result for the current data version, if there is one.
+    ///
+    /// The Leader confirms the version in the cache ten times per second. If the last confirmation is older than
+    /// `age_max`, the version is requested from the Leader.
+    pub async fn cached(&self, cache: &CacheReader, spec: &QuerySpec, age_max: Duration) -> Option<CachedResult> {
         let version = match cache.confirmed_version(age_max) {
             Some(version) => version,
             None => {
-                // Answers are kept on the host of their Leader.
+                // Results are cached only on the Leader's host; stop if no Leader has ever run here.
                 cache.confirmed_version(Duration::MAX)?;
-                let asked = self.candidates.at_any(async |node| node.data_version().await);
-                tokio::time::timeout(VERSION_TIMEOUT, asked).await.ok()?.ok()??
+                let request = self.candidates.at_any(async |node| node.data_version().await);
+                tokio::time::timeout(VERSION_TIMEOUT, request).await.ok()?.ok()??
             }
         };
-        CachedAnswer::decode(cache.get(&CachedAnswer::key(spec, version))?)
+        CachedResult::decode(cache.get(&CachedResult::key(spec, version))?)
     }
 }

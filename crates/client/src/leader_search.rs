@@ -1,8 +1,8 @@
-//! Finds the Leader among several nodes: the first that takes queries.
+//! Finds the Leader by trying candidate nodes in order until one accepts the request.
 //!
-//! A node that is not there, does not lead, or is about to end sends the client on to the next. After a round without
-//! success it waits a moment: when a Leader is gone, the others know after some seconds. If nobody is there at all it
-//! gives up at once.
+//! The client skips a node that is unreachable, is not the Leader or is shutting down. It pauses after each
+//! unsuccessful round, because the other nodes need a few seconds to detect a failed Leader. If no node is reachable at
+//! all, it fails immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use crate::activity_monitor::ActivityMonitor;
 
-/// How long another Leader is waited for: 5 s until the silent one is given up, twice as long for busy machines.
+/// How long to wait for a new Leader: 5 s to detect the failure, plus twice that for busy machines.
 const SEARCH_MAX: Duration = Duration::from_secs(15);
-/// The pause after all were asked.
+/// The pause after each round through all candidates.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
-/// Where the Leader may be. Never empty.
+/// The nodes that may be the Leader. Never empty.
 pub(super) struct Candidates {
     nodes: Vec<Candidate>,
     current: AtomicUsize,
@@ -31,32 +31,32 @@ pub(super) struct Candidates {
 struct Candidate {
     address: String,
     node: NodeConnection,
-    /// Whether it is silent.
+    /// Detects when the node is silent.
     monitor: Arc<ActivityMonitor>,
 }
 
-/// One search, for one query.
+/// The state of one request's search for the Leader.
 pub(super) struct LeaderSearch {
-    begun: Instant,
-    time: Duration,
-    asked: usize,
-    is_anyone_there: bool,
-    first: Option<Failure>,
+    started: Instant,
+    timeout: Duration,
+    attempts: usize,
+    any_responded: bool,
+    first_failure: Option<Failure>,
 }
 
 impl LeaderSearch {
     pub(super) fn new(time_left: Option<Duration>) -> LeaderSearch {
-        let time = time_left.map_or(SEARCH_MAX, |left| left.min(SEARCH_MAX));
-        LeaderSearch { begun: Instant::now(), time, asked: 0, is_anyone_there: false, first: None }
+        let timeout = time_left.map_or(SEARCH_MAX, |left| left.min(SEARCH_MAX));
+        LeaderSearch { started: Instant::now(), timeout, attempts: 0, any_responded: false, first_failure: None }
     }
 
     pub(super) fn elapsed(&self) -> Duration {
-        self.begun.elapsed()
+        self.started.elapsed()
     }
 }
 
-/// Whether another node may do what this one did not: there is nobody, or not the Leader.
-pub(super) fn is_elsewhere(failure: &Failure) -> bool {
+/// Returns whether another node may succeed, because this one is unreachable, shutting down or not the Leader.
+pub(super) fn should_try_other_node(failure: &Failure) -> bool {
     match failure.reason {
         None => failure.kind == FailureKind::Unavailable,
         Some(reason) => {
@@ -66,7 +66,7 @@ pub(super) fn is_elsewhere(failure: &Failure) -> bool {
 }
 
 impl Candidates {
-    /// Dials each when it is first asked.
+    /// Creates the candidates. Each connects on first use.
     pub(super) fn new(connector: &SharedConnector, addresses: Vec<String>, key: &ClusterKey) -> Candidates {
         let node = |address: String| {
             let monitor = Arc::new(ActivityMonitor::new(Arc::clone(connector)));
@@ -80,7 +80,7 @@ impl Candidates {
         &self.nodes[self.index()]
     }
 
-    /// Which one is asked now.
+    /// Returns the index of the current candidate.
     pub(super) fn index(&self) -> usize {
         self.current.load(Ordering::Relaxed)
     }
@@ -93,8 +93,8 @@ impl Candidates {
         &self.nodes[index].monitor
     }
 
-    /// On to the next one, unless another query has found out before that this one is of no use.
-    pub(super) fn turn_from(&self, index: usize) {
+    /// Advances past the candidate at `index`, unless a concurrent request has already done so.
+    pub(super) fn advance_from(&self, index: usize) {
         let next = (index + 1) % self.nodes.len();
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
@@ -111,33 +111,35 @@ impl Candidates {
         self.nodes.iter().map(|candidate| candidate.address.clone()).collect()
     }
 
-    /// After this failure of the one at this index; gives the first one back if it is not for another node to do
-    /// better, or the search is over.
-    pub(super) async fn turn_to_next(
+    /// Handles a failure of the candidate at `index` by advancing to the next one.
+    ///
+    /// # Errors
+    /// Returns `failure` if no other node can succeed, or the search's first failure if the search is over.
+    pub(super) async fn fail_over(
         &self,
         index: usize,
         failure: Failure,
         search: &mut LeaderSearch,
     ) -> Result<(), Failure> {
-        if self.nodes.len() == 1 || !is_elsewhere(&failure) {
+        if self.nodes.len() == 1 || !should_try_other_node(&failure) {
             return Err(failure);
         }
-        search.is_anyone_there |= failure.reason.is_some();
-        search.first.get_or_insert(failure);
-        search.asked += 1;
-        self.turn_from(index);
-        if search.asked.is_multiple_of(self.nodes.len()) {
-            let is_over = !search.is_anyone_there || search.begun.elapsed() >= search.time;
-            if let Some(first) = search.first.take_if(|_| is_over) {
+        search.any_responded |= failure.reason.is_some();
+        search.first_failure.get_or_insert(failure);
+        search.attempts += 1;
+        self.advance_from(index);
+        if search.attempts.is_multiple_of(self.nodes.len()) {
+            let is_over = !search.any_responded || search.started.elapsed() >= search.timeout;
+            if let Some(first) = search.first_failure.take_if(|_| is_over) {
                 return Err(first);
             }
-            search.is_anyone_there = false;
+            search.any_responded = false;
             tokio::time::sleep(ROUND_PAUSE).await;
         }
         Ok(())
     }
 
-    /// What any of them can answer; the first failure if nobody is there.
+    /// Makes a call that any node can serve. Returns the first failure if no candidate responds.
     pub(super) async fn at_any<T>(
         &self,
         call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
@@ -146,14 +148,14 @@ impl Candidates {
         for _ in &self.nodes {
             let index = self.index();
             match call(self.at(index)).await {
-                // One that is silent may stand still; another one knows as much.
-                Err(failure) if is_elsewhere(&failure) || failure.kind == FailureKind::DeadlineExceeded => {
+                // A node that times out may be stalled, and any other node can serve the call.
+                Err(failure) if should_try_other_node(&failure) || failure.kind == FailureKind::DeadlineExceeded => {
                     first.get_or_insert(failure);
-                    self.turn_from(index);
+                    self.advance_from(index);
                 }
-                answered => return answered,
+                result => return result,
             }
         }
-        Err(first.expect("there is a node, and it failed"))
+        Err(first.expect("there is at least one candidate, and all have failed"))
     }
 }

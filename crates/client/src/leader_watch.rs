@@ -1,7 +1,7 @@
-//! Notices that a Leader which has fallen silent leads no more.
+//! Detects that a silent Leader has been replaced.
 //!
-//! Its connection says so late: nodes at work may be silent too, so that is probed with patience. The others know
-//! within seconds, and whoever leads in its place is asked whether it does.
+//! Connection keepalives have long timeouts, because busy nodes can be silent too. The other nodes detect a failure
+//! within seconds, so the client checks whether one of them has become the Leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use overlay_transport::node_connection::NodeConnection;
 
 use crate::Client;
 
-/// For how long a Leader may be silent before it is asked for a sign of life, and how often it is.
+/// How long the Leader may be silent before it is probed, and the interval between probes.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// How long that may take, and the others.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// The timeout for a status request to the Leader or another candidate.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Waits for something that the Leader at this place among the candidates does.
+    /// Awaits `work` as long as the candidate at `index` has not been replaced as Leader.
     ///
     /// # Errors
-    /// If it gives no sign of life, and another one says that it leads.
+    /// `LEADER_SILENT` if it does not respond to a probe and another node reports being the Leader.
     pub(super) async fn while_leading<T>(
         &self,
         index: usize,
@@ -41,18 +41,18 @@ impl Client {
         monitor.silent_for(SILENCE_MAX).await;
         let mut addresses = self.candidates.addresses();
         let silent = addresses.remove(index);
-        // Over connections of their own: those that there are may be what has broken.
+        // Use new connections, because the existing ones may be broken.
         let node =
             |address: &String| NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.key.clone());
         let (suspect, others) = (node(&silent), addresses.iter().map(node).collect::<Vec<_>>());
         while !others.is_empty() {
-            // Who computes has nothing to say for long, and answers all the same: also one that leads no more, and ends
-            // what it has begun.
-            if suspect.node_status(ANSWER_MAX).await.is_err()
+            // A busy node may send no rows for a long time but still responds to probes. So does a former Leader that
+            // is finishing its queries.
+            if suspect.node_status(PROBE_TIMEOUT).await.is_err()
                 && let Ok((leader, _)) = select_ok(others.iter().map(|other| own_name_if_leader(other).boxed())).await
             {
-                self.candidates.turn_from(index);
-                let message = format!("{silent} has fallen silent, and {leader} leads now");
+                self.candidates.advance_from(index);
+                let message = format!("Leader {silent} stopped responding; {leader} is the new Leader");
                 return Failure::new(Reason::LeaderSilent, message);
             }
             monitor.silent_for(SILENCE_MAX).await;
@@ -62,6 +62,6 @@ impl Client {
 }
 
 async fn own_name_if_leader(node: &NodeConnection) -> Result<String, ()> {
-    let status = node.node_status(ANSWER_MAX).await.map_err(drop)?;
+    let status = node.node_status(PROBE_TIMEOUT).await.map_err(drop)?;
     if status.leader == status.process_id { Ok(status.leader.to_string()) } else { Err(()) }
 }

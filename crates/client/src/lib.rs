@@ -1,9 +1,31 @@
-//! The client: opens a query, reads its chunks in order, decodes them, acknowledges, cancels, reconnects, and comes
-//! back when it was refused.
+//! The Rust client for Overlay. It submits queries, reads and decodes their chunks in order, and writes datasets.
 //!
-//! A broken connection is mended by asking for the next chunk of the same query, unless the query was opened to end
-//! with its connection. A query whose Leader is gone is asked anew, of whoever leads then; what its reader has already
-//! is left out (`handed_out`).
+//! The client recovers from three kinds of failure:
+//!
+//! - After a broken connection it requests the next chunk of the same query, unless the query is cancelled on
+//!   disconnect (`result_reader`).
+//! - After losing the Leader it finds the new one (`leader_search`, `leader_watch`, `activity_monitor`), runs the query
+//!   again and skips the rows already delivered (`delivered_rows`).
+//! - After a rejection, [`Client::open_with_retry`] retries with exponential backoff (`retry`).
+//!
+//! [`datasets`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
+//! cache.
+//!
+//! The crate does not depend on the query engine or on DataFusion.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_client::Client;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() {
+//! // The client connects on its first call, such as `client.open(spec)`.
+//! let client = Client::new("127.0.0.1:7000").named("notebook");
+//! assert_eq!(client.address(), "127.0.0.1:7000");
+//! assert_eq!(client.id(), "notebook");
+//! # }
+//! ```
 
 // The client owns its timers and tasks.
 #![allow(clippy::disallowed_methods)]
@@ -34,38 +56,39 @@ use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
-use delivered_rows::HandedOut;
+use delivered_rows::DeliveredRows;
 use leader_search::{Candidates, LeaderSearch};
-use result_reader::AskedQuery;
-pub use result_reader::{Answer, MessageCounts};
-use retry::{Budget, Tries};
+use result_reader::OriginalQuery;
+pub use result_reader::{MessageCounts, ResultReader};
+use retry::{RetryAttempts, RetryBudget};
 
-/// A connection to the Leader. Clones share it, and the budget of retries.
+/// A client of the cluster's Leader. Clones share connections and the retry budget.
 #[derive(Clone)]
 pub struct Client {
     candidates: Arc<Candidates>,
     connector: SharedConnector,
-    /// What it calls itself. Clones are one client.
+    /// The name that the client reports to the Leader. Clones share it.
     id: Arc<str>,
-    budget: Arc<Budget>,
+    budget: Arc<RetryBudget>,
     key: ClusterKey,
     resumes: bool,
 }
 
 impl Client {
-    /// A client over TCP. Dials with the first call. To be made within a tokio runtime, on which its connection lives.
+    /// Creates a TCP client that connects on its first call. Must be called within a Tokio runtime, which drives the
+    /// connection.
     pub fn new(address: &str) -> Client {
-        Client::over(Arc::new(Tcp), address)
+        Client::with_connector(Arc::new(Tcp), address)
     }
 
-    /// A client over any kind of connection.
-    pub fn over(connector: SharedConnector, address: &str) -> Client {
-        Client::among(connector, vec![address.to_owned()])
+    /// Creates a client that connects through `connector`.
+    pub fn with_connector(connector: SharedConnector, address: &str) -> Client {
+        Client::with_candidates(connector, vec![address.to_owned()])
     }
 
-    /// A client of whoever leads of several nodes. It asks them in this order, and stays with the one that answers.
-    pub fn among(connector: SharedConnector, addresses: Vec<String>) -> Client {
-        // Without random bytes it shares a name, and so a share of its team, with others of this process.
+    /// Creates a client that tries `addresses` in order and stays with the node that is the Leader.
+    pub fn with_candidates(connector: SharedConnector, addresses: Vec<String>) -> Client {
+        // Without random bytes, all clients of this process get the same name and so divide one client's share.
         let number = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()));
         let key = ClusterKey::default();
         let candidates = Arc::new(Candidates::new(&connector, addresses, &key));
@@ -79,15 +102,15 @@ impl Client {
         }
     }
 
-    /// The same client over a connection of its own: for who asks more at a time than one connection takes.
-    pub fn on_another_connection(&self) -> Client {
+    /// Returns a clone with its own connection, for more concurrent requests than one connection allows.
+    pub fn with_new_connection(&self) -> Client {
         let candidates = Candidates::new(&self.connector, self.candidates.addresses(), &self.key);
         Client { candidates: Arc::new(candidates), ..self.clone() }
     }
 
-    /// The same client with the cluster's key, for calls that not everybody may make.
+    /// Sets the cluster key, which privileged calls require.
     pub fn with_key(self, key: ClusterKey) -> Client {
-        Client { key, ..self }.on_another_connection()
+        Client { key, ..self }.with_new_connection()
     }
 
     /// Returns the cluster key that this client presents.
@@ -95,93 +118,104 @@ impl Client {
         &self.key
     }
 
-    /// The same client under a name of its own choice, as which it is known from one process to the next.
+    /// Sets the client's name, so that it keeps its identity across processes.
     pub fn named(self, id: &str) -> Client {
         Client { id: id.into(), ..self }
     }
 
-    /// The same client, whose answers break off when their Leader is gone in the middle of them.
+    /// Disables resuming: a result fails if the Leader is lost after rows were delivered.
     pub fn without_resuming(self) -> Client {
         Client { resumes: false, ..self }
     }
 
-    /// What it calls itself, unlike every other client: those of a team share what the team gets.
+    /// Returns the client's name, which is unique by default. A team's share is divided between its clients by name.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// The address it dials.
+    /// Returns the address of the node currently in use.
     pub fn address(&self) -> &str {
         self.candidates.address()
     }
 
-    /// The calls one by one.
+    /// Returns the connection to the current node, for making individual calls.
     pub fn node(&self) -> &NodeConnection {
         self.candidates.node()
     }
 
-    /// The same as [`Client::open`], but a query that is refused with a hint when to come back does so, within its own
-    /// time; also one that had a place in the queue and lost it. Each wait is told before it begins, and each loss of a
-    /// Leader whose answer another one is to go on with, as a wait of no time; the last refusal is the error, here or
-    /// of the first read.
-    pub async fn open_patiently(
+    /// Opens a query like [`Client::open`], and retries within its deadline if it is rejected with a retry hint or
+    /// evicted from the queue.
+    ///
+    /// `on_retry` is called before each wait, and with a zero duration when the query resumes on a new Leader. The last
+    /// rejection is returned by this call or by the first read.
+    pub async fn open_with_retry(
         &self,
         spec: QuerySpec,
-        told: impl FnMut(&Failure, Duration) + Send + 'static,
-    ) -> Result<Answer, Failure> {
-        self.budget.earn();
-        let mut patience =
-            Patience { tries: Tries::new(spec.time_left), begun: Instant::now(), spec, told: Box::new(told) };
-        let answer = self.persist(&mut patience, None).await?;
-        Ok(Answer { patience: Some(patience), ..answer })
+        on_retry: impl FnMut(&Failure, Duration) + Send + 'static,
+    ) -> Result<ResultReader, Failure> {
+        self.budget.deposit();
+        let mut retry = RetryState {
+            attempts: RetryAttempts::new(spec.time_left),
+            started: Instant::now(),
+            spec,
+            on_retry: Box::new(on_retry),
+        };
+        let reader = self.retry_open(&mut retry, None).await?;
+        Ok(ResultReader { retry: Some(retry), ..reader })
     }
 
-    async fn persist(&self, patience: &mut Patience, mut refused: Option<Failure>) -> Result<Answer, Failure> {
+    async fn retry_open(
+        &self,
+        retry: &mut RetryState,
+        mut rejection: Option<Failure>,
+    ) -> Result<ResultReader, Failure> {
         loop {
-            if let Some(failure) = refused {
-                let spent = patience.begun.elapsed();
-                let Some(pause) = patience.tries.pause(&failure, spent, fastrand::f64(), &self.budget) else {
+            if let Some(failure) = rejection {
+                let spent = retry.started.elapsed();
+                let Some(pause) = retry.attempts.next_delay(&failure, spent, fastrand::f64(), &self.budget) else {
                     return Err(failure);
                 };
-                (patience.told)(&failure, pause);
+                (retry.on_retry)(&failure, pause);
                 tokio::time::sleep(pause).await;
             }
-            let spent = patience.begun.elapsed();
-            let time_left = patience.spec.time_left.map(|left| left.saturating_sub(spent));
-            match self.open(QuerySpec { time_left, ..patience.spec.clone() }).await {
-                Ok(answer) => return Ok(answer),
-                Err(failure) => refused = Some(failure),
+            let spent = retry.started.elapsed();
+            let time_left = retry.spec.time_left.map(|left| left.saturating_sub(spent));
+            match self.open(QuerySpec { time_left, ..retry.spec.clone() }).await {
+                Ok(reader) => return Ok(reader),
+                Err(failure) => rejection = Some(failure),
             }
         }
     }
 
-    /// Opens a query and begins to read its answer. While another node takes the place of a Leader that is gone, it
-    /// waits.
-    pub async fn open(&self, spec: QuerySpec) -> Result<Answer, Failure> {
+    /// Submits a query and returns a reader for its result. Waits for a Leader failover that is in progress.
+    pub async fn open(&self, spec: QuerySpec) -> Result<ResultReader, Failure> {
         let mut search = LeaderSearch::new(spec.time_left);
         loop {
             let time_left = spec.time_left.map(|left| left.saturating_sub(search.elapsed()));
             if time_left.is_some_and(|left| left.is_zero()) {
-                return Err(Failure::new(Reason::Deadline, "nobody who leads was found in the query's time"));
+                return Err(Failure::new(
+                    Reason::Deadline,
+                    "no Leader was found before the query's deadline; run `overlay status`",
+                ));
             }
             let index = self.candidates.index();
             match self.open_at(index, QuerySpec { time_left, ..spec.clone() }).await {
-                Err(failure) => self.candidates.turn_to_next(index, failure, &mut search).await?,
+                Err(failure) => self.candidates.fail_over(index, failure, &mut search).await?,
                 opened => return opened,
             }
         }
     }
 
-    async fn open_at(&self, index: usize, spec: QuerySpec) -> Result<Answer, Failure> {
+    async fn open_at(&self, index: usize, spec: QuerySpec) -> Result<ResultReader, Failure> {
         let encoding = encoding::by_name(spec.encoding)
-            .ok_or_else(|| Failure::new(Reason::NoEncoding, format!("there is no encoding {}", spec.encoding)))?;
+            .ok_or_else(|| Failure::new(Reason::NoEncoding, format!("unknown encoding {}", spec.encoding)))?;
         let resumable = !spec.cancel_on_disconnect;
-        let (begun, node) = (Instant::now(), self.candidates.at(index).clone());
-        let over = spec.time_left.and_then(|left| begun.checked_add(left));
-        let asking = node.ask(spec.clone(), &self.id);
-        let asking = self.candidates.monitor(index).while_heard(&node, over, false, asking);
-        let (id, messages) = self.while_leading(index, asking.map(Result::flatten)).await?;
-        Ok(Answer {
+        let (started, node) = (Instant::now(), self.candidates.at(index).clone());
+        let deadline = spec.time_left.and_then(|left| started.checked_add(left));
+        let request = node.submit_and_stream(spec.clone(), &self.id);
+        let request = self.candidates.monitor(index).while_responsive(&node, deadline, false, request);
+        let (id, messages) = self.while_leading(index, request.map(Result::flatten)).await?;
+        Ok(ResultReader {
             client: self.clone(),
             node,
             index,
@@ -193,43 +227,44 @@ impl Client {
             decoded: Vec::new(),
             footer: None,
             resumable,
-            over,
+            deadline,
             reconnects: 0,
-            patience: None,
-            asked: AskedQuery { spec, begun, again: 0 },
-            handed_out: self.resumes.then(HandedOut::default),
+            retry: None,
+            query: OriginalQuery { spec, started, resubmissions: 0 },
+            delivered: self.resumes.then(DeliveredRows::default),
         })
     }
 
-    /// The node's view of the overlay.
+    /// Returns the cluster status as seen by the first reachable node.
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus, Failure> {
         self.candidates.at_any(async |node| node.node_status(timeout).await).await
     }
 
-    /// The node's figures.
+    /// Returns the metrics of the first reachable node.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
         self.candidates.at_any(async |node| node.metrics(timeout).await).await
     }
 
-    /// The route probe from this node.
+    /// Traces the routes from the first reachable node to all others.
     pub async fn trace(&self, time_left: Duration) -> Result<Trace, Failure> {
         self.candidates.at_any(async |node| node.forward(time_left).await).await
     }
 }
 
-/// Whether the Leader is gone, or leads no more, and with it the answer. Whoever leads now can be asked the same.
+/// Returns whether the result was lost because its Leader failed or was replaced. The query can be sent to the new
+/// Leader.
 pub fn is_leader_lost(failure: &Failure) -> bool {
     let is_lost = |reason| matches!(reason, Reason::LeaderRestarted | Reason::AnswerChanged);
-    leader_search::is_elsewhere(failure) || failure.reason.is_some_and(is_lost)
+    leader_search::should_try_other_node(failure) || failure.reason.is_some_and(is_lost)
 }
 
-/// Hears of each refusal, and how long is waited for the next try.
+/// A callback that receives each rejection and the delay before the next attempt.
 type RetryObserver = Box<dyn FnMut(&Failure, Duration) + Send>;
 
-/// A query that comes back when it is refused.
-struct Patience {
+/// The state needed to retry a rejected query.
+struct RetryState {
     spec: QuerySpec,
-    begun: Instant,
-    tries: Tries,
-    told: RetryObserver,
+    started: Instant,
+    attempts: RetryAttempts,
+    on_retry: RetryObserver,
 }

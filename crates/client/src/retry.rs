@@ -1,9 +1,9 @@
-//! When a refused query is sent again.
+//! Decides when to retry a rejected query: exponential backoff with jitter, limited by a retry budget.
 //!
-//! Only a refusal that says when is repeated, never before that time, and later each time: so clients that were refused
-//! together do not come back together. It ends with the query's own time, with [`TRIES_MAX`], or with the client's
-//! budget, whichever is first. The budget keeps many queries of one client from multiplying the load on a Leader that
-//! is overloaded already: in the long run at most one retry for ten queries.
+//! Only a rejection with a retry hint is retried, and never earlier than the hint. Delays grow and are randomized, so
+//! clients that were rejected together do not retry together. Retrying stops at the query's deadline, after
+//! [`ATTEMPTS_MAX`] attempts, or when the client's budget is exhausted. The budget keeps a client from multiplying the
+//! load on an overloaded Leader: in the long run it allows one retry per ten queries.
 
 use std::time::Duration;
 
@@ -11,67 +11,74 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use parking_lot::Mutex;
 
-/// How often one query is sent at the most.
-const TRIES_MAX: u32 = 8;
-/// How long a query without a time of its own is repeated.
+/// The maximum number of times that one query is sent.
+const ATTEMPTS_MAX: u32 = 8;
+/// How long a query without a deadline is retried.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// Never stay away longer than this at once.
+/// The longest delay between attempts, unless the Leader's hint is longer.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Retries that a client may have saved up, and starts with.
+/// The initial and maximum budget, in retries.
 const BUDGET_MAX: f64 = 10.0;
-/// What a query adds to the budget.
+/// The retries that each new query adds to the budget.
 const BUDGET_PER_QUERY: f64 = 0.1;
 
 /// The retries that a client may still make.
-pub struct Budget(Mutex<f64>);
+pub struct RetryBudget(Mutex<f64>);
 
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget(Mutex::new(BUDGET_MAX))
+impl Default for RetryBudget {
+    fn default() -> RetryBudget {
+        RetryBudget(Mutex::new(BUDGET_MAX))
     }
 }
 
-impl Budget {
-    /// A query is sent for the first time.
-    pub fn earn(&self) {
-        let mut left = self.0.lock();
-        *left = (*left + BUDGET_PER_QUERY).min(BUDGET_MAX);
+impl RetryBudget {
+    /// Credits the budget for a new query.
+    pub fn deposit(&self) {
+        let mut balance = self.0.lock();
+        *balance = (*balance + BUDGET_PER_QUERY).min(BUDGET_MAX);
     }
 
-    fn spend(&self) -> bool {
-        let mut left = self.0.lock();
-        let may = *left >= 1.0;
-        if may {
-            *left -= 1.0;
+    fn try_withdraw(&self) -> bool {
+        let mut balance = self.0.lock();
+        let is_available = *balance >= 1.0;
+        if is_available {
+            *balance -= 1.0;
         }
-        may
+        is_available
     }
 }
 
-/// The tries of one query.
-pub struct Tries {
-    made: u32,
+/// Tracks the attempts of one query.
+pub struct RetryAttempts {
+    count: u32,
     time_left: Duration,
 }
 
-impl Tries {
-    /// None was made yet. `time_left`: the query's.
-    pub fn new(time_left: Option<Duration>) -> Tries {
-        Tries { made: 0, time_left: time_left.unwrap_or(TIME_MAX) }
+impl RetryAttempts {
+    /// Creates the state for a query that has `time_left` until its deadline.
+    pub fn new(time_left: Option<Duration>) -> RetryAttempts {
+        RetryAttempts { count: 0, time_left: time_left.unwrap_or(TIME_MAX) }
     }
 
-    /// The try that ended with this failure, so long after the first began. How long to wait before the next one;
-    /// `None`: give up, the failure is the answer. `random` is from 0 to 1.
-    pub fn pause(&mut self, failure: &Failure, spent: Duration, random: f64, budget: &Budget) -> Option<Duration> {
-        self.made += 1;
+    /// Records a failed attempt and returns the delay before the next one, or `None` to give up.
+    ///
+    /// `spent` is the time since the first attempt started. `random` is the jitter, from 0 to 1.
+    pub fn next_delay(
+        &mut self,
+        failure: &Failure,
+        spent: Duration,
+        random: f64,
+        budget: &RetryBudget,
+    ) -> Option<Duration> {
+        self.count += 1;
         let hint = failure.retry_after.filter(|_| failure.kind == FailureKind::ResourceExhausted)?;
-        let factor = f64::from(2_u32.pow(self.made.min(TRIES_MAX) - 1)) * (1.0 + random);
-        // A hint that is absurd, or grew so, is cut.
+        let factor = f64::from(2_u32.pow(self.count.min(ATTEMPTS_MAX) - 1)) * (1.0 + random);
+        // Cap the delay, which may also have overflowed.
         let pause = Duration::try_from_secs_f64(hint.as_secs_f64() * factor).unwrap_or(PAUSE_MAX).min(PAUSE_MAX);
-        // But never is it cut below what the Leader said.
+        // Never retry earlier than the Leader's hint.
         let pause = pause.max(hint);
         let in_time = spent.checked_add(pause).is_some_and(|then| then < self.time_left);
-        (self.made < TRIES_MAX && in_time && budget.spend()).then_some(pause)
+        (self.count < ATTEMPTS_MAX && in_time && budget.try_withdraw()).then_some(pause)
     }
 }
 
@@ -81,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    fn refused(hint_ms: u64) -> Failure {
+    fn rejected(hint_ms: u64) -> Failure {
         let retry_after = Some(Duration::from_millis(hint_ms));
         Failure { retry_after, ..Failure::new(Reason::QueueFull, "200 queries are waiting") }
     }
@@ -92,42 +99,54 @@ mod tests {
 
     #[test]
     fn pauses_grow_and_are_never_below_the_hint() {
-        let budget = Budget::default();
-        let mut tries = Tries::new(Some(Duration::from_secs(3600)));
+        let budget = RetryBudget::default();
+        let mut tries = RetryAttempts::new(Some(Duration::from_secs(3600)));
         let pauses: Vec<u128> = (0..7)
-            .map(|_| ms(tries.pause(&refused(100), Duration::ZERO, 0.0, &budget)).expect("there is time"))
+            .map(|_| {
+                ms(tries.next_delay(&rejected(100), Duration::ZERO, 0.0, &budget)).expect("the deadline allows a retry")
+            })
             .collect();
         assert_eq!(pauses, [100, 200, 400, 800, 1600, 3200, 6400]);
-        assert_eq!(tries.pause(&refused(100), Duration::ZERO, 0.0, &budget), None, "the eighth was the last");
-        let late = |hint| ms(Tries::new(Some(Duration::MAX)).pause(&refused(hint), Duration::ZERO, 0.999, &budget));
+        assert_eq!(
+            tries.next_delay(&rejected(100), Duration::ZERO, 0.0, &budget),
+            None,
+            "the eighth attempt is the last"
+        );
+        let late = |hint| {
+            ms(RetryAttempts::new(Some(Duration::MAX)).next_delay(&rejected(hint), Duration::ZERO, 0.999, &budget))
+        };
         assert_eq!((late(1000), late(20_000), late(60_000)), (Some(1999), Some(30_000), Some(60_000)));
     }
 
     #[test]
-    fn time_and_kind_decide() {
-        let budget = Budget::default();
-        let ask = |left, spent, failure: &Failure| {
+    fn retries_only_hinted_rejections_within_deadline() {
+        let budget = RetryBudget::default();
+        let delay = |left, spent, failure: &Failure| {
             let [left, spent] = [left, spent].map(Duration::from_millis);
-            ms(Tries::new(Some(left)).pause(failure, spent, 0.5, &budget))
+            ms(RetryAttempts::new(Some(left)).next_delay(failure, spent, 0.5, &budget))
         };
-        assert_eq!(ask(1000, 0, &refused(100)), Some(150));
-        assert_eq!(ask(1000, 849, &refused(100)), Some(150));
-        assert_eq!(ask(1000, 850, &refused(100)), None, "the query's time would be over");
-        assert_eq!(ask(1000, 0, &Failure { retry_after: None, ..refused(1) }), None, "nobody said when");
-        assert_eq!(ask(1000, 0, &Failure { kind: FailureKind::Unavailable, ..refused(1) }), None, "no refusal");
-        let unbounded = Tries::new(None).pause(&refused(31_000), Duration::ZERO, 0.0, &budget);
-        assert_eq!(unbounded, None, "a query without a time has half a minute");
+        assert_eq!(delay(1000, 0, &rejected(100)), Some(150));
+        assert_eq!(delay(1000, 849, &rejected(100)), Some(150));
+        assert_eq!(delay(1000, 850, &rejected(100)), None, "the deadline would have passed");
+        assert_eq!(delay(1000, 0, &Failure { retry_after: None, ..rejected(1) }), None, "there is no retry hint");
+        assert_eq!(
+            delay(1000, 0, &Failure { kind: FailureKind::Unavailable, ..rejected(1) }),
+            None,
+            "the failure is not a rejection"
+        );
+        let unbounded = RetryAttempts::new(None).next_delay(&rejected(31_000), Duration::ZERO, 0.0, &budget);
+        assert_eq!(unbounded, None, "a query without a deadline is retried for 30 s");
     }
 
     #[test]
-    fn a_client_has_one_budget_for_all_its_queries() {
-        let budget = Budget::default();
+    fn queries_of_one_client_share_retry_budget() {
+        let budget = RetryBudget::default();
         let try_once = || {
-            budget.earn();
-            Tries::new(None).pause(&refused(1), Duration::ZERO, 0.0, &budget).is_some()
+            budget.deposit();
+            RetryAttempts::new(None).next_delay(&rejected(1), Duration::ZERO, 0.0, &budget).is_some()
         };
-        let made = (0..1000).filter(|_| try_once()).count();
-        // Ten saved, and one for ten queries.
-        assert!((105..=111).contains(&made), "{made}");
+        let retries = (0..1000).filter(|_| try_once()).count();
+        // The initial ten retries, plus one per ten queries.
+        assert!((105..=111).contains(&retries), "{retries}");
     }
 }

@@ -1,4 +1,29 @@
-//! TODO
+//! Failure detection, replica placement, routing and the replicated dataset catalog.
+//!
+//! The algorithms are synchronous and deterministic: the caller passes in messages, the time and random seeds, and
+//! receives decisions. This crate performs no I/O and deliberately does not depend on Tokio, gRPC or DataFusion, so
+//! tests can simulate entire clusters.
+//!
+//! - [`liveness`]: detects failed members with the SWIM protocol.
+//! - [`routing`]: link-state routing, replica placement, Leader succession, and the assignment of scans to replicas.
+//! - [`datasets`]: the catalog of datasets, replicated with version vectors.
+//!
+//! # Example
+//!
+//! Find the shortest route between two nodes:
+//!
+//! ```
+//! use std::collections::BTreeSet;
+//!
+//! use overlay_cluster::routing::Graph;
+//! use overlay_cluster::routing::path::shortest;
+//! use overlay_core::{Link, NodeId};
+//!
+//! let [a, b, c] = ["A", "B", "C"].map(NodeId::from);
+//! let graph: Graph = [Link::between(&a, &b), Link::between(&b, &c)].into_iter().collect();
+//! let path = shortest(&graph, &a, &c, &|_| false, &BTreeSet::new()).unwrap();
+//! assert_eq!(path.to_string(), "A → B → C");
+//! ```
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

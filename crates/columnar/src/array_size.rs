@@ -1,23 +1,23 @@
-//! How many bytes the values of arrays and batches take, without those of the buffers that they are slices of.
+//! Estimates the size of arrays and batches, counting only the sliced part of shared buffers.
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType;
 
-/// Bytes of the array's own values, without the rest of what it may be a slice of.
+/// Returns the size in bytes of the array's values. For a slice, the rest of the underlying buffers is excluded.
 pub(super) fn array_bytes(array: &ArrayRef) -> u64 {
-    // Arrow's count of a slice leaves out the bytes behind the views of the two view types. Where it cannot count a
-    // type at all, the whole of its buffers is the safe side.
+    // Arrow's slice size omits the data buffers of the two view types. For types that it cannot measure, the full
+    // buffer size is a safe overestimate.
     let data = array.to_data();
-    let own = data.get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
-    let behind_views = match array.data_type() {
+    let slice_bytes = data.get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
+    let view_data_bytes = match array.data_type() {
         DataType::Utf8View => array.as_string_view().total_buffer_bytes_used(),
         DataType::BinaryView => array.as_binary_view().total_buffer_bytes_used(),
         _ => 0,
     };
-    (own + behind_views) as u64
+    (slice_bytes + view_data_bytes) as u64
 }
 
-/// The same of one value, on average.
+/// Returns the mean size of one value in bytes.
 pub(super) fn mean_bytes(array: &ArrayRef) -> f64 {
     if array.is_empty() {
         return 0.0;
@@ -25,10 +25,10 @@ pub(super) fn mean_bytes(array: &ArrayRef) -> f64 {
     array_bytes(array) as f64 / array.len() as f64
 }
 
-/// About how many bytes a batch takes as Arrow.
+/// Estimates the size of a batch in Arrow format, in bytes.
 pub(super) fn batch_bytes(batch: &RecordBatch) -> u64 {
     sum_over_columns(batch, |_, column| match column.as_any_dictionary_opt() {
-        // The keys, and each value once; but not more values than there are rows.
+        // Count the keys and each dictionary value once, up to one value per row.
         Some(dictionary) => {
             let keys = dictionary.keys().data_type().primitive_width().unwrap_or(8) as u64 * column.len() as u64;
             let values_used = dictionary.values().len().min(column.len()) as u64;
@@ -38,7 +38,7 @@ pub(super) fn batch_bytes(batch: &RecordBatch) -> u64 {
     })
 }
 
-/// Adds up what each column takes, by its name and its values.
+/// Sums `bytes(name, column)` over all columns.
 pub(super) fn sum_over_columns(batch: &RecordBatch, bytes: impl Fn(&str, &ArrayRef) -> u64) -> u64 {
     let schema = batch.schema();
     schema.fields().iter().zip(batch.columns()).map(|(field, column)| bytes(field.name(), column)).sum()

@@ -1,21 +1,21 @@
-//! The rows of one chunk of an answer.
+//! The rows of one chunk of a query result.
 
 use crate::RowSlice;
 
-/// A numbered run of a result's rows, all of them in memory. Cheap to clone: the rows are shared with the result.
+/// A numbered slice of a result, fully in memory. Cloning is cheap because the rows are shared with the result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chunk {
-    /// From 0, without gaps.
+    /// The position in the result. Chunks are numbered consecutively from 0.
     pub index: u64,
-    /// Its rows in order, in one or more pieces; no piece if it has no rows.
-    pub pieces: Vec<RowSlice>,
-    /// No chunk follows this one.
+    /// The rows in order, as one or more slices. Empty if the chunk has no rows.
+    pub slices: Vec<RowSlice>,
+    /// Whether this is the last chunk of the result.
     pub is_last: bool,
 }
 
 impl Chunk {
-    /// How many rows it has.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
-        self.pieces.iter().map(RowSlice::rows).sum()
+        self.slices.iter().map(RowSlice::rows).sum()
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-/// The schema with plain texts in place of dictionaries of texts.
+/// Returns `schema` with each string dictionary column changed to `Utf8View`.
 pub fn plain_schema(schema: &SchemaRef) -> SchemaRef {
-    let plain = |field: &Arc<Field>| match is_text_dictionary(field.data_type()) {
+    let plain = |field: &Arc<Field>| match is_string_dictionary(field.data_type()) {
         true => Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8View)),
         false => Arc::clone(field),
     };
@@ -16,7 +16,7 @@ pub fn plain_schema(schema: &SchemaRef) -> SchemaRef {
     ))
 }
 
-/// Whether these are texts as the table has them.
-pub fn is_text_dictionary(data_type: &DataType) -> bool {
+/// Returns whether the type is a dictionary of strings, the type in which tables store string columns.
+pub fn is_string_dictionary(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Dictionary(_, values) if **values == DataType::Utf8)
 }

@@ -1,12 +1,11 @@
-//! A column of numbers with few distinct values, kept as one small code a row.
+//! Order-preserving dictionary encoding for numeric columns with few distinct values.
 //!
-//! Measurements are given to a tenth and times to an hour, so a day of tens of thousands of rows has some hundred
-//! distinct values: a code of one or two bytes and a table say the same as eight bytes a row. The table is ascending,
-//! so a range of values is a range of codes, and a row is compared by one subtraction and one comparison of small
-//! integers. A row without a value has the code after the last one, which no range contains.
+//! Measurements have one decimal place and timestamps are hourly, so a partition with tens of thousands of rows has a
+//! few hundred distinct values. A dictionary and a code of one or two bytes per row replace eight bytes per row. The
+//! dictionary is sorted, so a range of values maps to a range of codes, and testing a row takes one subtraction and one
+//! comparison of small integers. Null is encoded as the code after the last value, which no range contains.
 //!
-//! Invariant: what comes out has the bits that went in, nulls included. A column that would not become smaller is not
-//! coded.
+//! Invariant: decoding is bit-exact and preserves nulls. A column is encoded only if it becomes smaller.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,18 +16,18 @@ use arrow::datatypes::{DataType, Float64Type, Int16Type, Int64Type, TimeUnit, Ti
 
 use crate::float_order::order_key;
 
-/// Fewer rows a distinct value than this are not worth a table: it would take as much as the codes save.
+/// With fewer rows per distinct value, the dictionary would cost as much memory as the codes save.
 const ROWS_PER_VALUE_MIN: usize = 4;
 
-/// The column of a partition.
+/// A dictionary-encoded numeric column of one partition.
 #[derive(Debug)]
 pub struct DictionaryColumn {
     codes: Codes,
-    /// The distinct values, ascending, and a last one that stands for none.
+    /// The distinct values in ascending order, followed by a placeholder for null.
     values: ArrayRef,
-    /// Their places in the order of values: [`order_key`] or the integers themselves.
+    /// The sort key of each distinct value: [`order_key`] for floats, the value itself for integers.
     keys: Box<[i64]>,
-    nulls: bool,
+    has_nulls: bool,
 }
 
 #[derive(Debug)]
@@ -37,7 +36,7 @@ enum Codes {
     Wide(Box<[u16]>),
 }
 
-/// Runs the expression on the codes, whichever they are.
+/// Evaluates the expression with the codes of either width.
 macro_rules! with_codes {
     ($codes:expr, $name:ident => $body:expr) => {
         match $codes {
@@ -47,7 +46,7 @@ macro_rules! with_codes {
     };
 }
 
-/// Runs the expression on the array in its own type; the last arm is for types that are not coded.
+/// Downcasts the array and evaluates the expression. The last arm handles unsupported types.
 macro_rules! with_type {
     ($array:expr, $typed:ident => $body:expr, _ => $other:expr) => {
         match $array.data_type() {
@@ -72,7 +71,7 @@ macro_rules! with_type {
     };
 }
 
-/// A number that can be told apart by its bits and put in order.
+/// A number with a bit pattern that identifies it and a key that orders it.
 trait Number: Copy {
     fn bits(self) -> u64;
     fn of_bits(bits: u64) -> Self;
@@ -116,37 +115,37 @@ impl Number for i16 {
 }
 
 impl DictionaryColumn {
-    /// The column with codes; `None` if that would not pay, or for a type that is not looked at.
-    pub fn of(column: &ArrayRef) -> Option<DictionaryColumn> {
-        with_type!(column, typed => DictionaryColumn::of_numbers(typed), _ => None)
+    /// Encodes a column. Returns `None` if the type is unsupported or the column would not become smaller.
+    pub fn encode(column: &ArrayRef) -> Option<DictionaryColumn> {
+        with_type!(column, typed => DictionaryColumn::encode_primitive(typed), _ => None)
     }
 
-    fn of_numbers<T: ArrowPrimitiveType>(column: &PrimitiveArray<T>) -> Option<DictionaryColumn>
+    fn encode_primitive<T: ArrowPrimitiveType>(column: &PrimitiveArray<T>) -> Option<DictionaryColumn>
     where
         T::Native: Number,
     {
         let value_bytes = size_of::<T::Native>();
-        // A code must be smaller than the value it stands for, and one is kept for rows without a value.
+        // A code must be smaller than the value it replaces, and one code is reserved for null.
         let codes_max = if value_bytes > size_of::<u16>() { usize::from(u16::MAX) } else { usize::from(u8::MAX) };
         let mut distinct = Distinct::new(codes_max.min(column.len() / ROWS_PER_VALUE_MIN));
-        let mut first_codes: Vec<u16> = Vec::with_capacity(column.len());
+        let mut unsorted_codes: Vec<u16> = Vec::with_capacity(column.len());
         for (row, value) in column.values().iter().enumerate() {
             let is_null = column.is_null(row);
-            first_codes.push(if is_null { u16::MAX } else { distinct.code(value.bits())? });
+            unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bits())? });
         }
         let null_code = u16::try_from(distinct.values.len()).ok()?;
         let mut ascending: Vec<u16> = (0..null_code).collect();
-        let place = |code: &u16| {
+        let sort_key = |code: &u16| {
             let bits = distinct.values[usize::from(*code)];
-            // Both zeros have one key.
+            // +0.0 and -0.0 have the same key, so the bits break the tie.
             (T::Native::of_bits(bits).key(), bits)
         };
-        ascending.sort_unstable_by_key(place);
+        ascending.sort_unstable_by_key(sort_key);
         let mut rank = vec![null_code; ascending.len()];
-        for (code, first_code) in (0..).zip(&ascending) {
-            rank[usize::from(*first_code)] = code;
+        for (code, unsorted_code) in (0..).zip(&ascending) {
+            rank[usize::from(*unsorted_code)] = code;
         }
-        let codes = first_codes.iter().map(|code| rank.get(usize::from(*code)).copied().unwrap_or(null_code));
+        let codes = unsorted_codes.iter().map(|code| rank.get(usize::from(*code)).copied().unwrap_or(null_code));
         let codes = match u8::try_from(null_code) {
             Ok(_) => Codes::Narrow(codes.map(|code| code as u8).collect()),
             Err(_) => Codes::Wide(codes.collect()),
@@ -155,34 +154,33 @@ impl DictionaryColumn {
         let keys = numbers.clone().map(Number::key).collect();
         let values = PrimitiveArray::<T>::from_iter_values(numbers.chain([T::Native::default()]));
         let values = Arc::new(values.with_data_type(column.data_type().clone()));
-        Some(DictionaryColumn { codes, values, keys, nulls: column.null_count() > 0 })
+        Some(DictionaryColumn { codes, values, keys, has_nulls: column.null_count() > 0 })
     }
 
-    /// The codes of the values from `low` to `high`, both included, as [`overlay_engine::range_predicate::Term::Number`]
-    /// has them.
+    /// Returns the codes of the values whose sort keys are in `low..=high`. Float bounds must be converted with
+    /// [`order_key`].
     pub fn codes_between(&self, low: i64, high: i64) -> Range<usize> {
         let start = self.keys.partition_point(|key| *key < low);
         start..self.keys.partition_point(|key| *key <= high).max(start)
     }
 
-    /// How many of the rows have one of the codes.
-    pub fn count(&self, rows: Range<usize>, wanted: &Range<usize>) -> u64 {
-        with_codes!(&self.codes, codes => count(&codes[rows], wanted))
+    /// Counts the rows in `rows` whose code is in `code_range`.
+    pub fn count(&self, rows: Range<usize>, code_range: &Range<usize>) -> u64 {
+        with_codes!(&self.codes, codes => count(&codes[rows], code_range))
     }
 
-    /// Sets a bit for each row that has one of the codes: that of the first row is bit `rows.start - from` of `words`.
-    /// Bits that are set stay.
-    pub fn mark(&self, rows: Range<usize>, wanted: &Range<usize>, from: usize, words: &mut [u64]) {
-        with_codes!(&self.codes, codes => mark(&codes[rows.clone()], wanted, rows.start - from, words));
+    /// Sets bit `row - from` of `words` for each row in `rows` whose code is in `code_range`. Other bits are unchanged.
+    pub fn mark(&self, rows: Range<usize>, code_range: &Range<usize>, from: usize, words: &mut [u64]) {
+        with_codes!(&self.codes, codes => mark(&codes[rows.clone()], code_range, rows.start - from, words));
     }
 
-    /// The least and greatest place in the order of values among these rows, and whether some have none; where all have
-    /// none, the least is above the greatest.
+    /// Returns the minimum and maximum sort key in `rows`, and whether any row is null. If all rows are null, the
+    /// minimum is greater than the maximum.
     pub fn bounds(&self, rows: Range<usize>) -> (i64, i64, bool) {
-        let none = self.value_count();
+        let null_code = self.value_count();
         let (low, high, nulls) = with_codes!(&self.codes, codes => {
-            codes[rows].iter().fold((none, None, false), |(low, high, nulls), code| match usize::from(*code) {
-                code if code == none => (low, high, true),
+            codes[rows].iter().fold((null_code, None, false), |(low, high, nulls), code| match usize::from(*code) {
+                code if code == null_code => (low, high, true),
                 code => (code.min(low), Some(code).max(high), nulls),
             })
         });
@@ -192,62 +190,62 @@ impl DictionaryColumn {
         }
     }
 
-    /// What the codes and the table take.
+    /// Returns the memory used by the codes and the dictionary, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let codes = with_codes!(&self.codes, codes => size_of_val(&**codes));
         codes + self.values.get_buffer_memory_size() + size_of_val(&*self.keys)
     }
 
-    /// The number of distinct values.
+    /// Returns the number of distinct non-null values.
     pub fn value_count(&self) -> usize {
         self.keys.len()
     }
 
-    /// The code of a row; [`DictionaryColumn::value_count`] for none.
+    /// Returns the code of a row. The code for null is [`DictionaryColumn::value_count`].
     pub fn code(&self, row: usize) -> usize {
         with_codes!(&self.codes, codes => usize::from(codes[row]))
     }
 
-    /// The distinct values, ascending.
+    /// Returns the distinct values in ascending order.
     pub fn table(&self) -> ArrayRef {
         self.values.slice(0, self.value_count())
     }
 
-    /// The same with no value after the last, if some row has none: what each code that occurs stands for.
-    pub fn table_of_codes(&self) -> ArrayRef {
-        if !self.nulls {
+    /// Returns the distinct values, followed by a null if the column has nulls, so that every code is a valid index.
+    pub fn table_with_null(&self) -> ArrayRef {
+        if !self.has_nulls {
             return self.table();
         }
         let mut nulls = NullBufferBuilder::new(self.values.len());
         nulls.append_n_non_nulls(self.value_count());
         nulls.append_null();
-        with_type!(self.values, typed => spelled_out(typed, typed.values().to_vec(), nulls.finish()), _ => {
-            unreachable!("only the types of `of` are coded")
+        with_type!(self.values, typed => array_like(typed, typed.values().to_vec(), nulls.finish()), _ => {
+            unreachable!("`encode` accepts only the types that `with_type!` handles")
         })
     }
 
-    /// The codes of these rows.
+    /// Returns the codes of a range of rows.
     pub fn codes(&self, rows: Range<usize>) -> Vec<u16> {
         with_codes!(&self.codes, codes => widened(codes[rows].iter().copied()))
     }
 
-    /// The codes of the rows at these places.
+    /// Returns the codes of the rows at the given indices.
     pub fn codes_at(&self, rows: &[u32]) -> Vec<u16> {
         with_codes!(&self.codes, codes => widened(rows.iter().map(|row| codes[*row as usize])))
     }
 
-    /// These rows in their own type.
+    /// Decodes a range of rows to the column's original type.
     pub fn slice(&self, rows: Range<usize>) -> ArrayRef {
-        with_codes!(&self.codes, codes => self.spell_out(&codes[rows]))
+        with_codes!(&self.codes, codes => self.decode(&codes[rows]))
     }
 
-    /// The rows at these places in their own type.
+    /// Decodes the rows at the given indices to the column's original type.
     pub fn take(&self, rows: &[u32]) -> ArrayRef {
-        self.spell_out(&self.codes_at(rows))
+        self.decode(&self.codes_at(rows))
     }
 
-    fn spell_out<C: Code>(&self, codes: &[C]) -> ArrayRef {
-        let nulls = self.nulls.then(|| {
+    fn decode<C: Code>(&self, codes: &[C]) -> ArrayRef {
+        let nulls = self.has_nulls.then(|| {
             let mut present = vec![0_u64; codes.len().div_ceil(64)];
             mark(codes, &(0..self.value_count()), 0, &mut present);
             NullBuffer::new(BooleanBuffer::new(present.into(), 0, codes.len()))
@@ -256,12 +254,12 @@ impl DictionaryColumn {
         with_type!(self.values, typed => {
             let table = &typed.values()[..];
             let values: Vec<_> = codes.iter().map(move |code| table[Into::<usize>::into(*code)]).collect();
-            spelled_out(typed, values, nulls)
-        }, _ => unreachable!("only the types of `of` are coded"))
+            array_like(typed, values, nulls)
+        }, _ => unreachable!("`encode` accepts only the types that `with_type!` handles"))
     }
 }
 
-fn spelled_out<T: ArrowPrimitiveType>(
+fn array_like<T: ArrowPrimitiveType>(
     table: &PrimitiveArray<T>,
     values: Vec<T::Native>,
     nulls: Option<NullBuffer>,
@@ -297,63 +295,65 @@ fn widened<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
     codes.map(Into::into).collect()
 }
 
-/// Whether a code is in the range: below its start the difference wraps around and is too large.
-fn within<C: Code>(wanted: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
-    // A range has fewer codes than the type, because one stands for no value: so its length fits as well.
-    let (first, length) = (C::narrowed(wanted.start), C::narrowed(wanted.len()));
+/// Returns a predicate that tests whether a code is in the range. For codes below the start, the subtraction wraps to a
+/// value that is too large.
+fn within<C: Code>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
+    // The range never includes the null code, so its length also fits in `C`.
+    let (first, length) = (C::narrowed(code_range.start), C::narrowed(code_range.len()));
     move |code| code.minus(first) < length
 }
 
-fn count<C: Code>(codes: &[C], wanted: &Range<usize>) -> u64 {
-    let within = within::<C>(wanted);
-    // Counters as small as these are added many at a time; a chunk never makes one overflow.
+fn count<C: Code>(codes: &[C], code_range: &Range<usize>) -> u64 {
+    let within = within::<C>(code_range);
+    // Byte-sized counters vectorize well, and 255 codes cannot overflow one.
     let in_chunk = |chunk: &[C]| chunk.iter().map(|code| u8::from(within(*code))).sum::<u8>();
     codes.chunks(usize::from(u8::MAX)).map(|chunk| u64::from(in_chunk(chunk))).sum()
 }
 
-fn mark<C: Code>(codes: &[C], wanted: &Range<usize>, first_bit: usize, words: &mut [u64]) {
-    let within = within::<C>(wanted);
+fn mark<C: Code>(codes: &[C], code_range: &Range<usize>, first_bit: usize, words: &mut [u64]) {
+    let within = within::<C>(code_range);
     let bits = |codes: &[C], first_bit: usize| {
         codes.iter().enumerate().fold(0u64, |word, (bit, code)| word | u64::from(within(*code)) << (first_bit + bit))
     };
-    // Up to the first whole word, then words.
+    // Handle the bits before the first word boundary, then whole words.
     let (head, rest) = codes.split_at((first_bit.next_multiple_of(64) - first_bit).min(codes.len()));
     if !head.is_empty() {
         words[first_bit / 64] |= bits(head, first_bit % 64);
     }
     for (word, codes) in words[first_bit.div_ceil(64)..].iter_mut().zip(rest.chunks(64)) {
-        // Bytes are compared many at a time, which bits are not.
-        let mut truths = [0_u8; 64];
-        truths.iter_mut().zip(codes).for_each(|(truth, code)| *truth = u8::from(within(*code)));
-        *word |= packed(&truths);
+        // Write the comparison results as bytes first, because that loop vectorizes and a loop over bits does not.
+        let mut matches = [0_u8; 64];
+        matches.iter_mut().zip(codes).for_each(|(is_match, code)| *is_match = u8::from(within(*code)));
+        *word |= pack_bits(&matches);
     }
 }
 
-/// A bit for each byte, which is 0 or 1. The factor moves byte n of eight to bit 56 + n, and no two parts of the product
-/// meet.
-fn packed(truths: &[u8; 64]) -> u64 {
-    let (eights, _) = truths.as_chunks::<8>();
-    let byte = |place: usize| (u64::from_le_bytes(eights[place]).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+/// Packs 64 bytes, each 0 or 1, into 64 bits. The multiplication moves byte n of each group of eight to bit 56 + n, and
+/// its partial products do not overlap.
+fn pack_bits(flags: &[u8; 64]) -> u64 {
+    let (groups, _) = flags.as_chunks::<8>();
+    let byte = |index: usize| (u64::from_le_bytes(groups[index]).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
     u64::from_le_bytes(std::array::from_fn(byte))
 }
 
-/// Distinct values in the order of their first appearance, found by hashing.
+/// A hash set that assigns codes to distinct values in order of first appearance.
 pub struct Distinct {
     values: Vec<u64>,
     values_max: usize,
-    /// By hash, then the next free: one more than the place in `values`, or 0. At most half of them are taken, so a
-    /// value that is not there is seen soon; and no more than that, so that they stay in the nearest cache.
+    /// A hash table with linear probing. Each slot holds an index into `values` plus one, or 0 if empty. The load
+    /// factor is at most 0.5, so that misses end quickly; the table is no larger than that requires, so that it stays
+    /// in the L1 cache.
     slots: Vec<u16>,
     last: Option<(u64, u16)>,
 }
 
 impl Distinct {
-    /// `values_max` fits 16 bits.
+    /// Creates an empty set. `values_max` must fit in 16 bits.
     pub fn new(values_max: usize) -> Distinct {
         Distinct { values: Vec::new(), values_max, slots: vec![0; 64], last: None }
     }
 
-    /// The place of the value; `None` if it would be one too many.
+    /// Returns the code of a value, inserting it if necessary. Returns `None` if that would exceed `values_max`.
     pub fn code(&mut self, bits: u64) -> Option<u16> {
         if let Some((last, code)) = self.last
             && last == bits
@@ -377,15 +377,15 @@ impl Distinct {
         Some(code)
     }
 
-    /// The values, in the order of their places.
+    /// Returns the values, indexed by code.
     pub fn values(&self) -> &[u64] {
         &self.values
     }
 
-    /// The place of the value, or the slot that it would take.
+    /// Returns the code of a value, or the empty slot in which to insert it.
     fn find(&self, bits: u64) -> Result<u16, usize> {
-        // Multiplied by an odd constant without a pattern, the highest bits depend on all others. They alone: whole
-        // numbers as floats differ in high bits only, and a product's low bits know nothing of those.
+        // Fibonacci hashing: only the high bits of the product depend on all input bits. Integral floats differ only in
+        // their high bits, which do not affect the low bits of the product.
         let hash = bits.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut slot = (hash >> (u64::BITS - self.slots.len().trailing_zeros())) as usize;
         loop {
@@ -415,43 +415,43 @@ mod tests {
     use crate::encoding::row_block::DictionaryCodes;
 
     fn check(column: ArrayRef, distinct: usize) {
-        let coded = DictionaryColumn::of(&column).expect("few distinct values");
+        let coded = DictionaryColumn::encode(&column).expect("few distinct values");
         assert_eq!(coded.value_count(), distinct);
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..50 {
             let start = random.usize(0..=column.len());
             let rows = start..random.usize(start..=column.len());
-            let bits = |array: &ArrayRef| array.to_data();
-            let look_up = |places| DictionaryCodes { table: coded.table(), places }.look_up().unwrap();
-            assert_eq!(bits(&coded.slice(rows.clone())), bits(&column.slice(rows.start, rows.len())));
-            let places: Vec<u32> = rows.clone().map(|row| row as u32).filter(|_| random.bool()).collect();
-            let taken = arrow::compute::take(&column, &arrow::array::UInt32Array::from(places.clone()), None).unwrap();
-            assert_eq!(bits(&coded.take(&places)), bits(&taken));
-            assert_eq!(&look_up(coded.codes_at(&places)), &taken);
+            let array_data = |array: &ArrayRef| array.to_data();
+            let look_up = |codes| DictionaryCodes { table: coded.table(), codes }.decode().unwrap();
+            assert_eq!(array_data(&coded.slice(rows.clone())), array_data(&column.slice(rows.start, rows.len())));
+            let indices: Vec<u32> = rows.clone().map(|row| row as u32).filter(|_| random.bool()).collect();
+            let taken = arrow::compute::take(&column, &arrow::array::UInt32Array::from(indices.clone()), None).unwrap();
+            assert_eq!(array_data(&coded.take(&indices)), array_data(&taken));
+            assert_eq!(&look_up(coded.codes_at(&indices)), &taken);
             assert_eq!(&look_up(coded.codes(rows.clone())), &column.slice(rows.start, rows.len()));
 
             let low = random.usize(0..=distinct);
-            let wanted = low..random.usize(low..=distinct);
-            let expected: Vec<usize> = rows.clone().filter(|row| wanted.contains(&coded.code(*row))).collect();
-            assert_eq!(coded.count(rows.clone(), &wanted), expected.len() as u64);
+            let code_range = low..random.usize(low..=distinct);
+            let expected: Vec<usize> = rows.clone().filter(|row| code_range.contains(&coded.code(*row))).collect();
+            assert_eq!(coded.count(rows.clone(), &code_range), expected.len() as u64);
             let from = random.usize(0..=rows.start);
             let mut words = vec![0; (rows.end - from).div_ceil(64)];
-            coded.mark(rows.clone(), &wanted, from, &mut words);
+            coded.mark(rows.clone(), &code_range, from, &mut words);
             let marked = (0..words.len() * 64).filter(|bit| words[bit / 64] >> (bit % 64) & 1 == 1);
             assert_eq!(marked.map(|bit| from + bit).collect::<Vec<_>>(), expected, "{rows:?} from {from}");
         }
     }
 
     #[test]
-    fn numbers_come_out_as_they_went_in() {
-        let odd = [0.1, -0.0, 0.0, f64::NAN, -f64::NAN, f64::INFINITY, 0.30000000000000004, 0.3, -5.0];
+    fn round_trips_values_and_nulls() {
+        let edge_cases = [0.1, -0.0, 0.0, f64::NAN, -f64::NAN, f64::INFINITY, 0.30000000000000004, 0.3, -5.0];
         let mut random = fastrand::Rng::with_seed(1);
-        let picked = (0..900).map(|_| odd[random.usize(..odd.len())]).collect::<Vec<f64>>();
+        let picked = (0..900).map(|_| edge_cases[random.usize(..edge_cases.len())]).collect::<Vec<f64>>();
         check(Arc::new(Float64Array::from(picked.clone())), 9);
         let with_nulls = picked.iter().map(|value| Some(*value).filter(|_| random.u8(..) > 9));
         check(Arc::new(Float64Array::from_iter(with_nulls)), 9);
         check(Arc::new(Float64Array::from(vec![None; 12])), 0);
-        // As many as one byte tells apart, beside none; and one more.
+        // The most distinct values that fit in one byte along with the null code, and one more.
         for distinct in [255i64, 256] {
             let hours = (0..4000).map(|row| 1_597_017_600 + 3600 * (row % distinct));
             let hours = TimestampSecondArray::from_iter_values(hours).with_timezone("UTC");
@@ -461,19 +461,19 @@ mod tests {
     }
 
     #[test]
-    fn what_would_not_become_smaller_is_not_coded() {
+    fn skips_columns_that_would_not_shrink() {
         let many = Float64Array::from_iter_values((0..1000).map(f64::from));
         let small = Int16Array::from_iter_values((0..3000).map(|row| row % 256));
         let columns: [ArrayRef; 3] = [Arc::new(many), Arc::new(small), Arc::new(Float64Array::from(vec![1.0; 3]))];
         for column in columns {
-            assert!(DictionaryColumn::of(&column).is_none());
+            assert!(DictionaryColumn::encode(&column).is_none());
         }
     }
 
     #[test]
-    fn a_range_of_values_is_a_range_of_codes() {
+    fn maps_value_range_to_code_range() {
         let values = [-2.0, -0.0, 0.0, 0.5, 7.0].repeat(8);
-        let coded = DictionaryColumn::of(&(Arc::new(Float64Array::from(values)) as ArrayRef)).unwrap();
+        let coded = DictionaryColumn::encode(&(Arc::new(Float64Array::from(values)) as ArrayRef)).unwrap();
         let check = |low: f64, high: f64, expected: Range<usize>| {
             let codes = coded.codes_between(order_key(low), order_key(high));
             assert_eq!(codes.clone().collect::<Vec<_>>(), expected.collect::<Vec<_>>(), "{low} {high}: {codes:?}");

@@ -1,14 +1,14 @@
-//! Floats as integers that sort alike.
+//! Maps floats to integers that sort in the same order.
 
-/// A float's place in the total order of floats, as an integer; both zeros have the same.
+/// Returns an integer key that follows the total order of floats, except that -0.0 and +0.0 have the same key.
 pub fn order_key(value: f64) -> i64 {
-    // Adding 0.0 changes nothing but -0.0, to 0.0.
+    // Adding 0.0 turns -0.0 into +0.0 and leaves every other value unchanged.
     let bits = (value + 0.0).to_bits() as i64;
-    // Among negative floats more bits mean less, so theirs are turned around.
+    // For negative floats, a larger bit pattern means a smaller value, so invert all bits except the sign.
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
 
-/// The float of this place: the inverse of [`order_key`].
-pub fn float_of_key(key: i64) -> f64 {
+/// Returns the float with the given key. This is the inverse of [`order_key`].
+pub fn float_from_key(key: i64) -> f64 {
     f64::from_bits((key ^ (((key >> 63) as u64) >> 1) as i64) as u64)
 }

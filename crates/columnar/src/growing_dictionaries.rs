@@ -1,11 +1,11 @@
-//! One dictionary for a column of a whole stream, which only grows.
+//! Gives each dictionary column of a stream one append-only dictionary.
 //!
-//! Each batch of an answer has dictionaries of its own. In a stream of Arrow they replace each other, and a reader that
-//! keeps the last one shows wrong texts for all rows before it. If every dictionary begins with the one before, the
-//! last is right for all.
+//! Each batch of a result has its own dictionaries. In an Arrow stream each replaces the previous one, so a reader that
+//! keeps only the last dictionary shows wrong strings for all earlier rows. If every dictionary extends the previous
+//! one, the last is valid for all rows.
 //!
-//! A dictionary is sent whole each time it has grown. So that sending it does not cost more than the rows, they wait
-//! until there are as many as it has texts.
+//! A dictionary is resent in full whenever it has grown. To keep that cost below the cost of the rows, batches are
+//! buffered until they have at least as many rows as the dictionary has strings.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,44 +17,49 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
-use crate::plain_strings::{is_text_dictionary, with_plain_texts};
+use crate::plain_strings::{is_string_dictionary, with_plain_strings};
 
-/// Gives batches of a stream dictionaries that grow.
+/// Rewrites the batches of a stream to use append-only dictionaries.
 pub struct GrowingDictionaries {
-    /// Of the batches that come out.
+    /// The schema of the output batches.
     schema: SchemaRef,
-    /// By column; `None` for those that are no dictionaries of texts.
-    columns: Vec<Option<Grown>>,
+    /// One entry per column; `None` for columns that are not string dictionaries.
+    columns: Vec<Option<GrowingDictionary>>,
     waiting: Vec<WaitingRows>,
     waiting_rows: usize,
 }
 
-/// The texts of a column, in the order in which they came.
+/// The distinct strings of a column, in order of first appearance.
 #[derive(Default)]
-struct Grown {
-    places: HashMap<Arc<str>, i32>,
-    texts: Vec<Arc<str>>,
-    /// As they were sent last.
+struct GrowingDictionary {
+    keys: HashMap<Arc<str>, i32>,
+    strings: Vec<Arc<str>>,
+    /// The dictionary that was sent most recently.
     sent: Option<Arc<StringArray>>,
 }
 
-/// A batch whose dictionaries are not made yet.
+/// A buffered batch whose dictionaries have not been built yet.
 struct WaitingRows {
     rows: usize,
-    /// The keys of dictionaries, and other columns as they will be.
+    /// The keys of each dictionary column, and the final values of every other column.
     columns: Vec<ArrayRef>,
 }
 
 impl GrowingDictionaries {
-    /// For batches of this schema.
+    /// Creates an instance for input batches of this schema.
     pub fn new(schema: &Schema) -> GrowingDictionaries {
-        let keyed = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
-        let plain = with_plain_texts(schema);
+        let dictionary_type = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+        let plain = with_plain_strings(schema);
         let fields = schema.fields().iter().zip(plain.fields()).map(|(field, plain)| match field.data_type() {
-            listed if is_text_dictionary(listed) => Arc::new(Field::clone(plain).with_data_type(keyed.clone())),
+            data_type if is_string_dictionary(data_type) => {
+                Arc::new(Field::clone(plain).with_data_type(dictionary_type.clone()))
+            }
             _ => Arc::clone(plain),
         });
-        let columns = schema.fields().iter().map(|field| is_text_dictionary(field.data_type()).then(Grown::default));
+        let columns = schema
+            .fields()
+            .iter()
+            .map(|field| is_string_dictionary(field.data_type()).then(GrowingDictionary::default));
         GrowingDictionaries {
             schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
             columns: columns.collect(),
@@ -63,36 +68,38 @@ impl GrowingDictionaries {
         }
     }
 
-    /// The schema of what comes out.
+    /// Returns the schema of the output batches.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// Takes a batch, and gives those that can go now.
+    /// Adds a batch and returns the batches that are ready to send.
     pub fn push(&mut self, batch: &RecordBatch) -> Result<Vec<RecordBatch>, ArrowError> {
         let mut columns = Vec::with_capacity(batch.num_columns());
-        for (place, column) in batch.columns().iter().enumerate() {
-            columns.push(match &mut self.columns[place] {
-                Some(grown) => grown.keys_of(column)?,
-                None => cast(column, self.schema.field(place).data_type())?,
+        for (index, column) in batch.columns().iter().enumerate() {
+            columns.push(match &mut self.columns[index] {
+                Some(dictionary) => dictionary.keys_of(column)?,
+                None => cast(column, self.schema.field(index).data_type())?,
             });
         }
         self.waiting.push(WaitingRows { rows: batch.num_rows(), columns });
         self.waiting_rows += batch.num_rows();
-        let texts = self.columns.iter().flatten().map(|grown| grown.texts.len()).max().unwrap_or(0);
-        if self.waiting_rows < texts { Ok(Vec::new()) } else { self.finish() }
+        let dictionary_len =
+            self.columns.iter().flatten().map(|dictionary| dictionary.strings.len()).max().unwrap_or(0);
+        if self.waiting_rows < dictionary_len { Ok(Vec::new()) } else { self.finish() }
     }
 
-    /// Gives all that still waits.
+    /// Returns all buffered batches.
     pub fn finish(&mut self) -> Result<Vec<RecordBatch>, ArrowError> {
         self.waiting_rows = 0;
-        let dictionaries: Vec<_> = self.columns.iter_mut().map(|grown| grown.as_mut().map(Grown::dictionary)).collect();
-        let made = |waiting: WaitingRows| {
-            let columns = waiting.columns.into_iter().zip(&dictionaries).map(|(column, texts)| match texts {
-                Some(texts) => {
+        let dictionaries: Vec<_> =
+            self.columns.iter_mut().map(|dictionary| dictionary.as_mut().map(GrowingDictionary::dictionary)).collect();
+        let build_batch = |waiting: WaitingRows| {
+            let columns = waiting.columns.into_iter().zip(&dictionaries).map(|(column, dictionary)| match dictionary {
+                Some(strings) => {
                     let keys = column.as_primitive::<Int32Type>().clone();
-                    let texts: ArrayRef = Arc::clone(texts) as _;
-                    Ok(Arc::new(DictionaryArray::try_new(keys, texts)?) as ArrayRef)
+                    let strings: ArrayRef = Arc::clone(strings) as _;
+                    Ok(Arc::new(DictionaryArray::try_new(keys, strings)?) as ArrayRef)
                 }
                 None => Ok(column),
             });
@@ -100,44 +107,45 @@ impl GrowingDictionaries {
             let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
             RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
         };
-        self.waiting.drain(..).map(made).collect()
+        self.waiting.drain(..).map(build_batch).collect()
     }
 }
 
-impl Grown {
-    /// The column's keys among the texts, which grow by those that are new. Texts that no row has are left out.
+impl GrowingDictionary {
+    /// Maps a column to keys in this dictionary, appending new strings. Strings that no row references are skipped.
     fn keys_of(&mut self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
-        let listed = column.as_any_dictionary();
-        let texts = cast(listed.values(), &DataType::Utf8)?;
-        let texts = texts.as_string::<i32>();
-        let mut places: Vec<Option<i32>> = vec![None; texts.len()];
-        let keys = cast(listed.keys(), &DataType::Int64)?;
+        let dictionary = column.as_any_dictionary();
+        let strings = cast(dictionary.values(), &DataType::Utf8)?;
+        let strings = strings.as_string::<i32>();
+        let mut new_keys: Vec<Option<i32>> = vec![None; strings.len()];
+        let keys = cast(dictionary.keys(), &DataType::Int64)?;
         let keys = keys.as_primitive::<Int64Type>().iter().map(|key| {
-            let key = usize::try_from(key?).ok().filter(|key| texts.is_valid(*key))?;
-            Some(*places[key].get_or_insert_with(|| self.place(texts.value(key))))
+            let key = usize::try_from(key?).ok().filter(|key| strings.is_valid(*key))?;
+            Some(*new_keys[key].get_or_insert_with(|| self.intern(strings.value(key))))
         });
         Ok(Arc::new(keys.collect::<Int32Array>()))
     }
 
-    fn place(&mut self, text: &str) -> i32 {
-        if let Some(place) = self.places.get(text) {
-            return *place;
+    fn intern(&mut self, text: &str) -> i32 {
+        if let Some(key) = self.keys.get(text) {
+            return *key;
         }
-        // An answer has less than 2^31 texts: they would take more memory than any machine of today has.
-        let (place, text) = (self.texts.len() as i32, Arc::<str>::from(text));
-        self.places.insert(Arc::clone(&text), place);
-        self.texts.push(text);
-        place
+        // A result has fewer than 2^31 distinct strings; more would not fit in memory.
+        let (key, text) = (self.strings.len() as i32, Arc::<str>::from(text));
+        self.keys.insert(Arc::clone(&text), key);
+        self.strings.push(text);
+        key
     }
 
-    /// The same array as long as no text is new: then it is not sent again.
+    /// Returns the dictionary. The same array is returned until a string is added, so that the writer does not resend
+    /// it.
     fn dictionary(&mut self) -> Arc<StringArray> {
         match &self.sent {
-            Some(sent) if sent.len() == self.texts.len() => Arc::clone(sent),
+            Some(sent) if sent.len() == self.strings.len() => Arc::clone(sent),
             _ => {
-                let texts = Arc::new(StringArray::from_iter_values(&self.texts));
-                self.sent = Some(Arc::clone(&texts));
-                texts
+                let strings = Arc::new(StringArray::from_iter_values(&self.strings));
+                self.sent = Some(Arc::clone(&strings));
+                strings
             }
         }
     }
@@ -150,26 +158,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_dictionary_is_right_for_all_rows() {
+    fn last_dictionary_is_valid_for_all_rows() {
         let mut random = fastrand::Rng::with_seed(5);
-        let mut texts = |range: std::ops::Range<u32>| -> Vec<Option<String>> {
+        let mut random_strings = |range: std::ops::Range<u32>| -> Vec<Option<String>> {
             (0..40).map(|_| (random.u8(..9) > 0).then(|| random.u32(range.clone()).to_string())).collect()
         };
-        let batches: Vec<Vec<Option<String>>> = (0..20).map(|number| texts(number * 3..number * 5 + 9)).collect();
-        let batch = |texts: &Vec<Option<String>>| {
-            let listed: DictionaryArray<Int32Type> = texts.iter().map(Option::as_deref).collect();
-            RecordBatch::try_from_iter_with_nullable([("t", Arc::new(listed) as ArrayRef, true)]).unwrap()
+        let batches: Vec<Vec<Option<String>>> =
+            (0..20).map(|number| random_strings(number * 3..number * 5 + 9)).collect();
+        let batch = |strings: &Vec<Option<String>>| {
+            let dictionary: DictionaryArray<Int32Type> = strings.iter().map(Option::as_deref).collect();
+            RecordBatch::try_from_iter_with_nullable([("t", Arc::new(dictionary) as ArrayRef, true)]).unwrap()
         };
-        let mut grown = GrowingDictionaries::new(&batch(&batches[0]).schema());
-        let mut sent: Vec<RecordBatch> = batches.iter().flat_map(|texts| grown.push(&batch(texts)).unwrap()).collect();
-        sent.extend(grown.finish().unwrap());
+        let mut dictionaries = GrowingDictionaries::new(&batch(&batches[0]).schema());
+        let mut sent: Vec<RecordBatch> =
+            batches.iter().flat_map(|strings| dictionaries.push(&batch(strings)).unwrap()).collect();
+        sent.extend(dictionaries.finish().unwrap());
         let last = sent.last().unwrap().column(0).as_dictionary::<Int32Type>().values().clone();
         let last = last.as_string::<i32>();
-        let shown: Vec<Option<String>> = sent
+        let decoded: Vec<Option<String>> = sent
             .iter()
             .flat_map(|batch| batch.column(0).as_dictionary::<Int32Type>().keys().iter())
             .map(|key| key.map(|key| last.value(key as usize).to_owned()))
             .collect();
-        assert_eq!(shown, batches.concat());
+        assert_eq!(decoded, batches.concat());
     }
 }

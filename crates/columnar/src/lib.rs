@@ -1,14 +1,38 @@
-//! Rows as columns: how they are encoded in memory, between nodes and to clients.
+//! Columnar data formats: how Overlay stores rows in memory and sends them between nodes and to clients.
 //!
-//! - [`dictionary_column`] is a dictionary column in order of its values, [`zone_rows`] what a zone is held as:
-//!   dictionary codes and run-end encoded texts. [`decode_dictionaries`] maps their types to string views.
-//! - [`encoding`] turns rows into bytes and back: `packed` is the block that nodes send each other (dictionary, run-end
-//!   and frame-of-reference encoded), Arrow IPC and JSON are for everybody else.
-//! - [`RowSlice`] are rows as they came, read or not; a [`Chunk`] has some of them.
-//! - [`text`] writes them as CSV and JSON, [`parquet_writer`] as Parquet; [`plain_strings`] and [`growing_dictionaries`]
-//!   give them the types that every reader of Arrow knows.
-//! - [`sql_type`] names their types in SQL; [`interval_text`] formats intervals.
-//! - [`float_order`] sorts floats as integers.
+//! This crate builds on Arrow and `overlay-core`. It deliberately does not depend on DataFusion or gRPC, so the client
+//! and the query engine can both use it.
+//!
+//! - [`zone_rows`] stores zones in memory, using run-end encoding and the sorted dictionaries of [`dictionary_column`].
+//!   [`decode_dictionaries`] maps dictionary types to string views.
+//! - [`encoding`] converts rows to bytes and back. Nodes exchange `packed` blocks (dictionary, run-end and
+//!   frame-of-reference encoded); other clients use Arrow IPC or JSON.
+//! - A [`RowSlice`] holds result rows, either decoded or still packed, and a [`Chunk`] groups such slices.
+//!   [`footprint`] measures their memory, and [`schema_check`] verifies their columns.
+//! - [`text`] writes rows as CSV and JSON, and [`parquet_writer`] as Parquet. [`plain_strings`] and
+//!   [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
+//! - [`sql_type`] returns the SQL names of types, and [`interval_text`] formats intervals.
+//! - [`float_order`] maps floats to sortable integers.
+//!
+//! # Example
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+//! use overlay_columnar::encoding::row_block::RowBlock;
+//!
+//! let aqi: ArrayRef = Arc::new(Int64Array::from_iter_values(0..200));
+//! let batch = RecordBatch::try_from_iter([("aqi", aqi)])?;
+//!
+//! // The values span less than 256, so each takes one byte instead of eight.
+//! let block = RowBlock::from_batch(&batch)?;
+//! assert!(block.bytes().len() < 300);
+//!
+//! let received = RowBlock::open(block.bytes().clone(), &batch.schema())?;
+//! assert_eq!(received.to_batch()?, batch);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -31,4 +55,4 @@ pub mod zone_rows;
 
 pub use chunk::Chunk;
 pub use row_slice::RowSlice;
-pub use schema_check::OtherColumns;
+pub use schema_check::ColumnMismatch;

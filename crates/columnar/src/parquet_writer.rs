@@ -1,5 +1,7 @@
-//! Rows as a Parquet file that everybody reads: plain texts, and times in milliseconds, because Parquet has none in
-//! seconds and a reader that does not know Arrow's own schema would take them for numbers.
+//! Writes rows as a portable Parquet file.
+//!
+//! Strings are plain, and timestamps in seconds are converted to milliseconds. Parquet has no unit for seconds, so a
+//! reader that ignores the embedded Arrow schema would treat such timestamps as integers.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -11,21 +13,21 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 
-use crate::plain_strings::{in_schema, with_plain_texts, with_types};
+use crate::plain_strings::{cast_to_schema, with_plain_strings, with_types};
 
-/// Rows that are in memory until they are written: some ten megabytes.
+/// The maximum number of rows buffered for one row group, on the order of ten megabytes.
 const ROW_GROUP_ROWS: usize = 1 << 17;
-/// The same where rows are long.
+/// The maximum size of a row group in bytes, which applies when rows are long.
 const ROW_GROUP_BYTES: usize = 32 << 20;
 
 /// Writes rows as row groups.
 pub struct ParquetRows<W: Write + Send> {
-    written: SchemaRef,
+    file_schema: SchemaRef,
     writer: ArrowWriter<W>,
 }
 
 impl<W: Write + Send> ParquetRows<W> {
-    /// For rows of this schema. Fails if Parquet has no place for one of its types.
+    /// Creates a writer for this schema. Fails if Parquet cannot store one of its types.
     pub fn new(out: W, schema: &Schema) -> Result<ParquetRows<W>, ParquetError> {
         // The writer would fail only at the first row, after the response has begun.
         if let Some(field) = schema.fields().iter().find(|field| has_intervals(field.data_type())) {
@@ -34,22 +36,22 @@ impl<W: Write + Send> ParquetRows<W> {
                 field.name()
             )));
         }
-        let written = Arc::new(in_millis(&with_plain_texts(schema)));
+        let file_schema = Arc::new(in_millis(&with_plain_strings(schema)));
         let properties = WriterProperties::builder()
             .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
             .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .build();
-        let writer = ArrowWriter::try_new(out, Arc::clone(&written), Some(properties))?;
-        Ok(ParquetRows { written, writer })
+        let writer = ArrowWriter::try_new(out, Arc::clone(&file_schema), Some(properties))?;
+        Ok(ParquetRows { file_schema, writer })
     }
 
-    /// Takes rows. An error for a value that has no place, as a time too far from now.
+    /// Writes a batch. Fails if a value is out of range, such as a timestamp in the far future.
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), ParquetError> {
-        self.writer.write(&in_schema(batch, &self.written)?)
+        self.writer.write(&cast_to_schema(batch, &self.file_schema)?)
     }
 
-    /// Writes what is left and the footer, without which it is no Parquet. Gives the place back.
+    /// Writes the buffered rows and the footer, without which the file is invalid. Returns the underlying writer.
     pub fn finish(self) -> Result<W, ParquetError> {
         self.writer.into_inner()
     }

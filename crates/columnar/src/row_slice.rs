@@ -1,5 +1,5 @@
-//! Rows as they came to the Leader: as a batch, or as some rows of a block, which stays closed until somebody wants to
-//! see rows. Most are only passed on.
+//! Result rows in the form in which the Leader received them: a batch, or a range of an encoded block. Blocks are
+//! decoded only on demand, because most are forwarded unchanged.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,11 +10,11 @@ use arrow::error::ArrowError;
 
 use crate::encoding::row_block::RowBlock;
 
-/// Accepted rows. Cheap to clone and to cut: the rows are shared.
+/// A slice of result rows. Cloning and slicing are cheap because the data is shared.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RowSlice {
     Batch(RecordBatch),
-    /// `rows` rows of the block, the first `from` left out.
+    /// `rows` rows of an encoded block, starting at row `from`.
     Packed {
         block: RowBlock,
         from: usize,
@@ -36,7 +36,7 @@ impl From<RowBlock> for RowSlice {
 }
 
 impl RowSlice {
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
             RowSlice::Batch(batch) => batch.num_rows(),
@@ -44,7 +44,7 @@ impl RowSlice {
         }
     }
 
-    /// Their columns.
+    /// Returns the schema.
     pub fn schema(&self) -> SchemaRef {
         match self {
             RowSlice::Batch(batch) => batch.schema(),
@@ -52,12 +52,16 @@ impl RowSlice {
         }
     }
 
-    /// Some of these rows.
+    /// Returns `length` rows starting at `offset`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if the range is out of bounds.
     pub fn slice(&self, offset: usize, length: usize) -> RowSlice {
-        assert!(offset + length <= self.rows(), "rows {offset} and {length} more of {}", self.rows());
+        assert!(
+            offset + length <= self.rows(),
+            "{length} rows at offset {offset} are out of bounds for a slice of {} rows",
+            self.rows()
+        );
         match self {
             RowSlice::Batch(batch) => RowSlice::Batch(batch.slice(offset, length)),
             RowSlice::Packed { block, from, .. } => {
@@ -66,23 +70,23 @@ impl RowSlice {
         }
     }
 
-    /// These rows and those after them as one, if they follow each other in one block.
+    /// Merges this slice with `next` if they are adjacent in the same block.
     pub fn joined(&self, next: &RowSlice) -> Option<RowSlice> {
         match (self, next) {
             (
                 RowSlice::Packed { block, from, rows },
                 RowSlice::Packed { block: other, from: next_from, rows: next_rows },
-            ) if block.is_same(other) && from + rows == *next_from => {
+            ) if block.ptr_eq(other) && from + rows == *next_from => {
                 Some(RowSlice::Packed { block: block.clone(), from: *from, rows: rows + next_rows })
             }
             _ => None,
         }
     }
 
-    /// The rows as a batch. To be called where computing is in order: a block is read for it.
+    /// Returns the rows as a batch. This may decode a block, so do not call it on an I/O thread.
     ///
     /// # Errors
-    /// None that is not a fault of ours: blocks were proven readable when they came, or made here.
+    /// Fails only because of an internal bug: every block was validated on arrival or created locally.
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
         match self {
             RowSlice::Batch(batch) => Ok(batch.clone()),
@@ -95,39 +99,39 @@ fn read(block: &RowBlock, rows: Range<usize>) -> Result<RecordBatch, ArrowError>
     block.rows_to_batch(rows).map_err(|error| ArrowError::ExternalError(Box::new(error)))
 }
 
-/// Reads the blocks of some pieces: of each the rows that are wanted, once.
+/// Decodes a sequence of slices, handling adjacent slices of the same block in one pass.
 pub(super) struct BlockReader {
-    /// In the order of the pieces.
-    wanted: VecDeque<(RowBlock, Range<usize>)>,
-    /// The first of them, once it was read.
+    /// The block ranges to decode, in the order of the slices.
+    ranges: VecDeque<(RowBlock, Range<usize>)>,
+    /// The decoded rows of the first entry of `ranges`, once they have been needed.
     first: Option<RecordBatch>,
 }
 
 impl BlockReader {
-    /// For these pieces, in their order.
-    pub fn of<'a>(pieces: impl Iterator<Item = &'a RowSlice>) -> BlockReader {
-        let mut wanted: VecDeque<(RowBlock, Range<usize>)> = VecDeque::new();
-        for piece in pieces {
-            let RowSlice::Packed { block, from, rows } = piece else { continue };
-            match wanted.back_mut() {
-                Some((known, range)) if known.is_same(block) && range.end == *from => range.end += rows,
-                _ => wanted.push_back((block.clone(), *from..from + rows)),
+    /// Creates a reader for the given sequence of slices.
+    pub fn new<'a>(slices: impl Iterator<Item = &'a RowSlice>) -> BlockReader {
+        let mut ranges: VecDeque<(RowBlock, Range<usize>)> = VecDeque::new();
+        for slice in slices {
+            let RowSlice::Packed { block, from, rows } = slice else { continue };
+            match ranges.back_mut() {
+                Some((last_block, range)) if last_block.ptr_eq(block) && range.end == *from => range.end += rows,
+                _ => ranges.push_back((block.clone(), *from..from + rows)),
             }
         }
-        BlockReader { wanted, first: None }
+        BlockReader { ranges, first: None }
     }
 
-    /// The rows of a piece. To be asked for in their order.
-    pub fn batch(&mut self, piece: &RowSlice) -> Result<RecordBatch, ArrowError> {
-        let RowSlice::Packed { block, from, rows } = piece else { return piece.to_batch() };
-        let is_in = |(known, range): &(RowBlock, Range<usize>)| {
-            known.is_same(block) && range.start <= *from && from + rows <= range.end
+    /// Returns the rows of a slice. Slices must be requested in the order given to [`BlockReader::new`].
+    pub fn batch(&mut self, row_slice: &RowSlice) -> Result<RecordBatch, ArrowError> {
+        let RowSlice::Packed { block, from, rows } = row_slice else { return row_slice.to_batch() };
+        let contains_slice = |(candidate, range): &(RowBlock, Range<usize>)| {
+            candidate.ptr_eq(block) && range.start <= *from && from + rows <= range.end
         };
-        while self.wanted.front().is_some_and(|first| !is_in(first)) {
-            self.wanted.pop_front();
+        while self.ranges.front().is_some_and(|first| !contains_slice(first)) {
+            self.ranges.pop_front();
             self.first = None;
         }
-        let Some((block, range)) = self.wanted.front() else { return piece.to_batch() };
+        let Some((block, range)) = self.ranges.front() else { return row_slice.to_batch() };
         let batch = match self.first.take() {
             Some(batch) => batch,
             None => read(block, range.clone())?,

@@ -1,4 +1,4 @@
-//! Calendar dates as the data set names them, and inclusive ranges of them.
+//! Calendar dates and inclusive date ranges.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,45 +8,47 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const SECONDS_PER_DAY: i64 = 86_400;
 
-/// A UTC day, kept as days since 1970-01-01. Written `YYYYMMDD`, the form of the folder names;
-/// `YYYY-MM-DD` is parsed too.
+/// A UTC day, stored as the number of days since 1970-01-01.
+///
+/// It is formatted as `YYYYMMDD`, like the directory names of a dataset. Parsing also accepts `YYYY-MM-DD`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Date(i32);
 
-/// The text is not a date of the form `YYYY-MM-DD` or `YYYYMMDD`.
+/// The error returned when a string is not a valid date in the format `YYYY-MM-DD` or `YYYYMMDD`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a date; write YYYY-MM-DD or YYYYMMDD, for example 2020-08-10")]
+#[error("{0:?} is not a date; use YYYY-MM-DD or YYYYMMDD, for example 2020-08-10")]
 pub struct BadDate(pub String);
 
 impl Date {
-    /// The date of a year (0 to 9999), month (from 1) and day (from 1); `None` if the calendar has no such day.
+    /// Creates a date from a year (0 to 9999), a month (1 to 12) and a day (1 to 31). Returns `None` if no such date
+    /// exists.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Date> {
         let date = NaiveDate::from_ymd_opt(year.into(), month.into(), day.into())?;
         (year <= 9999).then(|| Date(date.to_epoch_days()))
     }
 
-    /// The day that holds this Unix time in seconds; `None` beyond the years that four digits can write.
-    pub fn of_unix_seconds(seconds: i64) -> Option<Date> {
+    /// Returns the day that contains a Unix time in seconds, or `None` if its year is outside 0 to 9999.
+    pub fn from_unix_seconds(seconds: i64) -> Option<Date> {
         let date = Date(i32::try_from(seconds.div_euclid(SECONDS_PER_DAY)).ok()?);
         DateRange::ALL.contains(date).then_some(date)
     }
 
-    /// Unix time in seconds of the day's first instant.
+    /// Returns the start of the day as Unix time in seconds.
     pub fn unix_seconds(self) -> i64 {
         i64::from(self.0) * SECONDS_PER_DAY
     }
 
-    /// Days since 1970-01-01.
+    /// Returns the number of days since 1970-01-01.
     pub fn days(self) -> i32 {
         self.0
     }
 
-    /// The following day.
+    /// Returns the following day.
     pub fn next(self) -> Date {
         Date(self.0 + 1)
     }
 
-    /// Year, month from 1, day from 1.
+    /// Returns the year, the month (1 to 12) and the day (1 to 31).
     pub fn ymd(self) -> (u16, u8, u8) {
         let date = NaiveDate::from_epoch_days(self.0).expect("chrono's range exceeds four-digit years");
         (date.year() as u16, date.month() as u8, date.day() as u8)
@@ -99,7 +101,7 @@ impl<'de> Deserialize<'de> for Date {
     }
 }
 
-/// The days from `from` to `to`, both included.
+/// An inclusive range of days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DateRange {
     pub from: Date,
@@ -107,15 +109,15 @@ pub struct DateRange {
 }
 
 impl DateRange {
-    /// Every date that can be written.
+    /// All dates from year 0 to year 9999.
     pub const ALL: DateRange = DateRange { from: Date(-719_528), to: Date(2_932_896) };
 
-    /// Whether the day lies in the range.
+    /// Returns whether the range contains `date`.
     pub fn contains(&self, date: Date) -> bool {
         self.from <= date && date <= self.to
     }
 
-    /// Whether the two ranges share a day.
+    /// Returns whether the two ranges have a day in common.
     pub fn overlaps(&self, other: &DateRange) -> bool {
         self.from <= other.to && other.from <= self.to
     }
@@ -126,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_count_days_like_the_calendar() {
+    fn consecutive_dates_follow_the_calendar() {
         let mut date = Date::new(1999, 12, 31).unwrap();
         let mut count = 0;
         for year in 2000..=2100u16 {
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_real_days_with_or_without_hyphens() {
+    fn parses_valid_dates_with_or_without_hyphens() {
         assert_eq!("20200229".parse::<Date>().unwrap().to_string(), "20200229");
         assert_eq!("2020-02-29".parse::<Date>(), "20200229".parse());
         for text in ["2021-02-29", "2020-0229", "202002-29", "2020/02/29", "+020-02-29", "2020-02-29T00", "2020-02-2x"]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The configured id of a process, such as `A`. Cheap to clone.
+/// The configured id of a node, such as `A`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(Arc<str>);
 
 impl NodeId {
-    /// The id as written in the configuration.
+    /// Returns the id as written in the configuration.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -35,9 +35,9 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// The ids in their order, with this between them.
-pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, between: &str) -> String {
-    nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(between)
+/// Joins node ids with `separator`, preserving their order.
+pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, separator: &str) -> String {
+    nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(separator)
 }
 
 /// The name of a team, such as `green`. Cheap to clone.
@@ -46,7 +46,7 @@ pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, between: &str) -> 
 pub struct Team(Arc<str>);
 
 impl Team {
-    /// The name as written in the configuration.
+    /// Returns the name as written in the configuration.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -70,15 +70,15 @@ impl fmt::Debug for Team {
     }
 }
 
-/// What a process is for; any role may hold data.
+/// The configured role of a node. A node of any role may store data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Takes the queries of clients and answers for them.
+    /// Accepts queries from clients and coordinates their execution.
     Leader,
-    /// The first hop of its team.
+    /// Is the first hop from the Leader into its team.
     TeamLeader,
-    /// Scans.
+    /// Scans partitions.
     Worker,
 }
 
@@ -92,7 +92,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// Two nodes that can speak to each other, in id order.
+/// An undirected connection between two nodes. The ends are stored in id order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Link {
     low: NodeId,
@@ -100,13 +100,13 @@ pub struct Link {
 }
 
 impl Link {
-    /// The link between two nodes; the order in which they are named does not matter.
+    /// Creates the link between two nodes. The order of the arguments does not matter.
     pub fn between(a: &NodeId, b: &NodeId) -> Link {
         let (low, high) = if a <= b { (a, b) } else { (b, a) };
         Link { low: low.clone(), high: high.clone() }
     }
 
-    /// Both ends, the lower id first.
+    /// Returns both ends, the lower id first.
     pub fn ends(&self) -> (&NodeId, &NodeId) {
         (&self.low, &self.high)
     }

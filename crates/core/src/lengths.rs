@@ -1,12 +1,13 @@
-//! Lengths, counts and places in fewer bits than memory is addressed with.
+//! Checked narrowing of lengths, counts and indexes.
 
-/// As 32 bits.
+/// Converts a length to `u32`.
 ///
 /// # Panics
-/// If it does not fit. Whoever counts has bounded what is counted: rows and bytes of a day, zones, queries at once.
+/// Panics if the length does not fit. Use this only for bounded quantities, such as the rows, bytes or zones of a
+/// partition, or the number of concurrent queries.
 #[inline]
-pub fn in_32_bits(length: usize) -> u32 {
-    u32::try_from(length).expect("what is counted here is bounded far below 32 bits")
+pub fn to_u32(length: usize) -> u32 {
+    u32::try_from(length).expect("the length is bounded well below u32::MAX")
 }
 
 #[cfg(test)]
@@ -14,8 +15,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_cut_off() {
-        assert_eq!(in_32_bits(u32::MAX as usize), u32::MAX);
-        assert!(std::panic::catch_unwind(|| in_32_bits(1 << 32)).is_err());
+    fn panics_instead_of_truncating() {
+        assert_eq!(to_u32(u32::MAX as usize), u32::MAX);
+        assert!(std::panic::catch_unwind(|| to_u32(1 << 32)).is_err());
     }
 }

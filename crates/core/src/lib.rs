@@ -1,4 +1,25 @@
-//! TODO
+//! Identifiers, requests, responses and errors shared by the Overlay crates.
+//!
+//! This crate contains plain values only. It performs no I/O and deliberately does not depend on Tokio, gRPC or
+//! DataFusion.
+//!
+//! - [`api`]: requests, responses, errors, status and metrics.
+//! - [`ids`], [`partition_id`]: identifiers of nodes, teams, links and partitions.
+//! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
+//! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
+//! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
+//! - [`lengths`]: checked integer narrowing.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_core::{Date, DateRange};
+//!
+//! let from: Date = "2020-08-10".parse().unwrap();
+//! let range = DateRange { from, to: from.next() };
+//! assert_eq!(range.to.to_string(), "20200811");
+//! assert!(!range.contains(range.to.next()));
+//! ```
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

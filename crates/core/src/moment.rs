@@ -1,35 +1,35 @@
-//! Points in time.
+//! Monotonic time that is passed in by the caller, so that tests can control the clock.
 
 use std::ops::{Add, AddAssign};
 use std::time::Duration;
 
-/// A point in time, as a clock tells it that was passed in: so long after the clock's start, which means nothing by
-/// itself. What lies between two of them is a [`Duration`]; two of them cannot be added, and one is no length of time.
+/// A point in time, measured from the arbitrary start of a clock.
 ///
-/// Nothing here overflows: what is too late is the end of time, and nothing lies between a moment and an earlier one.
+/// The difference between two moments is a [`Duration`], and two moments cannot be added. All arithmetic saturates
+/// instead of overflowing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(Duration);
 
 impl Moment {
-    /// When the clock was started.
+    /// The start of the clock.
     pub const START: Moment = Moment(Duration::ZERO);
 
-    /// So long after the clock's start.
-    pub const fn after(start: Duration) -> Moment {
-        Moment(start)
+    /// Returns the moment at `offset` from the start of the clock.
+    pub const fn after(offset: Duration) -> Moment {
+        Moment(offset)
     }
 
-    /// The time since the clock's start.
+    /// Returns the time since the start of the clock.
     pub const fn since_start(self) -> Duration {
         self.0
     }
 
-    /// The time that has passed since then.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than this moment.
     pub const fn since(self, earlier: Moment) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// So much earlier.
+    /// Subtracts `time`, saturating at the start of the clock.
     pub const fn before(self, time: Duration) -> Moment {
         Moment(self.0.saturating_sub(time))
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_has_an_end_and_does_not_run_backwards() {
+    fn arithmetic_saturates() {
         let second = Duration::from_secs(1);
         let (early, late) = (Moment::START + second, Moment::after(Duration::MAX));
         assert_eq!((late + second, early.since(late), early.before(2 * second)), (late, Duration::ZERO, Moment::START));

@@ -1,4 +1,4 @@
-//! The name of a partition: the same on every host that reads the same files.
+//! Content-based partition identifiers. All hosts that read the same files compute the same id.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,23 +7,25 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
 
-/// Bytes of CSV that one day may have: what 32-bit offsets and row numbers can count.
+/// The maximum size of one partition's CSV files, in bytes. The limit follows from 32-bit offsets and row numbers.
 pub const DAY_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// One UTC day of a data set in one exact form. The digest covers the data set's name, the schema, the parser and
-/// layout version, and the sorted names and digests of the source files; so equal ids mean equal rows in equal zones,
-/// whoever made them and from wherever they were loaded.
+/// Identifies the exact content of one UTC day of a dataset.
 ///
-/// Written `YYYYMMDD-` and 32 hexadecimal digits.
+/// The digest covers the dataset name, the schema, the parser and layout version, and the sorted names and digests of
+/// the source files. Equal ids therefore imply identical rows in identical zones, regardless of which node built the
+/// partition or where it was loaded from.
+///
+/// An id is formatted as `YYYYMMDD-` followed by 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
     pub date: Date,
     pub digest: u128,
 }
 
-/// The text is not a partition id.
+/// The error returned when a string is not a valid partition id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a partition id (YYYYMMDD-, then 32 hexadecimal digits)")]
+#[error("{0:?} is not a partition id; expected YYYYMMDD- followed by 32 hexadecimal digits")]
 pub struct BadPartitionId(pub String);
 
 impl fmt::Display for PartitionId {

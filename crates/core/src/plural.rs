@@ -4,16 +4,16 @@ use std::fmt::Display;
 
 /// Formats a count and a regular noun: `1 row`, `0 rows`, `2 queries`. The count may already be formatted (`1,200`).
 pub fn plural(count: impl Display, noun: &str) -> String {
-    let many = match noun.strip_suffix('y') {
+    let plural_form = match noun.strip_suffix('y') {
         Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{stem}ies"),
         _ => format!("{noun}s"),
     };
-    format!("{count} {}", agree(&count, noun, &many))
+    format!("{count} {}", agree(&count, noun, &plural_form))
 }
 
 /// Returns the word form that agrees with a count, such as `is` or `are`.
-pub fn agree<'a>(count: impl Display, one: &'a str, many: &'a str) -> &'a str {
-    if count.to_string() == "1" { one } else { many }
+pub fn agree<'a>(count: impl Display, singular: &'a str, plural_form: &'a str) -> &'a str {
+    if count.to_string() == "1" { singular } else { plural_form }
 }
 
 #[cfg(test)]

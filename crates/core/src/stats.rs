@@ -1,4 +1,6 @@
-//! What is known of a partition without reading it. Unknown is `None`, and unknown never prunes.
+//! Partition statistics, used to prune partitions without reading them.
+//!
+//! An unknown statistic is `None` and never causes pruning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +10,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
 
-/// More distinct parameters than this are not listed.
+/// The maximum number of distinct parameters that are listed. Above this limit, the statistic is unknown.
 pub const PARAMETERS_MAX: usize = 64;
 
-/// The columns of `observations` that have statistics, in the order in which manifests store them: the key in manifests
-/// and messages, and the index in the schema.
+/// The columns of `observations` that have statistics, in manifest order. Each entry is the key used in manifests and
+/// messages, and the column's index in the schema.
 const KEYS: [(&str, usize); 8] = [
     ("parameters", 3),
     ("latitude", 0),
@@ -24,14 +26,14 @@ const KEYS: [(&str, usize); 8] = [
     ("category", 8),
 ];
 
-/// The least and the greatest value that is not null, both included.
+/// The inclusive minimum and maximum of a column's non-null values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Bounds<T> {
     pub min: T,
     pub max: T,
 }
 
-/// What is known of the values of a column.
+/// The statistics of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ColumnStats {
@@ -39,21 +41,21 @@ pub enum ColumnStats {
     Integers(Bounds<i64>),
     /// Bounds of 64-bit floats. JSON stores them with a fraction or an exponent.
     Floats(Bounds<f64>),
-    /// The distinct spellings, sorted; at most [`PARAMETERS_MAX`].
+    /// The distinct strings, sorted. There are at most [`PARAMETERS_MAX`].
     Texts(Arc<[String]>),
 }
 
-/// Rows of a partition, and what is known of its columns.
+/// The row count and column statistics of a partition.
 #[derive(Default, Debug, Clone, PartialEq)]
 pub struct PartitionStats {
     pub rows: u64,
-    /// By their places in the schema; none at all if nothing is known. Shared, because every query takes the statistics
-    /// of every partition along.
+    /// Column statistics by schema index; empty if none are known. Shared because every query clones the statistics of
+    /// every partition.
     columns: Arc<[Option<ColumnStats>]>,
 }
 
 impl PartitionStats {
-    /// With what is known of each column, in the order of the schema.
+    /// Creates statistics from a row count and per-column statistics in schema order.
     pub fn new(rows: u64, mut columns: Vec<Option<ColumnStats>>) -> PartitionStats {
         // Trailing unknown columns are dropped so that they do not affect equality.
         columns.truncate(columns.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
@@ -73,20 +75,20 @@ impl PartitionStats {
         PartitionStats::new(rows, columns)
     }
 
-    /// Of rows that were counted and not looked at.
-    pub fn of_rows(rows: u64) -> PartitionStats {
+    /// Creates statistics that consist of only a row count.
+    pub fn from_row_count(rows: u64) -> PartitionStats {
         PartitionStats::new(rows, Vec::new())
     }
 
-    /// Of a day of observations of which nothing is known but its times.
-    pub fn of_day(date: Date) -> PartitionStats {
+    /// Creates statistics for one day of `observations`, in which only the time bounds are known.
+    pub fn for_date(date: Date) -> PartitionStats {
         let utc = Bounds { min: date.unix_seconds(), max: date.next().unix_seconds() - 1 };
         PartitionStats::from_keys(1, [("utc", Some(ColumnStats::Integers(utc)))])
     }
 
-    /// What is known of the column at this place of the schema.
-    pub fn column(&self, place: usize) -> Option<&ColumnStats> {
-        self.columns.get(place)?.as_ref()
+    /// Returns the statistics of the column at `index` in the schema.
+    pub fn column(&self, index: usize) -> Option<&ColumnStats> {
+        self.columns.get(index)?.as_ref()
     }
 
     /// Returns the statistics that manifests store under `key`.
@@ -94,7 +96,7 @@ impl PartitionStats {
         self.column(index_of(key)?)
     }
 
-    /// The spellings of `parameter` that occur.
+    /// Returns the distinct values of the `parameter` column, if known.
     pub fn parameters(&self) -> Option<&Arc<[String]>> {
         match self.get("parameters") {
             Some(ColumnStats::Texts(names)) => Some(names),
@@ -133,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statistics_are_written_by_the_names_of_columns() {
+    fn serializes_statistics_by_column_name() {
         let stats = PartitionStats::from_keys(
             7,
             [
@@ -145,7 +147,7 @@ mod tests {
         let text = r#"{"rows":7,"parameters":["CO","PM2.5"],"latitude":{"min":-1.5,"max":50.25},"longitude":null,"utc":null,"concentration":null,"raw_concentration":null,"aqi":{"min":0,"max":500},"category":null}"#;
         assert_eq!(serde_json::to_string(&stats).unwrap(), text);
         assert_eq!(serde_json::from_str::<PartitionStats>(text).unwrap(), stats);
-        assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::of_rows(3));
+        assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::from_row_count(3));
     }
 
     #[test]

@@ -1,21 +1,21 @@
-//! What somebody may have meant who wrote a name that there is not.
+//! "Did you mean" suggestions for misspelled names.
 
 use crate::plural::agree;
 
-/// `did you mean X?`, or all there is to choose from.
-pub fn suggestion(written: &str, known: &[&str]) -> String {
-    match closest(written, known) {
+/// Returns `did you mean X?` if a known name resembles `input`, and otherwise lists all known names.
+pub fn suggestion(input: &str, known: &[&str]) -> String {
+    match closest(input, known) {
         Some(name) => format!("did you mean {name}?"),
-        None => format!("there {} {}", agree(known.len(), "is", "are"), known.join(", ")),
+        None => format!("the valid {} {}", agree(known.len(), "name is", "names are"), known.join(", ")),
     }
 }
 
-/// The name that is most like it, if one is like it.
-pub fn closest<'a>(written: &str, known: &[&'a str]) -> Option<&'a str> {
-    let written: String = written.chars().take(64).collect();
+/// Returns the known name that is most similar to `input`, provided that its Jaro-Winkler similarity is at least 0.85.
+pub fn closest<'a>(input: &str, known: &[&'a str]) -> Option<&'a str> {
+    let input: String = input.chars().take(64).collect();
     let closest = known
         .iter()
-        .map(|name| (strsim::jaro_winkler(&written.to_lowercase(), &name.to_lowercase()), name))
+        .map(|name| (strsim::jaro_winkler(&input.to_lowercase(), &name.to_lowercase()), name))
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    closest.filter(|(likeness, _)| *likeness >= 0.85).map(|(_, name)| *name)
+    closest.filter(|(similarity, _)| *similarity >= 0.85).map(|(_, name)| *name)
 }

@@ -11,7 +11,7 @@ use crate::suggestion::closest;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TimeZone(Tz);
 
-/// A string that is not the name of a time zone.
+/// The error returned when a string is not the name of a time zone.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown time zone {name:?}; {remedy}")]
 pub struct UnknownTimeZone {
@@ -52,8 +52,8 @@ impl FromStr for TimeZone {
     /// Parses an IANA name, ignoring case. Offsets such as `-08:00` are rejected: PostgreSQL and ISO 8601 give their
     /// signs opposite meanings.
     fn from_str(name: &str) -> Result<TimeZone, UnknownTimeZone> {
-        let in_other_case = || TZ_VARIANTS.iter().copied().find(|zone| zone.name().eq_ignore_ascii_case(name));
-        name.parse().ok().or_else(in_other_case).map(TimeZone).ok_or_else(|| UnknownTimeZone::new(name))
+        let ignoring_case = || TZ_VARIANTS.iter().copied().find(|zone| zone.name().eq_ignore_ascii_case(name));
+        name.parse().ok().or_else(ignoring_case).map(TimeZone).ok_or_else(|| UnknownTimeZone::new(name))
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_name_gets_a_remedy() {
+    fn suggests_remedy_for_unknown_name() {
         let error = |name: &str| name.parse::<TimeZone>().unwrap_err().to_string();
         assert!(error("Los Angeles").ends_with("did you mean America/Los_Angeles?"));
         assert!(error("Europe/Berlim").ends_with("did you mean Europe/Berlin?"));

@@ -71,7 +71,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    os::without_huge_pages();
+    os::disable_huge_pages();
     let result = match Command::parse() {
         Command::Engine(arguments) => engine::run(&arguments),
         Command::Host(arguments) => engine::host::run(&arguments),

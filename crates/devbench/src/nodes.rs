@@ -1,14 +1,14 @@
 //! Starts the nodes of a benchmark as `overlay node` processes on loopback, with ports chosen by the operating system.
 //!
-//! What they are configured with is each bench's own decision; which processes there are is said here, once, as the
-//! shipped configurations have them.
+//! Each benchmark builds its own configuration. This module provides the node lists, which mirror the shipped
+//! configurations.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use overlay::cli::support::{self, Lifetime, machine, tie, wait_until_ready};
+use overlay::cli::support::{self, Lifetime, machine, set_lifetime, wait_until_ready};
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
 use overlay::node::runtime::os;
@@ -16,11 +16,11 @@ use overlay::node::{THREADS_VARIABLE, dial_address};
 use overlay_client::Client;
 use serde_json::{Value, json};
 
-/// How long the nodes may take until every partition is held.
-const START_MAX: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
+/// Maximum time until every partition is loaded.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The `processes` of `configs/one_host.json`: six, of the teams green and pink.
+/// Returns the `processes` of `configs/one_host.json`: six nodes in the teams green and pink.
 pub fn one_host() -> Value {
     json!({
         "A": process("A", "leader", "green", &["B", "E"]),
@@ -32,7 +32,7 @@ pub fn one_host() -> Value {
     })
 }
 
-/// The one of `configs/embedded.json`, of the team all.
+/// Returns the `processes` of `configs/embedded.json`: one node in the team `all`.
 pub fn embedded() -> Value {
     let mut leader = process("A", "leader", "all", &[]);
     leader["holds_data"] = json!(true);
@@ -61,91 +61,92 @@ pub fn overlay_program() -> Result<PathBuf, CliError> {
 ///
 /// Unlike [`os::cpu_time`], which advances in steps of 10 ms, this is precise enough for a single query.
 pub fn threads_cpu_time(pid: u32) -> Option<Duration> {
-    let of_thread = |thread: std::io::Result<fs::DirEntry>| -> Option<u64> {
+    let thread_cpu_ns = |thread: std::io::Result<fs::DirEntry>| -> Option<u64> {
         let schedstat = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
         schedstat.split_whitespace().next()?.parse().ok()
     };
     let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     // A thread may exit between the listing and the read.
-    let nanoseconds: Vec<u64> = threads.filter_map(of_thread).collect();
+    let nanoseconds: Vec<u64> = threads.filter_map(thread_cpu_ns).collect();
     (!nanoseconds.is_empty()).then(|| Duration::from_nanos(nanoseconds.iter().sum()))
 }
 
-/// Processes that end with this value.
+/// A set of node processes, which are killed on drop.
 pub struct Nodes {
     children: Vec<Child>,
-    /// Where the Leader is.
+    /// The Leader's address.
     pub leader: String,
-    /// A client of every node, the Leader's among them.
+    /// One client per node, including the Leader.
     pub clients: Vec<Client>,
     pub config: Config,
 }
 
 impl Nodes {
-    /// Starts the nodes of a configuration, which is kept in this folder beside what they say, and waits until every
-    /// partition is held. To be called within the runtime of the clients.
-    pub async fn start(configuration: &Value, folder: &Path) -> Result<Nodes, CliError> {
-        let failed = |error: &std::io::Error| CliError::caused(Exit::FAILED, "a node cannot be started", error);
+    /// Starts the configured nodes and waits until every partition is loaded. The configuration and logs are written to
+    /// `directory`. Must be called within the runtime that will drive the clients.
+    pub async fn start(configuration: &Value, directory: &Path) -> Result<Nodes, CliError> {
+        let failed = |error: &std::io::Error| CliError::caused(Exit::FAILED, "cannot start a node", error);
         let text = configuration.to_string();
-        let config = Config::parse(&text, "the bench").map_err(|error| CliError::of(Exit::FAILED, &error))?;
-        fs::create_dir_all(folder).map_err(|error| failed(&error))?;
-        let file = folder.join("cluster.json");
+        let config = Config::parse(&text, "the benchmark configuration")
+            .map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        fs::create_dir_all(directory).map_err(|error| failed(&error))?;
+        let file = directory.join("cluster.json");
         fs::write(&file, &text).map_err(|error| failed(&error))?;
         let program = overlay_program()?;
         let threads = (machine::cores() / config.processes.len()).max(1).to_string();
         let mut nodes =
             Nodes { children: Vec::new(), leader: String::new(), clients: Vec::new(), config: config.clone() };
         for id in config.processes.keys() {
-            let errors = File::create(folder.join(format!("{id}.err"))).map_err(|error| failed(&error))?;
+            let errors = File::create(directory.join(format!("{id}.err"))).map_err(|error| failed(&error))?;
             let mut command = Command::new(&program);
             command.arg("node").arg("--config").arg(&file).args(["--id", id.as_str()]);
-            command.env(THREADS_VARIABLE, &threads).current_dir(folder);
-            tie(&mut command, Lifetime::OfThisProgram);
+            command.env(THREADS_VARIABLE, &threads).current_dir(directory);
+            set_lifetime(&mut command, Lifetime::TiedToParent);
             command.stdout(Stdio::null()).stderr(errors);
             nodes.children.push(command.spawn().map_err(|error| failed(&error))?);
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         for id in config.processes.keys() {
             let address = loop {
                 if let Some(address) = dial_address(&config, id) {
                     break address;
                 }
-                if begun.elapsed() > START_MAX || nodes.has_lost_one() {
-                    let said = fs::read_to_string(folder.join(format!("{id}.err"))).unwrap_or_default();
-                    return Err(CliError::new(Exit::FAILED, format!("{id} does not start: {}", said.trim())));
+                if started.elapsed() > START_TIMEOUT || nodes.has_any_exited() {
+                    let stderr = fs::read_to_string(directory.join(format!("{id}.err"))).unwrap_or_default();
+                    return Err(CliError::new(Exit::FAILED, format!("{id} failed to start: {}", stderr.trim())));
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             };
             if *id == config.leader().id {
                 nodes.leader.clone_from(&address);
             }
             nodes.clients.push(Client::new(&address));
         }
-        wait_until_ready(&Client::new(&nodes.leader), START_MAX).await?;
+        wait_until_ready(&Client::new(&nodes.leader), START_TIMEOUT).await?;
         Ok(nodes)
     }
 
-    /// A new client of the Leader, connected as `overlay query` would be. To be called within its runtime.
+    /// Returns a new client of the Leader that connects as `overlay query` does. Must be called within a runtime.
     pub fn client(&self) -> Client {
-        Client::over(support::connector(&self.config), &self.leader)
+        Client::with_connector(support::connector(&self.config), &self.leader)
     }
 
-    /// The process ids.
+    /// Returns the process ids.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }
 
-    /// Resident bytes of all together, where the system tells.
+    /// Returns the total resident bytes of all nodes, if the platform reports them.
     pub fn resident_bytes(&self) -> Option<u64> {
         self.pids().into_iter().map(os::resident_bytes).sum()
     }
 
-    /// Processor time of all together, where the system tells.
+    /// Returns the total CPU time of all nodes, if the platform reports it.
     pub fn threads_cpu_time(&self) -> Option<Duration> {
         self.pids().into_iter().map(threads_cpu_time).sum()
     }
 
-    fn has_lost_one(&mut self) -> bool {
+    fn has_any_exited(&mut self) -> bool {
         self.children.iter_mut().any(|child| !matches!(child.try_wait(), Ok(None)))
     }
 }
@@ -153,7 +154,7 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
         }
         for child in &mut self.children {

@@ -1,7 +1,7 @@
-//! The folder of a run: its cache, the state of its nodes, their logs.
+//! The temporary directory of a run, which holds its cache, node state and logs.
 //!
-//! It is a new one in the system's folder for temporary files and goes when the run ends. A run whose reader will look
-//! at the Parquet files leaves the cache; the next run of the same user removes what such runs left behind.
+//! The directory is removed when the run ends. A run can keep its Parquet cache for inspection; the same user's next
+//! run removes it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,29 +11,29 @@ use overlay::cli::{CliError, Exit};
 use overlay::node::runtime::os;
 
 const PREFIX: &str = "overlay-bench-";
-/// The reader of an earlier run has looked by now.
-const LEFT_AFTER: Duration = Duration::from_secs(30);
+/// Age after which a leftover directory is assumed to have been inspected and may be removed.
+const STALE_AFTER: Duration = Duration::from_secs(30);
 
-/// A run's folder; dropping it removes it.
-pub struct Folder {
+/// The directory of one run. It is removed on drop.
+pub struct RunDirectory {
     path: PathBuf,
     keep_cache: bool,
 }
 
-impl Folder {
-    /// Makes the folder, after removing those of earlier runs.
-    pub fn make(keep_cache: bool) -> Result<Folder, CliError> {
+impl RunDirectory {
+    /// Creates the directory, after removing stale ones from earlier runs.
+    pub fn create(keep_cache: bool) -> Result<RunDirectory, CliError> {
         let temporary = std::env::temp_dir();
-        sweep(&temporary);
+        remove_stale(&temporary);
         let path = temporary.join(format!("{PREFIX}{}", std::process::id()));
-        // `create_dir` refuses what is there already, also a link that somebody laid there.
+        // `create_dir` fails if the path exists, which also guards against a planted symbolic link.
         fs::create_dir(&path).map_err(|error| {
-            CliError::caused(Exit::FAILED, format!("the folder {} cannot be made", path.display()), &error)
+            CliError::caused(Exit::FAILED, format!("cannot create the directory {}", path.display()), &error)
         })?;
-        Ok(Folder { path, keep_cache })
+        Ok(RunDirectory { path, keep_cache })
     }
 
-    /// Where Parquet files go.
+    /// Returns the directory for Parquet files.
     pub fn cache(&self) -> PathBuf {
         self.path.join("cache")
     }
@@ -43,13 +43,13 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for RunDirectory {
     fn drop(&mut self) {
         let cache = self.cache();
         let Ok(entries) = fs::read_dir(&self.path) else { return };
         for path in entries.flatten().map(|entry| entry.path()) {
             if !(self.keep_cache && path == cache) {
-                // Nothing can be done about what does not go; the next run tries again.
+                // Ignore errors; the next run tries again.
                 let _ = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             }
         }
@@ -57,18 +57,19 @@ impl Drop for Folder {
     }
 }
 
-/// Removes what earlier runs left, but not what a run of now may be using.
-fn sweep(temporary: &Path) {
+/// Removes the stale directories of runs whose process has exited.
+fn remove_stale(temporary: &Path) {
     let Ok(entries) = fs::read_dir(temporary) else { return };
     for entry in entries.flatten() {
-        let is_ours = entry
+        let is_orphaned = entry
             .file_name()
             .to_string_lossy()
             .strip_prefix(PREFIX)
-            .is_some_and(|end| end.parse().is_ok_and(|pid| !os::may_be_alive(pid)));
-        let modified = entry.metadata().ok().filter(|found| found.is_dir()).and_then(|found| found.modified().ok());
+            .is_some_and(|suffix| suffix.parse().is_ok_and(|pid| !os::may_be_alive(pid)));
+        let modified =
+            entry.metadata().ok().filter(|metadata| metadata.is_dir()).and_then(|metadata| metadata.modified().ok());
         let age = modified.and_then(|modified| SystemTime::now().duration_since(modified).ok());
-        if is_ours && age.is_some_and(|age| age > LEFT_AFTER) {
+        if is_orphaned && age.is_some_and(|age| age > STALE_AFTER) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }

@@ -1,17 +1,41 @@
-//! The engine: what a node holds, how it is scanned, and how a query reads it wherever it lies.
+//! Overlay's query engine: stores partitions, scans them, and plans and executes queries across the cluster.
 //!
-//! - [`storage`] holds partitions, cut into zones, in memory or on disk, with zone maps and an index.
-//! - [`scan`] turns held zones into answers, many small jobs on the executor that it is given.
-//! - [`aggregation`] is what holders give instead of rows where only aggregates are wanted.
-//! - [`exchange`] brings rows from other nodes: a leaf's reader, the relay at each hop, and what lets every zone in
-//!   once.
-//! - [`planning`] makes plans of range queries and SQL over one leaf, the only way to read observations.
-//! - [`functions`] are those that plans name beside DataFusion's.
-//! - [`range_predicate`] is a simple predicate, decided without DataFusion; [`wire_predicate`] is any on its way to the
-//!   holders, and [`message`] are the other words between nodes about a scan.
+//! This is the only library crate that depends on DataFusion. It does not depend on gRPC or on the transport crate; it
+//! reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
 //!
-//! Invariant: a leaf that ends normally has accepted every zone of every partition that it was asked for, or its
-//! coverage names the ones that are pruned, not needed or missing.
+//! - [`storage`] stores partitions in memory or on disk, divided into zones, with zone maps and an index.
+//! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
+//! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
+//! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
+//! - [`planning`] plans range queries and SQL. All plans read observations through the same leaf operator.
+//! - [`execution`] runs plans in fair time slices and accounts for their memory.
+//! - [`functions`] defines the SQL functions that supplement or replace DataFusion's.
+//! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
+//!   ones.
+//! - [`message`] defines the scan requests and responses that nodes exchange.
+//!
+//! Invariant: a leaf that ends normally has accepted every zone of every requested partition, except for the partitions
+//! that its coverage lists as pruned, not needed or missing.
+//!
+//! # Example
+//!
+//! Partial sums from different nodes merge to the same result in any order:
+//!
+//! ```
+//! use overlay_engine::aggregation::exact_float_sum::ExactFloatSum;
+//!
+//! let merge = |values: [f64; 3]| {
+//!     let mut total = ExactFloatSum::default();
+//!     for value in values {
+//!         total.add(ExactFloatSum::new(value));
+//!     }
+//!     total.sum()
+//! };
+//! assert_eq!(merge([0.1, 0.2, 0.3]), 0.6);
+//! assert_eq!(merge([0.3, 0.2, 0.1]), 0.6);
+//! // Plain floating-point addition depends on the order.
+//! assert_ne!(0.1 + 0.2 + 0.3, 0.3 + 0.2 + 0.1);
+//! ```
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

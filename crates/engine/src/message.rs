@@ -1,4 +1,4 @@
-//! What a `Scan` asks and what comes back, in the engine's own words. `transport` puts them on the wire.
+//! The engine's types for `Scan` requests and responses. They are converted to wire types outside this crate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,188 +18,189 @@ use overlay_scheduler::share::{Flow, Share};
 use crate::aggregation::PartialAggregate;
 use crate::wire_predicate::WirePredicate;
 
-/// One running process: an id and the start of it that is meant.
+/// Identifies one run of a node process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInstance {
     pub id: NodeId,
-    /// Counts the starts of that node.
+    /// A number that increases each time the node starts.
     pub incarnation: u64,
 }
 
-/// By which ways a node may find the rows. All give the same rows.
+/// The access methods that a scan may use. All of them return the same rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum ScanPath {
-    /// The fastest: bounds, counts kept beside the rows, plain comparisons, DataFusion.
+    /// Use the fastest method: zone maps, the count index, direct comparisons or DataFusion.
     #[default]
     Any,
-    /// No counts: every zone that its bounds leave open is looked at.
+    /// Do not use the count index. Every zone that its zone map cannot decide is read.
     NoIndex,
-    /// Only DataFusion's evaluation and its pruning: what the other ways are held equal to.
+    /// Use only DataFusion's evaluation and pruning. The other methods are tested against this one.
     Reference,
 }
 
-/// What a leaf of a plan wants of every zone: the part of it that travels, from its reader to all holders. What is bound
-/// to the reader's session, such as partitions and the schema of what comes back, is in
+/// The part of a leaf that the reader sends to all scanning nodes: the operation to apply to each zone.
+///
+/// State that belongs to the reader's session, such as the partitions and the result schema, is in
 /// [`LeafSpec`](crate::exchange::leaf_reader::LeafSpec).
 #[derive(Debug, Clone, Default)]
 pub struct ZoneScan {
-    /// Which scan of the query's plan this is.
+    /// The id of the leaf within the query's plan.
     pub leaf: u32,
-    /// Columns of the table wanted, by position, ascending.
+    /// The indices of the table columns to return, in ascending order.
     pub projection: Vec<usize>,
     pub predicate: WirePredicate,
-    /// What holders do with the rows that match; then there is no limit.
+    /// An operation that scanning nodes apply to the matching rows. A scan with a stage has no limit.
     pub stage: Option<Arc<PartialStage>>,
     pub scan_path: ScanPath,
 }
 
-/// Which zones of which partitions to scan, and for what.
+/// A request to scan zones of some partitions.
 #[derive(Debug, Clone)]
 pub struct ScanRequest {
     pub query: QueryId,
-    /// Counts the assignments made for this leaf, from 0.
+    /// The zero-based number of the leaf's assignment that this request belongs to.
     pub attempt: u32,
-    /// The team the work is billed to.
+    /// The team that is charged for the work.
     pub team: Option<Team>,
-    /// Which of the team's clients asks.
+    /// Identifies the client within its team.
     pub client: u64,
-    /// That team's share of a contended node; 0: its work is done in the order of its arrival.
+    /// The team's share of a contended node. With weight 0, work runs in arrival order.
     pub weight: u32,
-    /// Time until the reader gives up; every hop passes on a little less.
+    /// The time until the reader times out. Each hop forwards a slightly smaller value.
     pub time_left: Duration,
-    /// The nodes that passed the request on, reader first.
+    /// The nodes that have forwarded the request, starting with the reader.
     pub hops: Vec<NodeId>,
-    /// The Leader that ordered it.
+    /// The Leader that issued the request.
     pub leader: NodeInstance,
-    /// Who scans what, in asking order. Each path is whole, from reader to holder.
+    /// The assignment of partitions to nodes, in request order. Each path runs from the reader to the scanning node.
     pub orders: Vec<Order>,
-    /// On a retry: the only zones wanted of a partition. A partition that is absent here is wanted whole.
+    /// On a retry, the outstanding zones of each partition. A partition without an entry is scanned completely.
     pub zones: BTreeMap<PartitionId, Vec<u32>>,
-    /// How many branches a node keeps in flight, at least 1. With 1, a node scans its own partitions first and
-    /// passes down what is left of the limit.
+    /// The number of branches that a node runs concurrently, at least 1. With 1, a node scans its own partitions first
+    /// and forwards the remainder of the limit.
     pub in_flight: usize,
-    /// The same for every hop and attempt.
+    /// The scan, which is identical for every hop and attempt.
     pub scan: Arc<ZoneScan>,
-    /// No more rows than this are wanted.
+    /// The maximum number of rows needed.
     pub limit: Option<u64>,
 }
 
 impl ScanRequest {
-    /// Whose turns its work takes.
+    /// Returns the scheduler share that the work is charged to.
     pub fn share(&self) -> Share {
         Share { flow: Flow(self.team.clone()), client: self.client, query: self.query, weight: self.weight }
     }
 }
 
-/// A part of a plan that each holder carries out on each of its zones, so that fewer rows travel.
+/// A part of a plan that scanning nodes execute on each zone to reduce the number of rows transferred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartialStage {
-    /// One row a group instead of the rows.
+    /// Returns one row per group.
     Aggregate(PartialAggregate),
-    /// Only the first rows of an order.
+    /// Returns only the first rows in a sort order.
     Top(TopRows),
 }
 
-/// The first so many rows of each zone, or other ones that are equal in this order.
+/// A top-k stage: the first `count` rows of each zone in sort order. Ties are broken arbitrarily.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopRows {
     pub count: usize,
-    /// What decides first comes first; at least one.
+    /// The sort keys, most significant first. There is at least one.
     pub order: Vec<ColumnOrder>,
 }
 
-/// In which order a column has its values.
+/// A sort key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ColumnOrder {
-    /// By its position in the table.
+    /// The index of the column in the table.
     pub column: usize,
     pub descending: bool,
     pub nulls_first: bool,
 }
 
-/// How the rows of a zone were found.
+/// The access method by which a zone's result was obtained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum How {
-    /// Every row was looked at.
+pub enum ZoneAccess {
+    /// Every row was read.
     Scanned,
-    /// An index named them.
+    /// An index provided the result.
     Index,
-    /// The zone map ruled them all out, or all in.
+    /// The zone map showed that no row or every row matches.
     ZoneMap,
-    /// They were found before, and lay in the host's cache.
+    /// An earlier result was replayed from the host cache.
     Cache,
 }
 
-/// The rows themselves.
+/// The rows of a zone result.
 #[derive(Debug, Clone)]
 pub enum ZonePayload {
-    /// No row, rows without columns, or rows in the block of an answer before.
+    /// No data: there are no rows, the rows have no columns, or they are in the block of a preceding result.
     None,
-    /// Scanned in this process.
+    /// An Arrow batch scanned in this process.
     Batch(RecordBatch),
-    /// Packed in this process. It holds the rows of `answers` answers, at least 1: of this one, and of those that
-    /// follow it in its message, which have no payload of their own.
-    Block { block: RowBlock, answers: u32 },
-    /// The same from another node, or for one: a block (see [`overlay_columnar::encoding::row_block`]) of the leaf's
-    /// columns, with its checksum outside.
-    Packed { bytes: Bytes, xxh3: u64, answers: u32 },
+    /// A block encoded in this process. It contains the rows of `result_count` results (at least 1): this result and
+    /// the following ones in the message, which have no payload of their own.
+    Block { block: RowBlock, result_count: u32 },
+    /// Like `Block`, but serialized for transfer between nodes, with a separate checksum. See
+    /// [`overlay_columnar::encoding::row_block`] for the format.
+    Packed { bytes: Bytes, xxh3: u64, result_count: u32 },
 }
 
-/// What is left of one zone after the predicate; reported with 0 rows too.
+/// The rows of one zone that match the predicate. A result is sent even if no row matches.
 #[derive(Debug, Clone)]
-pub struct ZoneAnswer {
-    /// The partition that the holder was asked for.
-    pub asked: PartitionId,
-    /// The partition that the zone itself says it is of. Anything but the same is a fault of the holder's store.
+pub struct ZoneResult {
+    /// The partition that was requested from the scanning node.
+    pub requested: PartitionId,
+    /// The partition recorded in the zone itself. If it differs from `requested`, the scanning node's store is faulty.
     pub partition: PartitionId,
     pub zone: u32,
-    /// Zones of the partition, at least 1.
+    /// The number of zones in the partition, at least 1.
     pub zone_count: u32,
-    /// Counts the parts of a large zone, from 0.
+    /// The zero-based part number, for a large zone that is sent in several parts.
     pub part: u32,
     /// Whether this is the zone's last part.
     pub last: bool,
-    /// Rows of this part.
+    /// The number of rows in this part.
     pub rows: u64,
-    /// Rows of the zone, counted from its batch when it was scanned. The same in every part.
+    /// The number of rows in the zone, counted from its batch during the scan. Every part repeats this value.
     pub rows_scanned: u64,
-    /// Bytes of the zone's columns that were looked at; 0 where the zone map decided.
+    /// The bytes of column data that were read, or 0 if the zone map decided the result.
     pub bytes_scanned: u64,
-    /// Time of a core that the zone took; with its first part.
+    /// The CPU time spent on the zone, reported with its first part.
     pub cpu: Duration,
-    pub how: How,
-    /// Rows that match were left out because the limit was reached.
-    pub cut: bool,
-    /// Who scanned it.
+    pub access: ZoneAccess,
+    /// Whether matching rows were omitted because the limit was reached.
+    pub truncated: bool,
+    /// The node that scanned the zone.
     pub node: NodeId,
     pub payload: ZonePayload,
 }
 
-/// A branch that ended without answering for these partitions.
+/// Reports that a branch ended without returning all of its partitions.
 #[derive(Debug, Clone)]
 pub struct BranchFailure {
-    /// The node that did not answer.
+    /// The node that failed to respond.
     pub node: NodeId,
-    /// From the reader to that node; its last link is the one that failed.
+    /// The route from the reader to that node. Its last link is the one that failed.
     pub route: Vec<NodeId>,
     pub code: FailureKind,
     pub message: String,
-    /// Every partition that was to come by this branch; some of their zones may have arrived before.
+    /// All partitions routed through the branch. Some of their zones may already have arrived.
     pub partitions: Vec<PartitionId>,
-    /// How busy the node is, if it tells of itself.
+    /// The node's load, if the node reported the failure itself.
     pub load: Option<Load>,
 }
 
 impl ZonePayload {
-    /// How many answers have their rows in it: none, if it has no rows.
-    pub fn answers(&self) -> u32 {
+    /// Returns the number of zone results that share this block, or 0 if the payload is not a block.
+    pub fn result_count(&self) -> u32 {
         match self {
-            ZonePayload::Packed { answers, .. } | ZonePayload::Block { answers, .. } => *answers,
+            ZonePayload::Packed { result_count, .. } | ZonePayload::Block { result_count, .. } => *result_count,
             ZonePayload::None | ZonePayload::Batch(_) => 0,
         }
     }
 
-    /// Bytes that it takes on a link.
+    /// Returns the number of bytes that the payload occupies on a link.
     pub fn bytes_sent(&self) -> u64 {
         match self {
             ZonePayload::Packed { bytes, .. } => bytes.len() as u64,
@@ -208,16 +209,17 @@ impl ZonePayload {
     }
 }
 
-/// One message of a scan's stream.
+/// One message in a scan's response stream.
 #[derive(Debug, Clone)]
 pub enum ScanMessage {
-    Zones(Vec<ZoneAnswer>),
+    Zones(Vec<ZoneResult>),
     Failed(BranchFailure),
-    /// A node is done with its own partitions. `skipped` were not needed once the limit it was given was reached.
+    /// A node has finished its own partitions. `skipped` lists those that were not needed because its limit was
+    /// reached.
     Done {
         work: NodeWork,
         skipped: Vec<PartitionId>,
-        /// How busy the node is now, if it says so.
+        /// The node's current load, if reported.
         load: Option<Load>,
     },
 }

@@ -1,14 +1,16 @@
-//! Predicates that plain comparisons decide: conditions on single columns that all have to hold.
+//! Predicates that are conjunctions of simple conditions on single columns.
 //!
-//! Range queries, point queries and most filters that people write are of this form. For them a zone is decided from
-//! the bounds of its columns, counted from its index, or compared value by value in a tight loop; see
-//! [`crate::storage::zone_index`]. Every other predicate is DataFusion's to evaluate, which stays the reference: a test holds
-//! both equal on random rows and predicates.
+//! Range queries, point queries and most hand-written filters have this form. For these predicates, a zone is decided
+//! from its column bounds, counted from its index, or compared in a tight loop; see [`crate::storage::zone_index`].
+//! DataFusion evaluates all other predicates and remains the reference implementation: a test compares the two on
+//! random rows and predicates.
 //!
-//! The argument for equal answers: DataFusion compares floats by their total order, but for the two zeros, which are
-//! equal, and [`order_key`] maps that order to the order of integers, so that every comparison with a constant is a
-//! range of integers; texts are compared for equality only; and a comparison with null is never true, so a row with a
-//! null in a column that is asked about never matches. What is not recognised gives `None`, never an approximation.
+//! The results are identical for these reasons:
+//! - DataFusion compares floats by total order, except that the two zeros are equal. [`order_key`] maps that order to
+//!   the integers, so every comparison with a constant is an integer range.
+//! - Strings are compared only for equality.
+//! - A comparison with NULL is never true, so a row with NULL in a tested column never matches.
+//! - An unrecognized expression yields `None`, never an approximation.
 
 use std::sync::Arc;
 
@@ -20,18 +22,17 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InLis
 use overlay_columnar::float_order::order_key;
 use overlay_core::stats::{ColumnStats, PartitionStats};
 
-/// One condition.
+/// A condition on one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Term {
-    /// The value lies between the two, both included, in the order of [`order_key`] or of the integers themselves.
-    /// `low > high` means that no value does.
+    /// The value is in `low..=high`. Floats are represented by their [`order_key`]. The range is empty if `low > high`.
     Number { column: usize, low: i64, high: i64 },
-    /// The text is one of these.
+    /// The string equals one of `any_of`.
     Text { column: usize, any_of: Vec<String> },
 }
 
 impl Term {
-    /// The column that it is about.
+    /// Returns the index of the tested column.
     pub fn column(&self) -> usize {
         match self {
             Term::Number { column, .. } | Term::Text { column, .. } => *column,
@@ -39,15 +40,15 @@ impl Term {
     }
 }
 
-/// Conditions that all have to hold, at most one of each kind a column. None at all: every row matches.
+/// A conjunction of terms, with at most one term of each kind per column. An empty conjunction matches every row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RangePredicate {
     pub terms: Vec<Term>,
 }
 
 impl RangePredicate {
-    /// The predicate in this form, or `None` if it is not of it.
-    pub fn of(predicate: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<RangePredicate> {
+    /// Converts a physical expression, or returns `None` if it does not have this form.
+    pub fn from_expr(predicate: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<RangePredicate> {
         let mut conjunction = RangePredicate::default();
         conjunction.add(predicate, schema)?;
         Some(conjunction)
@@ -60,8 +61,10 @@ impl RangePredicate {
                 return self.add(binary.right(), schema);
             }
             if *binary.op() == Operator::Or {
-                let (left, right) =
-                    (RangePredicate::of(binary.left(), schema)?, RangePredicate::of(binary.right(), schema)?);
+                let (left, right) = (
+                    RangePredicate::from_expr(binary.left(), schema)?,
+                    RangePredicate::from_expr(binary.right(), schema)?,
+                );
                 let ([Term::Text { column, any_of }], [Term::Text { column: same, any_of: more }]) =
                     (left.terms.as_slice(), right.terms.as_slice())
                 else {
@@ -90,21 +93,21 @@ impl RangePredicate {
 
     fn compare(
         &mut self,
-        of: &Arc<dyn PhysicalExpr>,
+        operand: &Arc<dyn PhysicalExpr>,
         operator: Operator,
         constant: &ScalarValue,
         schema: &Schema,
     ) -> Option<()> {
-        if let Some(column) = text_column(of, schema) {
+        if let Some(column) = text_column(operand, schema) {
             if operator != Operator::Eq {
                 return None;
             }
             self.insert_text(column, vec![text_of(constant)?]);
             return Some(());
         }
-        let column = of.downcast_ref::<Column>()?.index();
+        let column = operand.downcast_ref::<Column>()?.index();
         let value = number_of(constant, schema.fields().get(column)?.data_type())?;
-        // One past either end of the integers is an empty range.
+        // A strict comparison with `i64::MAX` or `i64::MIN` yields an empty range.
         let (low, high) = match operator {
             Operator::Eq => (value, value),
             Operator::GtEq => (value, i64::MAX),
@@ -117,21 +120,21 @@ impl RangePredicate {
         Some(())
     }
 
-    /// Adds a condition on numbers.
+    /// Adds a numeric range, intersecting it with any existing range on the column.
     pub fn insert_number(&mut self, column: usize, low: i64, high: i64) {
         for term in &mut self.terms {
-            if let Term::Number { column: same, low: known_low, high: known_high } = term
+            if let Term::Number { column: same, low: existing_low, high: existing_high } = term
                 && *same == column
             {
-                *known_low = low.max(*known_low);
-                *known_high = high.min(*known_high);
+                *existing_low = low.max(*existing_low);
+                *existing_high = high.min(*existing_high);
                 return;
             }
         }
         self.terms.push(Term::Number { column, low, high });
     }
 
-    /// Adds a condition on a text.
+    /// Adds a set of allowed strings, intersecting it with any existing set on the column.
     pub fn insert_text(&mut self, column: usize, mut texts: Vec<String>) {
         texts.sort_unstable();
         texts.dedup();
@@ -146,12 +149,13 @@ impl RangePredicate {
         self.terms.push(Term::Text { column, any_of: texts });
     }
 
-    /// Whether a partition of these statistics may hold a matching row. What is not known never rules it out.
+    /// Returns whether a partition with these statistics may contain a matching row. Missing statistics never exclude a
+    /// partition.
     pub fn may_match(&self, stats: &PartitionStats) -> bool {
         self.terms.iter().all(|term| match (term, stats.column(term.column())) {
-            (Term::Number { low, high, .. }, known) => {
-                let bounds = known.and_then(bounds_of);
-                low <= high && bounds.is_none_or(|(least, greatest)| *low <= greatest && least <= *high)
+            (Term::Number { low, high, .. }, column_stats) => {
+                let bounds = column_stats.and_then(bounds_of);
+                low <= high && bounds.is_none_or(|(min, max)| *low <= max && min <= *high)
             }
             (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
                 any_of.iter().any(|text| texts.contains(text))
@@ -161,23 +165,23 @@ impl RangePredicate {
     }
 }
 
-/// The bounds of a column of a partition, in the form of [`Term::Number`].
-fn bounds_of(known: &ColumnStats) -> Option<(i64, i64)> {
-    match known {
+/// Returns a partition's bounds for one column, in the representation of [`Term::Number`].
+fn bounds_of(stats: &ColumnStats) -> Option<(i64, i64)> {
+    match stats {
         ColumnStats::Integers(bounds) => Some((bounds.min, bounds.max)),
-        // Statistics compare as floats do: a bound of NaN says nothing of the order here.
+        // Statistics use IEEE comparison, so a NaN bound is meaningless in the total order.
         ColumnStats::Floats(bounds) if bounds.min.is_nan() || bounds.max.is_nan() => None,
         ColumnStats::Floats(bounds) => Some((order_key(bounds.min), order_key(bounds.max))),
         ColumnStats::Texts(_) => None,
     }
 }
 
-/// The text column that is compared, also through a cast of a dictionary to its texts.
-fn text_column(of: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize> {
-    let column = match of.downcast_ref::<CastExpr>() {
+/// Returns the index of the string column that `operand` refers to, looking through a cast from dictionary to string.
+fn text_column(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize> {
+    let column = match operand.downcast_ref::<CastExpr>() {
         Some(cast) if is_text(cast.cast_type()) => cast.expr().downcast_ref::<Column>()?,
         Some(_) => return None,
-        None => of.downcast_ref::<Column>()?,
+        None => operand.downcast_ref::<Column>()?,
     };
     match schema.fields().get(column.index())?.data_type() {
         DataType::Dictionary(_, values) if **values == DataType::Utf8 => Some(column.index()),
@@ -196,7 +200,7 @@ fn text_of(value: &ScalarValue) -> Option<String> {
     }
 }
 
-/// The constant as a number, if it is of exactly the column's type.
+/// Returns the constant as an integer key, if it has exactly the column's type.
 fn number_of(value: &ScalarValue, column: &DataType) -> Option<i64> {
     match (value, column) {
         (ScalarValue::Float64(value), DataType::Float64) => value.map(order_key),
@@ -210,13 +214,13 @@ fn number_of(value: &ScalarValue, column: &DataType) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use overlay_columnar::float_order::float_of_key;
+    use overlay_columnar::float_order::float_from_key;
     use overlay_core::stats::Bounds;
 
     use super::*;
 
     #[test]
-    fn keys_of_floats_are_in_their_total_order() {
+    fn float_keys_follow_total_order() {
         let values = [
             -f64::NAN,
             f64::NEG_INFINITY,
@@ -236,12 +240,12 @@ mod tests {
         }
         assert_eq!(order_key(-0.0), order_key(0.0));
         for value in values {
-            assert_eq!(float_of_key(order_key(value)).to_bits(), value.to_bits(), "{value}");
+            assert_eq!(float_from_key(order_key(value)).to_bits(), value.to_bits(), "{value}");
         }
     }
 
     #[test]
-    fn a_partition_is_ruled_out_only_by_what_is_known() {
+    fn prunes_partition_only_with_usable_statistics() {
         let schema = overlay_ingest::observations();
         let column = schema.index_of("concentration").unwrap();
         let between = |min, max| {
@@ -254,7 +258,7 @@ mod tests {
             conjunction.insert_number(column, order_key(low), order_key(high));
             assert_eq!(conjunction.may_match(stats), expected, "{low} {high}");
         };
-        check(&PartitionStats::of_rows(1), 5.0, 6.0, true);
+        check(&PartitionStats::from_row_count(1), 5.0, 6.0, true);
         let stats = between(0.0, 5.0);
         check(&stats, 5.0, 6.0, true);
         check(&stats, 5.1, 6.0, false);

@@ -1,9 +1,9 @@
-//! A condition on its way to those who evaluate it.
+//! Serialization of predicates for the nodes that evaluate them.
 //!
-//! Where reader and holder are one node, plain comparisons stay as they were planned: to write and read them again
-//! would take as long as to look at a zone. Everything else is written down at once, so that every node, this one too,
-//! evaluates it with the functions that it has by those names: the planner puts others in their place, which know none
-//! of our bounds.
+//! A range predicate that is scanned on the planning node is used as planned, because encoding and decoding it would
+//! take as long as scanning a zone. Every other predicate is encoded immediately. Every node, including this one, then
+//! resolves its functions by name from its own registry. This matters because the planner substitutes function
+//! implementations that do not enforce our limits.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,97 +24,103 @@ use prost::Message;
 
 use crate::range_predicate::RangePredicate;
 
-/// A DataFusion physical expression over the whole table, or none: then every row is wanted.
+/// An optional DataFusion physical expression over the table's schema. Without one, every row matches.
 #[derive(Debug, Clone, Default)]
-pub struct WirePredicate(Option<Arc<Forms>>);
+pub struct WirePredicate(Option<Arc<Representations>>);
 
-/// At least one of the two is there.
+/// The planned and encoded representations of a predicate. At least one is present.
 #[derive(Debug, Default)]
-struct Forms {
+struct Representations {
     planned: Option<Arc<dyn PhysicalExpr>>,
-    /// In its protobuf form.
+    /// The protobuf encoding.
     encoded: OnceLock<Vec<u8>>,
 }
 
 impl WirePredicate {
-    /// As it was planned, over a table of this schema. Fails if it cannot be sent.
+    /// Wraps a planned predicate over a table with this schema. Fails if it cannot be serialized.
     pub fn planned(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<WirePredicate> {
         let Some(predicate) = predicate else { return Ok(WirePredicate(None)) };
-        let forms = match RangePredicate::of(predicate, schema) {
-            Some(_) => Forms { planned: Some(Arc::clone(predicate)), encoded: OnceLock::new() },
-            None => Forms { planned: None, encoded: encode(predicate)?.into() },
+        let representations = match RangePredicate::from_expr(predicate, schema) {
+            Some(_) => Representations { planned: Some(Arc::clone(predicate)), encoded: OnceLock::new() },
+            None => Representations { planned: None, encoded: encode(predicate)?.into() },
         };
-        Ok(WirePredicate(Some(Arc::new(forms))))
+        Ok(WirePredicate(Some(Arc::new(representations))))
     }
 
-    /// As it came; no bytes are no predicate.
+    /// Wraps a received predicate. Empty `bytes` mean that there is no predicate.
     pub fn received(bytes: Vec<u8>) -> WirePredicate {
-        let forms = Forms { planned: None, encoded: bytes.into() };
-        WirePredicate((forms.encoded.get().is_some_and(|bytes| !bytes.is_empty())).then(|| Arc::new(forms)))
+        let representations = Representations { planned: None, encoded: bytes.into() };
+        WirePredicate(
+            (representations.encoded.get().is_some_and(|bytes| !bytes.is_empty())).then(|| Arc::new(representations)),
+        )
     }
 
-    /// As it is sent.
+    /// Returns the protobuf encoding, computing it on first use.
     pub fn encoded(&self) -> Result<&[u8]> {
-        let Some(forms) = &self.0 else { return Ok(&[]) };
-        if let (None, Some(planned)) = (forms.encoded.get(), &forms.planned) {
-            // Another thread may have been as quick: both wrote the same.
-            let _ = forms.encoded.set(encode(planned)?);
+        let Some(representations) = &self.0 else { return Ok(&[]) };
+        if let (None, Some(planned)) = (representations.encoded.get(), &representations.planned) {
+            // Losing a race with another thread is harmless, because both computed identical bytes.
+            let _ = representations.encoded.set(encode(planned)?);
         }
-        Ok(forms.encoded.get().map_or(&[], Vec::as_slice))
+        Ok(representations.encoded.get().map_or(&[], Vec::as_slice))
     }
 
-    /// As it is evaluated. Fails on damaged bytes, on a function that `functions` does not have, on columns that
-    /// `schema` does not have, and on what no statement may have.
+    /// Returns the expression to evaluate.
+    ///
+    /// # Errors
+    /// Fails if the encoding is corrupt, if it refers to a function or column that is missing from `functions` or
+    /// `schema`, or if it uses a construct that statements may not contain.
     pub fn to_expression(&self, functions: &TaskContext, schema: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
         match self.0.as_deref() {
             None => Ok(None),
-            Some(Forms { planned: Some(planned), .. }) => Ok(Some(Arc::clone(planned))),
+            Some(Representations { planned: Some(planned), .. }) => Ok(Some(Arc::clone(planned))),
             Some(_) => decode(self.encoded()?, functions, schema).map(Some),
         }
     }
 }
 
-/// The predicate in the form that crosses the wire.
+/// Encodes a predicate as protobuf.
 pub fn encode(predicate: &Arc<dyn PhysicalExpr>) -> Result<Vec<u8>> {
     let node = serialize_physical_expr(predicate, &DefaultPhysicalExtensionCodec {})?;
     Ok(node.encode_to_vec())
 }
 
-/// The predicate back from the wire; see [`WirePredicate::to_expression`].
+/// Decodes and validates a predicate; see [`WirePredicate::to_expression`].
 pub fn decode(bytes: &[u8], functions: &TaskContext, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
     let node = PhysicalExprNode::decode(bytes)
-        .map_err(|error| DataFusionError::Plan(format!("a predicate cannot be decoded: {error}")))?;
+        .map_err(|error| DataFusionError::Plan(format!("could not decode predicate: {error}")))?;
     let expr = parse_physical_expr(&node, functions, schema, &DefaultPhysicalExtensionCodec {})?;
-    expr.apply(|part| match costly(part) {
-        Some(what) => plan_err!("a holder evaluates no {what}"),
+    expr.apply(|part| match forbidden_construct(part) {
+        Some(construct) => plan_err!("{construct} is not allowed in a scan predicate"),
         None => Ok(TreeNodeRecursion::Continue),
     })?;
     Ok(expr)
 }
 
-/// What the Leader lets into no statement, because it takes much for little. A holder does not rely on that.
-fn costly(part: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
+/// Describes the expression if it is too expensive to allow. The Leader already rejects such statements, but a scanning
+/// node does not rely on that.
+fn forbidden_construct(part: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
     let pattern = match (part.downcast_ref::<BinaryExpr>(), part.downcast_ref::<ScalarFunctionExpr>()) {
         (Some(binary), _) if is_regex(*binary.op()) => Some(binary.right()),
         (_, Some(call)) if call.name().starts_with("regexp_") => call.args().get(1),
         _ => None,
     };
     if pattern.is_some_and(|pattern| !collect_columns(pattern).is_empty()) {
-        return Some("regular expression that is not constant");
+        return Some("a non-constant regular expression");
     }
-    let made = (part.downcast_ref::<CastExpr>().map(|cast| cast.cast_type().clone()))
+    let result_type = (part.downcast_ref::<CastExpr>().map(|cast| cast.cast_type().clone()))
         .or_else(|| part.downcast_ref::<TryCastExpr>().map(|cast| cast.cast_type().clone()))
         .or_else(|| part.downcast_ref::<Literal>().map(|literal| literal.value().data_type()));
-    made.is_some_and(|data_type| has_fixed_size(&data_type)).then_some("type of a fixed size")
+    result_type.is_some_and(|data_type| has_fixed_size(&data_type)).then_some("a fixed-size type")
 }
 
-/// Whether an operator matches a regular expression.
+/// Returns whether the operator is a regular expression match.
 pub fn is_regex(op: Operator) -> bool {
     use Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
     matches!(op, RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch)
 }
 
-/// Whether a value of the type takes so much as the type says, however little is in it.
+/// Returns whether every value of the type occupies its declared size, regardless of content.
 pub fn has_fixed_size(data_type: &DataType) -> bool {
     match data_type {
         DataType::FixedSizeBinary(_) | DataType::FixedSizeList(..) => true,

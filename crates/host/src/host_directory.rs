@@ -1,5 +1,5 @@
-//! `STATE_DIR/host`, which is its owner's alone: a socket for each node, called by the address at which that is dialled,
-//! and notes on where the cache is.
+//! The directory `STATE_DIR/host`, which only its owner can access. It contains a Unix socket for each node, named
+//! after the node's TCP address, and the marker files of the cache.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -8,26 +8,32 @@ use std::task::{Context, Poll, ready};
 
 use crate::system::{self, Socket};
 
-const FOLDER: &str = "host";
+const DIRECTORY_NAME: &str = "host";
 
-/// The folder, open and checked.
+/// An open handle to the host directory, whose owner and permissions have been verified.
 #[derive(Debug)]
-pub struct HostFolder(File);
+pub struct HostDirectory(File);
 
-impl HostFolder {
-    /// Makes it if need be. Fails like [`HostFolder::open`].
-    pub fn create(state_dir: &Path) -> io::Result<HostFolder> {
-        system::create_private_folder(&state_dir.join(FOLDER))?;
-        HostFolder::open(state_dir)
+impl HostDirectory {
+    /// Creates the directory if necessary and opens it. Fails like [`HostDirectory::open`].
+    pub fn create(state_dir: &Path) -> io::Result<HostDirectory> {
+        system::create_private_dir(&state_dir.join(DIRECTORY_NAME))?;
+        HostDirectory::open(state_dir)
     }
 
-    /// Fails with `NotFound` if no node ran here, with `PermissionDenied` if it is another user's or open to others, and
-    /// with `Unsupported` on other systems than Linux. Go on over TCP then, and without a cache.
-    pub fn open(state_dir: &Path) -> io::Result<HostFolder> {
-        system::open_private_folder(&state_dir.join(FOLDER)).map(HostFolder)
+    /// Opens the host directory below `state_dir`.
+    ///
+    /// # Errors
+    /// - `NotFound` if no node has run here.
+    /// - `PermissionDenied` if the directory belongs to another user or is accessible to others.
+    /// - `Unsupported` on systems other than Linux.
+    ///
+    /// In each case, the caller should fall back to TCP and run without a cache.
+    pub fn open(state_dir: &Path) -> io::Result<HostDirectory> {
+        system::open_private_dir(&state_dir.join(DIRECTORY_NAME)).map(HostDirectory)
     }
 
-    /// Good while this value lives.
+    /// Returns a path to the directory that is valid while this value exists.
     pub(crate) fn path(&self) -> PathBuf {
         system::path_of(&self.0)
     }
@@ -36,38 +42,40 @@ impl HostFolder {
         self.path().join(format!("{}.sock", address.replace('/', "_")))
     }
 
-    /// Listens for those who would dial this address. Only for who has its TCP port: a socket that is there is replaced.
-    /// Must be called within a runtime.
+    /// Listens on the Unix socket for `address`, replacing any existing socket. The caller must own the corresponding
+    /// TCP port. Must be called within a Tokio runtime.
     pub fn listen(&self, address: &str) -> io::Result<SocketListener> {
         self.remove_socket(address);
         system::listen(&self.socket_path(address)).map(SocketListener)
     }
 
-    /// One that stays is in nobody's way: nobody answers there.
+    /// Removes the socket for `address`. Errors are ignored, because connections to a stale socket simply fail.
     pub fn remove_socket(&self, address: &str) {
         let _ = fs::remove_file(self.socket_path(address));
     }
 
-    /// Fails at once unless a process of this user listens here for that address.
+    /// Connects to the socket for `address`. Fails immediately unless a process of the same user is listening on it.
     pub async fn connect(&self, address: &str) -> io::Result<Socket> {
-        of_this_user(system::connect(&self.socket_path(address)).await?)
+        require_same_user(system::connect(&self.socket_path(address)).await?)
     }
 }
 
-/// See [`HostFolder::listen`].
+/// A Unix socket listener, created by [`HostDirectory::listen`].
 #[derive(Debug)]
 pub struct SocketListener(system::Listener);
 
 impl SocketListener {
-    /// The next connection; `ConnectionRefused` for one of another user.
+    /// Polls for the next connection. Returns `ConnectionRefused` if the peer belongs to another user.
     pub fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<Socket>> {
-        Poll::Ready(of_this_user(ready!(self.0.poll_accept(context))?.0))
+        Poll::Ready(require_same_user(ready!(self.0.poll_accept(context))?.0))
     }
 }
 
-fn of_this_user(socket: Socket) -> io::Result<Socket> {
-    match system::is_of_this_user(&socket) {
+fn require_same_user(socket: Socket) -> io::Result<Socket> {
+    match system::is_same_user(&socket) {
         true => Ok(socket),
-        false => Err(io::Error::new(ErrorKind::ConnectionRefused, "another user is at the other end")),
+        false => {
+            Err(io::Error::new(ErrorKind::ConnectionRefused, "the peer of the Unix socket belongs to another user"))
+        }
     }
 }

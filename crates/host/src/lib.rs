@@ -1,13 +1,37 @@
-//! What processes of one user hand each other on one host. It knows bytes, and nothing of queries.
+//! Unix sockets and a shared-memory cache for the processes of one user on one host.
 //!
-//! - [`HostFolder`] is where they find each other, and their Unix sockets.
-//! - [`cache`] keeps bytes that all of them can read, once: each entry in sealed `memory` of its own, found by `slots`.
+//! This crate handles opaque bytes. It deliberately depends on no other Overlay crate and has no notion of queries.
 //!
-//! Linux only; elsewhere a [`HostFolder`] cannot be had, and everything begins with one. Calls of the system stand in
-//! `system`.
+//! - [`HostDirectory`]: the directory in which processes find each other's sockets and the cache.
+//! - [`cache`]: a cache that stores each entry once for all processes.
+//! - `memory`, `slots` (private): sealed shared memory, and the lock-free index that locates entries.
+//! - `system` (private): the system calls.
 //!
-//! Invariant: a process may be killed or stopped between any two instructions, and no other waits for it, reads what was
-//! not written, or loses memory that it is reading.
+//! Only Linux is supported. On other systems, opening a [`HostDirectory`] fails, and every other feature requires one.
+//!
+//! Invariant: a process may be killed or suspended between any two instructions without causing another process to
+//! block, to read unwritten data, or to lose memory that it is reading.
+//!
+//! # Example
+//!
+//! ```
+//! # #[cfg(target_os = "linux")]
+//! # {
+//! use std::time::Duration;
+//!
+//! use bytes::Bytes;
+//! use overlay_host::{CacheKey, CacheLimits, CacheWriter, EntryKind, HostDirectory};
+//!
+//! let state_dir = tempfile::tempdir().unwrap();
+//! let dir = HostDirectory::create(state_dir.path()).unwrap();
+//! let limits = CacheLimits { bytes_max: 1 << 20, ttl: Duration::from_secs(60) };
+//! let writer = CacheWriter::join(dir, "example", limits).unwrap();
+//!
+//! let key = CacheKey::new(EntryKind::Scan, &[b"zone 1".as_slice()]);
+//! assert!(writer.insert(&key, &[Bytes::from_static(b"rows")]).unwrap());
+//! assert_eq!(writer.get(&key), Some(Bytes::from_static(b"rows")));
+//! # }
+//! ```
 
 pub mod cache;
 mod host_directory;
@@ -18,5 +42,5 @@ mod slots;
 mod system;
 
 pub use cache::{CacheKey, CacheLimits, CacheReader, CacheReport, CacheWriter, EntryKind};
-pub use host_directory::{HostFolder, SocketListener};
+pub use host_directory::{HostDirectory, SocketListener};
 pub use system::Socket;

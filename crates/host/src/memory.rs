@@ -1,5 +1,7 @@
-//! Memory that several processes map. It is sealed, so its length stays and no reader meets SIGBUS; it has no name in
-//! any folder, so nothing is left of it after the last of them.
+//! Anonymous shared memory that several processes can map.
+//!
+//! The memory is sealed against resizing, so a reader can never receive SIGBUS. It has no name in the file system, so
+//! it is freed when the last process closes it.
 
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -10,17 +12,17 @@ use memmap2::{MmapOptions, MmapRaw};
 
 use crate::system;
 
-/// By which another process opens it, for as long as this one keeps it open.
+/// The handle by which another process opens the memory. It is valid while the owning process keeps the memory open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryAddress {
     pub pid: u32,
     pub descriptor: u32,
-    /// Random, and part of its name: the other two are used again for other things.
+    /// A random number that is part of the memory's name. It is needed because process ids and descriptors are reused.
     pub token: u64,
 }
 
 impl MemoryAddress {
-    fn of(file: &File, token: u64) -> MemoryAddress {
+    fn new(file: &File, token: u64) -> MemoryAddress {
         MemoryAddress { pid: std::process::id(), descriptor: system::descriptor(file), token }
     }
 
@@ -33,12 +35,12 @@ fn name(token: u64) -> String {
     format!("overlay-{token:016x}")
 }
 
-#[expect(clippy::disallowed_methods, reason = "no simulation shares memory")]
+#[expect(clippy::disallowed_methods, reason = "simulations do not use shared memory")]
 pub fn random() -> io::Result<u64> {
     getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Bytes that nobody can change any more.
+/// Immutable bytes in shared memory.
 #[derive(Debug)]
 pub struct SealedBytes {
     _file: File,
@@ -47,28 +49,29 @@ pub struct SealedBytes {
 }
 
 impl SealedBytes {
-    /// A copy of these, one after the other.
-    pub fn create<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> io::Result<SealedBytes> {
+    /// Copies the concatenation of `parts` into new shared memory and seals it.
+    pub fn create<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> io::Result<SealedBytes> {
         let token = random()?;
         let mut writer = BufWriter::new(system::create_memory(&name(token))?);
-        pieces.into_iter().try_for_each(|piece| writer.write_all(piece))?;
+        parts.into_iter().try_for_each(|part| writer.write_all(part))?;
         let file = writer.into_inner()?;
         system::seal(&file, false)?;
-        Ok(SealedBytes { address: MemoryAddress::of(&file, token), bytes: map(&file)?, _file: file })
+        Ok(SealedBytes { address: MemoryAddress::new(&file, token), bytes: map(&file)?, _file: file })
     }
 
-    /// Those of any process, where they lie. They stay when that one closes them, or dies.
+    /// Maps sealed memory of any process without copying. The mapping remains valid after that process closes the
+    /// memory or exits.
     pub fn open(address: MemoryAddress) -> io::Result<Bytes> {
         map(&address.open(false)?)
     }
 }
 
 fn map(sealed: &File) -> io::Result<Bytes> {
-    // SAFETY: both callers have seen to it that the file is sealed against writing and shrinking.
+    // SAFETY: both callers ensure that the file is sealed against writing and shrinking.
     unsafe { MmapOptions::new().populate().map_copy_read_only(sealed) }.map(Bytes::from_owner)
 }
 
-/// Words that all who have them may change.
+/// An array of 64-bit atomics in shared memory, writable by every process that maps it.
 #[derive(Debug)]
 pub struct SharedWords {
     pub file: File,
@@ -77,7 +80,7 @@ pub struct SharedWords {
 }
 
 impl SharedWords {
-    /// So many, all 0.
+    /// Creates `count` words, initialized to zero.
     pub fn create(count: usize) -> io::Result<SharedWords> {
         let token = random()?;
         let file = system::create_memory(&name(token))?;
@@ -86,21 +89,21 @@ impl SharedWords {
         Ok(SharedWords { map: MmapRaw::map_raw(&file)?, file, token })
     }
 
-    /// Those of another process, if they are so many.
+    /// Maps the words of another process. Fails with `InvalidData` unless there are exactly `count`.
     pub fn open(address: MemoryAddress, count: usize) -> io::Result<SharedWords> {
         let file = address.open(true)?;
         let shared = SharedWords { map: MmapRaw::map_raw(&file)?, file, token: address.token };
         if shared.words().len() == count { Ok(shared) } else { Err(ErrorKind::InvalidData.into()) }
     }
 
-    /// Where they can be had from this process.
+    /// Returns the address at which other processes can open this process's handle.
     pub fn address(&self) -> MemoryAddress {
-        MemoryAddress::of(&self.file, self.token)
+        MemoryAddress::new(&self.file, self.token)
     }
 
     pub fn words(&self) -> &[AtomicU64] {
-        // SAFETY: a map begins at a page, lives as long as `self`, and is sealed against shrinking; any bits are a
-        // number, and every process reaches them as atomics only.
+        // SAFETY: the mapping is page-aligned, lives as long as `self`, and is sealed against shrinking. Every bit
+        // pattern is a valid `u64`, and all processes access the words only atomically.
         unsafe { std::slice::from_raw_parts(self.map.as_mut_ptr().cast(), self.map.len() / size_of::<u64>()) }
     }
 }

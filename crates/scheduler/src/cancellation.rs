@@ -1,41 +1,41 @@
-//! A flag that ends work in progress: read by scan jobs between zones, awaited by streams.
+//! Cooperative cancellation. Scan jobs check the token between zones, and streams await it.
 
 use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Why work is to end before it is complete.
+/// The reason why work is stopped before it completes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StopReason {
-    /// The reader does not want the rest: cancelled, gone, or satisfied.
+pub enum CancelReason {
+    /// The consumer cancelled the request, disconnected, or has received enough rows.
     Cancelled,
-    /// The time given to it is over.
+    /// The deadline passed.
     Deadline,
 }
 
-impl fmt::Display for StopReason {
+impl fmt::Display for CancelReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            StopReason::Cancelled => "cancelled",
-            StopReason::Deadline => "deadline exceeded",
+            CancelReason::Cancelled => "cancelled",
+            CancelReason::Deadline => "deadline exceeded",
         })
     }
 }
 
-/// One flag, shared by all clones. The first reason stands.
+/// A cancellation flag shared by all its clones. Only the first reason is recorded.
 #[derive(Clone, Debug)]
-pub struct Stop(Arc<watch::Sender<Option<StopReason>>>);
+pub struct CancelToken(Arc<watch::Sender<Option<CancelReason>>>);
 
-impl Default for Stop {
-    fn default() -> Stop {
-        Stop(Arc::new(watch::Sender::new(None)))
+impl Default for CancelToken {
+    fn default() -> CancelToken {
+        CancelToken(Arc::new(watch::Sender::new(None)))
     }
 }
 
-impl Stop {
-    /// Raises the flag; later reasons are ignored.
-    pub fn set(&self, reason: StopReason) {
+impl CancelToken {
+    /// Cancels the work. Has no effect if the token is already cancelled.
+    pub fn cancel(&self, reason: CancelReason) {
         self.0.send_if_modified(|current| {
             let first = current.is_none();
             if first {
@@ -45,29 +45,29 @@ impl Stop {
         });
     }
 
-    /// The reason, once there is one.
-    pub fn reason(&self) -> Option<StopReason> {
+    /// Returns the reason if the token is cancelled.
+    pub fn reason(&self) -> Option<CancelReason> {
         *self.0.borrow()
     }
 
-    /// Raises the flag when what this gives is dropped: nobody waits any more.
-    pub fn on_drop(&self) -> impl Drop + use<> {
-        struct Raise(Stop);
-        impl Drop for Raise {
+    /// Returns a guard that cancels the token when it is dropped.
+    pub fn cancel_on_drop(&self) -> impl Drop + use<> {
+        struct CancelGuard(CancelToken);
+        impl Drop for CancelGuard {
             fn drop(&mut self) {
-                self.0.set(StopReason::Cancelled);
+                self.0.cancel(CancelReason::Cancelled);
             }
         }
-        Raise(self.clone())
+        CancelGuard(self.clone())
     }
 
-    /// Waits until the flag is raised.
-    pub async fn raised(&self) -> StopReason {
+    /// Waits until the token is cancelled and returns the reason.
+    pub async fn cancelled(&self) -> CancelReason {
         let mut receiver = self.0.subscribe();
         match receiver.wait_for(Option::is_some).await {
-            Ok(reason) => reason.unwrap_or(StopReason::Cancelled),
+            Ok(reason) => reason.unwrap_or(CancelReason::Cancelled),
             // The sender lives in `self`, so the channel cannot be closed here.
-            Err(_) => StopReason::Cancelled,
+            Err(_) => CancelReason::Cancelled,
         }
     }
 }

@@ -1,12 +1,16 @@
-//! The threads of a node, shared by [`CpuScheduler`]: zones are scanned on them, and whoever makes a plan or encodes
-//! chunks on a thread of its own takes a turn meanwhile, so that all of it together keeps `threads` cores busy and no
-//! more.
+//! A thread pool that executes work in the order chosen by [`CpuScheduler`].
 //!
-//! The order is [`CpuScheduler`]' to say. Here it is carried out: at most `threads` turns at the same time, and for a
-//! moment one beside them for what is short, each charged the time that it took, as [`Perform`] or the clock passed in
-//! say. A thread that is done takes the next job itself, so a full node wakes nobody.
+//! Scan jobs run on the pool's threads. Work that runs on other threads, such as planning and chunk encoding, first
+//! acquires a [`TimeSlice`]. Together they keep `threads` cores busy and no more.
 //!
-//! Invariant: work waits only while all turns are given; a turn that is dropped, wherever that happens, is given again.
+//! At most `threads` time slices are active, with two exceptions: one *express* slice for short work of an underserved
+//! flow, and one extra slot for each long slice that overruns. Each slice is charged its duration, as measured by
+//! [`JobRunner`] or the clock. A thread that finishes a job takes the next one itself, so a saturated node needs no
+//! wake-ups.
+//!
+//! Invariants:
+//! - Work waits only while all slots are in use.
+//! - Dropping a time slice, on any thread, makes its slot available again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, MutexGuard};
@@ -21,41 +25,43 @@ use crate::executor::{Clock, Job, ScanPool};
 use crate::guarded_state::GuardedState;
 use crate::share::Share;
 
-/// About how many turns the average is over: a few scans.
-const AVERAGED: u32 = 64;
+/// The approximate number of time slices in the moving average, which covers a few scans.
+const AVERAGE_WINDOW: u32 = 64;
 
-/// Whoever holds a turn for so long does not keep the others from theirs any more: as long as it goes on, one turn more
-/// is given, and the system divides the cores among those that compute. A good deal more than the longest job takes.
-/// Lower: more at a time than there are cores. Higher: small queries wait so long behind a plan that does not yield.
+/// The duration after which a long time slice stops blocking other work. While it continues, the pool adds one slot,
+/// and the operating system divides the cores among the running threads.
+///
+/// The value is well above the duration of the longest job. A lower value would oversubscribe the cores; a higher value
+/// would delay short queries behind a plan that does not yield.
 const OVERRUN: Duration = Duration::from_millis(10);
 
-/// Who was served so much less than the others need not wait for the end of their jobs with what is short. A good part
-/// of what [`crate::cpu_scheduler`] grants a flow to take up at once, so that it is one that comes now and then.
-const BEHIND: Duration = Duration::from_millis(5);
+/// The service deficit at which a flow's short work gets an express slice instead of waiting for running jobs. It is a
+/// sizable part of the burst credit in [`crate::cpu_scheduler`], so only intermittently active flows qualify.
+const EXPRESS_LAG_MIN: Duration = Duration::from_millis(5);
 
-/// Does a job, and says how long that kept its thread at work: what the job's share is charged. On the pool's threads,
-/// so it may ask the system about the thread that it runs on.
-pub type Perform = Arc<dyn Fn(Job) -> Duration + Send + Sync>;
+/// Runs a job and returns the time to charge to its share. It is called on the pool's threads, so it may read the
+/// thread's CPU clock.
+pub type JobRunner = Arc<dyn Fn(Job) -> Duration + Send + Sync>;
 
-/// Who carries work out, so much at a time.
+/// The executor on which jobs run.
 #[derive(Debug)]
 pub enum Workers {
-    /// Threads of their own.
+    /// Dedicated threads.
     Threads(rayon::ThreadPool),
-    /// Tasks of a runtime, in turn with everything else that it does: what a simulation has.
+    /// Tasks on a Tokio runtime, interleaved with its other tasks. Used in simulations.
     Tasks { runtime: Handle, width: usize },
 }
 
 impl Workers {
-    /// So many threads named `scan-N`, and what each begins with.
+    /// Starts `threads` threads named `scan-N`. Each calls `on_start` first.
     pub fn start(
         threads: usize,
-        begin: impl Fn() + Send + Sync + 'static,
+        on_start: impl Fn() + Send + Sync + 'static,
     ) -> Result<Workers, rayon::ThreadPoolBuildError> {
         let threads = rayon::ThreadPoolBuilder::new()
             .num_threads(threads)
             .thread_name(|n| format!("scan-{n}"))
-            .start_handler(move |_| begin())
+            .start_handler(move |_| on_start())
             .build()?;
         Ok(Workers::Threads(threads))
     }
@@ -75,61 +81,61 @@ impl Workers {
     }
 }
 
-/// A pool of threads whose work takes turns. Cheap to clone.
+/// A thread pool with fair scheduling. Cheap to clone.
 #[derive(Clone)]
 pub struct CpuPool(Arc<Pool>);
 
 struct Pool {
     workers: Workers,
     clock: Clock,
-    perform: Perform,
+    runner: JobRunner,
     state: GuardedState<PoolState>,
     idle: Notify,
 }
 
 struct PoolState {
-    turns: CpuScheduler<Work>,
-    /// Turns that are given, at most as many as there are threads and were lent; that beside them not counted.
-    given: usize,
-    /// Turns given in place of those that are held for too long.
-    lent: usize,
-    /// The turns that may be held for too long, at most as many as were given.
-    long: Vec<LongTurn>,
-    /// Whether a turn is given beside those, to what is short.
-    is_beside: bool,
-    /// Of the last of those.
-    number: u64,
-    /// What a turn took, the last ones counting most; none before the first.
+    scheduler: CpuScheduler<Work>,
+    /// The number of active time slices, excluding the express slice. At most the number of threads plus `extra_slots`.
+    active: usize,
+    /// The number of slots added to compensate for overrunning slices.
+    extra_slots: usize,
+    /// The active slices that may overrun. There are at most `active` of them.
+    long_slices: Vec<LongSlice>,
+    /// Whether the express slice is in use.
+    is_express_active: bool,
+    /// The id of the most recent long slice.
+    last_long_id: u64,
+    /// The exponential moving average of slice durations, or `None` until a slice has ended.
     average: Option<Duration>,
-    /// Whether somebody wants to be told when one is left over.
-    is_idleness_wanted: bool,
+    /// Whether a caller has requested a notification when a slot becomes idle.
+    notify_when_idle: bool,
 }
 
-/// A turn that may be held for too long.
-struct LongTurn {
-    number: u64,
+/// An active time slice that may overrun.
+struct LongSlice {
+    id: u64,
     since: Moment,
-    is_lent: bool,
+    has_extra_slot: bool,
 }
 
 enum Work {
-    /// Runs on a thread of the pool.
+    /// A job that runs on a thread of the pool.
     Job(Job),
-    /// Runs elsewhere; wants to be told.
-    Elsewhere { tell: oneshot::Sender<Turn>, length: Length },
+    /// Work that runs on the caller's thread once it receives a time slice through `sender`.
+    External { sender: oneshot::Sender<TimeSlice>, length: SliceLength },
 }
 
-/// What is known of the time that a turn is held for.
+/// The expected duration of a time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Length {
-    /// Less than a job's.
+enum SliceLength {
+    /// Shorter than a scan job.
     Short,
-    /// It may be held for too long.
+    /// Possibly longer than `OVERRUN`.
     Long,
 }
 
-/// Does jobs and charges the time that passes on the clock meanwhile.
-pub fn charged_by(clock: Clock) -> Perform {
+/// Returns a runner that charges each job the time that elapses on `clock`.
+pub fn charged_by(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let start = clock();
         job();
@@ -138,110 +144,113 @@ pub fn charged_by(clock: Clock) -> Perform {
 }
 
 impl CpuPool {
-    /// A pool of `threads` threads named `scan-N`, charged by the clock.
+    /// Creates a pool of `threads` threads named `scan-N`, whose jobs are timed with `clock`.
     pub fn new(threads: usize, clock: Clock) -> Result<CpuPool, rayon::ThreadPoolBuildError> {
-        Ok(CpuPool::over(Workers::start(threads, || {})?, charged_by(Arc::clone(&clock)), clock))
+        Ok(CpuPool::with_workers(Workers::start(threads, || {})?, charged_by(Arc::clone(&clock)), clock))
     }
 
-    /// The same where the caller says who does the jobs, and how they are done and charged.
-    pub fn over(workers: Workers, perform: Perform, clock: Clock) -> CpuPool {
+    /// Creates a pool with a custom executor and job runner.
+    pub fn with_workers(workers: Workers, runner: JobRunner, clock: Clock) -> CpuPool {
         let state = PoolState {
-            turns: CpuScheduler::default(),
-            given: 0,
-            lent: 0,
-            long: Vec::new(),
-            is_beside: false,
-            number: 0,
+            scheduler: CpuScheduler::default(),
+            active: 0,
+            extra_slots: 0,
+            long_slices: Vec::new(),
+            is_express_active: false,
+            last_long_id: 0,
             average: None,
-            is_idleness_wanted: false,
+            notify_when_idle: false,
         };
         let state = GuardedState::new(state);
-        CpuPool(Arc::new(Pool { workers, clock, perform, state, idle: Notify::new() }))
+        CpuPool(Arc::new(Pool { workers, clock, runner, state, idle: Notify::new() }))
     }
 
-    /// Waits for a turn to compute on a thread of the caller's, for less than a job takes. Whoever has one must not
-    /// wait for another turn, nor for rows to arrive: the turn is a core that is kept free.
+    /// Waits for a time slice for work on the caller's thread that is shorter than a scan job.
     ///
-    /// If all turns are given, and the flow was served less than those that have them, one more is: its thread and
-    /// theirs share the cores for that moment. One such turn at a time, and it is charged as any other, so that nobody
-    /// gets more by it, only sooner.
-    pub async fn turn(&self, share: &Share) -> Turn {
-        self.turn_elsewhere(share, Length::Short).await
+    /// The slice reserves a core, so the caller must not wait for another slice or for input while holding it.
+    ///
+    /// If all slots are in use and the flow has received less service than the running flows, it gets an express slice
+    /// and briefly shares the cores with them. There is at most one express slice at a time. It is charged normally, so
+    /// a flow is served sooner but does not receive more.
+    pub async fn time_slice(&self, share: &Share) -> TimeSlice {
+        self.acquire(share, SliceLength::Short).await
     }
 
-    /// The same for work that may take long without a pause. While it holds the turn for more than 10 ms, another is
-    /// lent to those that wait.
-    pub async fn long_turn(&self, share: &Share) -> Turn {
-        self.turn_elsewhere(share, Length::Long).await
+    /// Waits for a time slice for work that may run for a long time without yielding. While the slice is held for more
+    /// than 10 ms, the pool adds a slot for waiting work.
+    pub async fn long_time_slice(&self, share: &Share) -> TimeSlice {
+        self.acquire(share, SliceLength::Long).await
     }
 
-    async fn turn_elsewhere(&self, share: &Share, length: Length) -> Turn {
-        let (tell, receiver) = oneshot::channel();
-        self.0.push(QueueEnd::Back, share, Work::Elsewhere { tell, length });
-        receiver.await.expect("a turn is sent or still waits in the pool, which lives as long as `self`")
+    async fn acquire(&self, share: &Share, length: SliceLength) -> TimeSlice {
+        let (sender, receiver) = oneshot::channel();
+        self.0.push(QueueEnd::Back, share, Work::External { sender, length });
+        receiver.await.expect("the pool outlives `self` and never drops a waiting request")
     }
 
-    /// Whether another query waits, and comes next.
-    pub fn is_wanted_by_another(&self, share: &Share) -> bool {
-        self.0.state().turns.is_for_another(share)
+    /// Returns whether the next waiting job belongs to a different query.
+    pub fn is_other_query_next(&self, share: &Share) -> bool {
+        self.0.state().scheduler.is_other_query_next(share)
     }
 
-    /// The share's flow kept a core busy for so long without a turn: what it gets of turns is so much less, as long as
-    /// others want some.
+    /// Charges the share's flow for CPU time used outside a time slice. This reduces the flow's service while other
+    /// flows are waiting.
     pub fn charge(&self, share: &Share, cost: Duration) {
-        self.0.state().turns.charge(share, cost);
+        self.0.state().scheduler.charge(share, cost);
     }
 
-    /// Waits until the share may send what costs so much, and charges it. Sending is done by threads that take no turns,
-    /// on the same cores; so it waits while flows that were served less have work here, and else not at all.
-    pub async fn turn_to_send(&self, share: &Share, cost: Duration) {
-        if self.0.state().turns.is_for_another_flow(share) {
-            // Not a `Turn`, which a reader that stops would hold.
-            let (tell, told) = oneshot::channel::<()>();
-            self.resume(share, Box::new(move || drop(tell)));
-            let _has_come = told.await;
+    /// Waits until the share may send data, and charges it `cost`.
+    ///
+    /// Sending runs on unscheduled threads that use the same cores. This method therefore waits while flows that have
+    /// received less service have queued work, and otherwise returns immediately.
+    pub async fn wait_to_send(&self, share: &Share, cost: Duration) {
+        if self.0.state().scheduler.is_other_flow_next(share) {
+            // Use an empty job instead of a `TimeSlice`, which a stalled client would hold indefinitely.
+            let (sender, receiver) = oneshot::channel::<()>();
+            self.resume(share, Box::new(move || drop(sender)));
+            let _scheduled = receiver.await;
         }
         self.charge(share, cost);
     }
 
-    /// What a turn takes on average, the last ones counting most; none before the first.
+    /// Returns the moving average of slice durations, or `None` until a slice has ended.
     pub fn average(&self) -> Option<Duration> {
         self.0.state().average
     }
 
-    /// Whether a turn is left over.
+    /// Returns whether a slot is free.
     pub fn is_idle(&self) -> bool {
-        self.0.state().given < self.0.workers.width()
+        self.0.state().active < self.0.workers.width()
     }
 
-    /// The next turn that is left over ends one [`CpuPool::idled`]. With `even_now` so does one that is left over now:
-    /// for who last saw none.
-    pub fn want_idleness(&self, even_now: bool) {
+    /// Requests that one [`CpuPool::wait_idle`] call completes when a slot next becomes free. With `even_now`, a slot
+    /// that is already free also counts; use this if the pool was busy when last checked.
+    pub fn request_idle_notification(&self, even_now: bool) {
         let mut state = self.0.state();
-        if even_now && state.given < self.0.workers.width() {
+        if even_now && state.active < self.0.workers.width() {
             self.0.idle.notify_one();
         } else {
-            state.is_idleness_wanted = true;
+            state.notify_when_idle = true;
         }
     }
 
-    /// Waits until a turn was left over after somebody wanted to know.
-    pub async fn idled(&self) {
+    /// Waits for the notification requested with [`CpuPool::request_idle_notification`].
+    pub async fn wait_idle(&self) {
         self.0.idle.notified().await;
     }
 
-    /// Gives a turn more for each that is held for too long, if any work waits; to be called a few times a second. What
-    /// arrives does the same.
-    pub fn lend(&self) {
+    /// Adds a slot for each overrunning time slice if work is waiting. Call this several times per second. The same
+    /// check also runs whenever work arrives.
+    pub fn add_slots_for_long_jobs(&self) {
         let mut state = self.0.state();
-        self.0.lend_overrun(&mut state);
+        self.0.add_extra_slots(&mut state);
         self.0.start_all(state);
     }
 
-    /// Turns that are given, and work that waits for one.
+    /// Returns the number of active time slices and the number of waiting jobs.
     pub fn load(&self) -> (usize, usize) {
         let state = self.0.state();
-        (state.given, state.turns.waiting())
+        (state.active, state.scheduler.waiting())
     }
 }
 
@@ -266,9 +275,9 @@ impl Pool {
 
     fn push(self: &Arc<Self>, end: QueueEnd, share: &Share, work: Work) {
         let mut state = self.state();
-        state.turns.push_at(end, share, work);
-        self.lend_overrun(&mut state);
-        self.give_beside(&mut state);
+        state.scheduler.push_at(end, share, work);
+        self.add_extra_slots(&mut state);
+        self.grant_express(&mut state);
         self.start_all(state);
     }
 
@@ -276,53 +285,56 @@ impl Pool {
         self.workers.width()
     }
 
-    /// Marks the turns that are held for too long while work waits.
-    fn lend_overrun(&self, state: &mut PoolState) {
-        if state.long.is_empty() || state.turns.waiting() == 0 || state.given < self.width() + state.lent {
+    /// Adds a slot for each newly overrunning slice, if work is waiting for one.
+    fn add_extra_slots(&self, state: &mut PoolState) {
+        if state.long_slices.is_empty()
+            || state.scheduler.waiting() == 0
+            || state.active < self.width() + state.extra_slots
+        {
             return;
         }
         let now = (self.clock)();
-        let overrun = |held: &&mut LongTurn| !held.is_lent && now.since(held.since) > OVERRUN;
-        for held in state.long.iter_mut().filter(overrun) {
-            held.is_lent = true;
-            state.lent += 1;
+        let overrun = |slice: &&mut LongSlice| !slice.has_extra_slot && now.since(slice.since) > OVERRUN;
+        for slice in state.long_slices.iter_mut().filter(overrun) {
+            slice.has_extra_slot = true;
+            state.extra_slots += 1;
         }
     }
 
-    /// Gives a turn beside the others, if what is short waits in vain and comes first.
-    fn give_beside(self: &Arc<Self>, state: &mut PoolState) {
-        let is_short = |work: &Work| matches!(work, Work::Elsewhere { length: Length::Short, .. });
-        while !state.is_beside && state.given >= self.width() + state.lent {
-            let Some((ticket, work)) = state.turns.give_if_behind(BEHIND, is_short) else { return };
-            if let Work::Elsewhere { tell, .. } = work {
-                state.is_beside = self.tell(state, ticket, tell, TurnKind::Beside);
+    /// Grants the express slice if all slots are in use and the next work is short and belongs to an underserved flow.
+    fn grant_express(self: &Arc<Self>, state: &mut PoolState) {
+        let is_short = |work: &Work| matches!(work, Work::External { length: SliceLength::Short, .. });
+        while !state.is_express_active && state.active >= self.width() + state.extra_slots {
+            let Some((ticket, work)) = state.scheduler.dispatch_if_lagging(EXPRESS_LAG_MIN, is_short) else { return };
+            if let Work::External { sender, .. } = work {
+                state.is_express_active = self.grant(state, ticket, sender, SliceKind::Express);
             }
         }
     }
 
-    /// Gives a turn to somebody who waits for it elsewhere. False if nobody does any more.
-    fn tell(
+    /// Sends a time slice to a waiting caller. Returns false if the caller has stopped waiting.
+    fn grant(
         self: &Arc<Self>,
         state: &mut PoolState,
         ticket: Ticket,
-        tell: oneshot::Sender<Turn>,
-        place: TurnKind,
+        sender: oneshot::Sender<TimeSlice>,
+        kind: SliceKind,
     ) -> bool {
         let start = (self.clock)();
-        let turn = Turn { pool: Arc::clone(self), ticket: Some(ticket), start, place };
-        let Err(mut unwanted) = tell.send(turn) else { return true };
-        // Taken out, so that dropping the turn does not come back here.
-        if let Some(ticket) = unwanted.ticket.take() {
-            state.turns.done(ticket, Duration::ZERO);
+        let slice = TimeSlice { pool: Arc::clone(self), ticket: Some(ticket), start, kind };
+        let Err(mut undelivered) = sender.send(slice) else { return true };
+        // Take the ticket so that dropping the slice does not re-enter the pool while it is locked.
+        if let Some(ticket) = undelivered.ticket.take() {
+            state.scheduler.complete(ticket, Duration::ZERO);
         }
         false
     }
 
-    /// Gives turns as long as there are some, and work that waits.
+    /// Dispatches waiting work until all slots are in use.
     fn start_all(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         let mut jobs = Vec::new();
-        while state.given < self.width() + state.lent && state.turns.waiting() > 0 {
-            state.given += 1;
+        while state.active < self.width() + state.extra_slots && state.scheduler.waiting() > 0 {
+            state.active += 1;
             jobs.extend(self.next_job(&mut state));
         }
         drop(state);
@@ -332,37 +344,38 @@ impl Pool {
         }
     }
 
-    /// Does jobs as long as there are any.
+    /// Runs jobs on this thread until none is available.
     fn run(self: Arc<Self>, mut ticket: Ticket, mut job: Job) {
         loop {
-            // A scan job reports its own panics; whatever it did, the thread goes on with the next.
-            let quiet = Box::new(move || {
+            // Scan jobs report their own panics. The thread continues with the next job regardless.
+            let guarded = Box::new(move || {
                 let _ = catch_unwind(AssertUnwindSafe(job));
             });
-            let took = (self.perform)(quiet);
-            match self.done(ticket, took, TurnKind::Usual) {
+            let elapsed = (self.runner)(guarded);
+            match self.complete(ticket, elapsed, SliceKind::Regular) {
                 Some(next) => (ticket, job) = next,
                 None => return,
             }
         }
     }
 
-    /// A turn has ended; gives the job that it goes to, if it goes to one.
-    fn done(self: &Arc<Self>, ticket: Ticket, took: Duration, place: TurnKind) -> Option<(Ticket, Job)> {
+    /// Ends a time slice and charges it. Returns the job that takes over its slot, if any.
+    fn complete(self: &Arc<Self>, ticket: Ticket, elapsed: Duration, kind: SliceKind) -> Option<(Ticket, Job)> {
         let mut state = self.state();
-        state.turns.done(ticket, took);
-        state.average = Some(state.average.map_or(took, |average| (average * (AVERAGED - 1) + took) / AVERAGED));
-        match place {
-            TurnKind::Usual => {}
-            TurnKind::Beside => {
-                state.is_beside = false;
-                self.give_beside(&mut state);
+        state.scheduler.complete(ticket, elapsed);
+        state.average =
+            Some(state.average.map_or(elapsed, |average| (average * (AVERAGE_WINDOW - 1) + elapsed) / AVERAGE_WINDOW));
+        match kind {
+            SliceKind::Regular => {}
+            SliceKind::Express => {
+                state.is_express_active = false;
+                self.grant_express(&mut state);
                 return None;
             }
-            TurnKind::Long(number) => {
-                if state.hand_in(number) {
-                    // Another was given in its place long ago.
-                    self.leave_over(&mut state);
+            SliceKind::Long(id) => {
+                if state.unregister_long(id) {
+                    // An extra slot has already replaced this one, so do not reuse it.
+                    self.release_slot(&mut state);
                     return None;
                 }
             }
@@ -370,93 +383,93 @@ impl Pool {
         self.next_job(&mut state)
     }
 
-    /// Passes one turn on: to a job, which is given to the caller, or to somebody who waits for it elsewhere. If nobody
-    /// wants it, it is free.
+    /// Passes a slot to the next waiting work. A pool job is returned to the caller, and external work receives a time
+    /// slice. If no work is waiting, the slot is released.
     fn next_job(self: &Arc<Self>, state: &mut PoolState) -> Option<(Ticket, Job)> {
-        while let Some((ticket, work)) = state.turns.give() {
+        while let Some((ticket, work)) = state.scheduler.dispatch() {
             match work {
                 Work::Job(job) => return Some((ticket, job)),
-                Work::Elsewhere { tell, length } => {
-                    let place = match length {
-                        Length::Long => TurnKind::Long(state.note_long((self.clock)())),
-                        Length::Short => TurnKind::Usual,
+                Work::External { sender, length } => {
+                    let kind = match length {
+                        SliceLength::Long => SliceKind::Long(state.register_long((self.clock)())),
+                        SliceLength::Short => SliceKind::Regular,
                     };
-                    if self.tell(state, ticket, tell, place) {
+                    if self.grant(state, ticket, sender, kind) {
                         return None;
                     }
-                    // Whoever asked is gone.
-                    if let TurnKind::Long(number) = place {
-                        state.hand_in(number);
+                    // The caller has stopped waiting.
+                    if let SliceKind::Long(id) = kind {
+                        state.unregister_long(id);
                     }
                 }
             }
         }
-        self.leave_over(state);
+        self.release_slot(state);
         None
     }
 
-    /// A turn is passed on to nobody.
-    fn leave_over(&self, state: &mut PoolState) {
-        state.given -= 1;
-        if std::mem::take(&mut state.is_idleness_wanted) {
+    /// Releases a slot and sends the idle notification if one was requested.
+    fn release_slot(&self, state: &mut PoolState) {
+        state.active -= 1;
+        if std::mem::take(&mut state.notify_when_idle) {
             self.idle.notify_one();
         }
     }
 }
 
 impl PoolState {
-    /// A turn is given that may be held for too long; gives its number.
-    fn note_long(&mut self, since: Moment) -> u64 {
-        self.number += 1;
-        self.long.push(LongTurn { number: self.number, since, is_lent: false });
-        self.number
+    /// Registers a long slice and returns its id.
+    fn register_long(&mut self, since: Moment) -> u64 {
+        self.last_long_id += 1;
+        self.long_slices.push(LongSlice { id: self.last_long_id, since, has_extra_slot: false });
+        self.last_long_id
     }
 
-    /// A turn comes back. True if another was lent in its place.
-    fn hand_in(&mut self, number: u64) -> bool {
-        let Some(at) = self.long.iter().position(|held| held.number == number) else { return false };
-        let is_lent = self.long.swap_remove(at).is_lent;
-        self.lent -= usize::from(is_lent);
-        is_lent
+    /// Unregisters a long slice. Returns whether an extra slot was added for it.
+    fn unregister_long(&mut self, id: u64) -> bool {
+        let Some(index) = self.long_slices.iter().position(|slice| slice.id == id) else { return false };
+        let had_extra_slot = self.long_slices.swap_remove(index).has_extra_slot;
+        self.extra_slots -= usize::from(had_extra_slot);
+        had_extra_slot
     }
 }
 
-/// The right to keep one core busy, until it is dropped; then the time is charged to the share that it was given to.
-pub struct Turn {
+/// A permit to use one core. When it is dropped, the elapsed time is charged to the share that acquired it.
+pub struct TimeSlice {
     pool: Arc<Pool>,
-    /// None once it was handed back.
+    /// `None` once the slice has been returned to the scheduler.
     ticket: Option<Ticket>,
     start: Moment,
-    place: TurnKind,
+    kind: SliceKind,
 }
 
-/// Which of the turns one is.
+/// The kind of slot that a time slice occupies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TurnKind {
-    /// One of as many as there are threads.
-    Usual,
-    /// The same, and it may be held for too long; with its number among those.
+enum SliceKind {
+    /// A regular slot. There is one per thread.
+    Regular,
+    /// A regular slot whose slice may overrun, with the id of the slice.
     Long(u64),
-    /// One more than those.
-    Beside,
+    /// The express slot, in addition to the regular ones.
+    Express,
 }
 
-impl Turn {
-    /// How long it has been held.
+impl TimeSlice {
+    /// Returns the time since the slice was granted.
     pub fn elapsed(&self) -> Duration {
         (self.pool.clock)().since(self.start)
     }
 }
 
-impl Drop for Turn {
+impl Drop for TimeSlice {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket.take() else { return };
-        // After a failed invariant there is nobody to give it to, and a second panic would end the process without a
-        // word.
-        if std::thread::panicking() && self.pool.state.lock_if_sound().is_none() {
+        // If the lock is poisoned, the slice cannot be returned, and a second panic would abort the process without a
+        // message.
+        if std::thread::panicking() && self.pool.state.lock_unless_poisoned().is_none() {
             return;
         }
-        if let Some((ticket, job)) = self.pool.done(ticket, self.elapsed(), self.place) {
+        if let Some((ticket, job)) = self.pool.complete(ticket, self.elapsed(), self.kind) {
             let pool = Arc::clone(&self.pool);
             self.pool.workers.spawn(move || pool.run(ticket, job));
         }

@@ -1,5 +1,7 @@
-//! Where scan jobs run. The engine never picks a thread itself: a node passes in its pool ([`crate::cpu_pool`]), a
-//! simulation runs the jobs inline, so that one seed gives one history.
+//! The interface through which the engine runs scan jobs.
+//!
+//! The engine never chooses threads itself. A node passes in its [`crate::cpu_pool`], and a simulation runs jobs inline
+//! so that each seed produces one deterministic history.
 
 use std::sync::Arc;
 
@@ -7,24 +9,24 @@ use overlay_core::moment::Moment;
 
 use crate::share::Share;
 
-/// A job that never blocks: capacity for its result is there before it starts. Small, about a millisecond: while it
-/// runs nobody else has its turn.
+/// A unit of CPU work. A job must not block, so capacity for its output is reserved before it starts. It should take
+/// about a millisecond, because it cannot be preempted.
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs scan jobs.
 pub trait ScanPool: Send + Sync {
-    /// Runs the job, now or later, on a thread of the pool's choice, when it is the share's turn.
+    /// Runs the job on a thread of the pool's choice, immediately or when `share` is next scheduled.
     fn spawn(&self, share: &Share, job: Job);
 
-    /// The same for the rest of a job that has given its turn back: it comes before the other jobs of its query, which
-    /// may not be wanted once it is done.
+    /// Runs the continuation of a job that has yielded. It precedes the other jobs of its query, which may become
+    /// unnecessary once it finishes.
     fn resume(&self, share: &Share, rest: Job);
 
-    /// How many jobs run at the same time; a query keeps a few for each in flight.
+    /// Returns the number of jobs that can run concurrently. A query keeps a small multiple of this in flight.
     fn width(&self) -> usize;
 }
 
-/// Jobs run at once, on the caller's thread.
+/// A pool that runs each job immediately on the caller's thread.
 pub struct InlinePool;
 
 impl ScanPool for InlinePool {
@@ -41,6 +43,7 @@ impl ScanPool for InlinePool {
     }
 }
 
-/// The time since an arbitrary start. Passed in, so that simulated time works. A *work clock* tells what the thread
-/// that looks at it has computed: only two looks of the same thread can be compared.
+/// A source of monotonic time. It is passed in so that simulations can substitute their own.
+///
+/// A *work clock* returns the CPU time of the calling thread, so only readings from the same thread are comparable.
 pub type Clock = Arc<dyn Fn() -> Moment + Send + Sync>;

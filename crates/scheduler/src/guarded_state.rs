@@ -1,30 +1,36 @@
-//! State that is wrong once somebody panicked while changing it.
+//! A mutex for state that cannot be trusted after a panic.
 //!
-//! The registry of queries, the scheduler and the membership assert their invariants under their lock. One that fails
-//! is a fault of ours, and nothing that such state says afterwards may be believed: who comes next panics too, among
-//! them the node's own tasks, so that the node ends and is started anew. All other locks are parking_lot's, which know
-//! no poison: what they hold is whole between any two statements.
+//! The query registry, the scheduler and the membership assert their invariants while holding their lock. A failed
+//! assertion is a bug and leaves the state unreliable. The lock is then poisoned and every later user panics too,
+//! including the node's own tasks, so the node exits and is restarted.
+//!
+//! All other locks come from `parking_lot` and are never poisoned, because their data is consistent between any two
+//! statements.
 
 use std::sync::{Mutex, MutexGuard};
 
-/// A lock that stays shut after a panic.
+/// A mutex that remains unusable after a panic.
 #[derive(Debug, Default)]
 pub struct GuardedState<T>(Mutex<T>);
 
 impl<T> GuardedState<T> {
-    /// State that is as it should be.
+    /// Wraps `state` in a new mutex.
     pub fn new(state: T) -> GuardedState<T> {
         GuardedState(Mutex::new(state))
     }
 
-    /// Waits for the lock. Panics if an invariant failed before.
+    /// Acquires the lock.
+    ///
+    /// # Panics
+    /// Panics if a thread has panicked while holding the lock.
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().expect("an invariant failed before, and the node ends: the first panic says which")
+        self.0.lock().expect(
+            "the lock is poisoned by a failed invariant, so the node must exit; see the first panic for the cause",
+        )
     }
 
-    /// The same for who cleans up, maybe after that panic: `None` if an invariant failed before, and nothing is left to
-    /// be cleaned.
-    pub fn lock_if_sound(&self) -> Option<MutexGuard<'_, T>> {
+    /// Acquires the lock, or returns `None` if it is poisoned. Use this in cleanup code that may run during unwinding.
+    pub fn lock_unless_poisoned(&self) -> Option<MutexGuard<'_, T>> {
         self.0.lock().ok()
     }
 }

@@ -1,65 +1,65 @@
-//! What nodes spent on one query, counted as their answers come in, so that it can be billed while it runs.
+//! Accumulates the resource use of one query as responses arrive, so that the query can be charged while it runs.
 //!
-//! Every zone brings what it cost; the end of a node's scan brings what no zone said. Answers that come twice are
-//! counted twice: the work was done twice.
+//! Each zone result reports its own cost, and the end of a node's scan reports the remainder. Duplicate responses are
+//! counted twice, because the work was done twice.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// An amount of work.
+/// The resources used for part of a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     pub cpu: Duration,
-    /// Over every link on the way to the reader.
+    /// The bytes sent, summed over every link on the route to the reader.
     pub bytes_sent: u64,
     pub rows_scanned: u64,
 }
 
-/// The work of one query that nobody has taken note of yet, and what its plan holds.
+/// The usage of one query that has not been charged yet, and the memory held by its plan.
 #[derive(Debug, Default)]
 pub struct Meter {
     spent: Mutex<Usage>,
     bytes_held: AtomicUsize,
-    last_refusal: Mutex<Option<String>>,
+    last_allocation_error: Mutex<Option<String>>,
 }
 
 impl Meter {
-    /// So much more was spent.
-    pub fn add(&self, more: Usage) {
+    /// Adds to the recorded usage.
+    pub fn add(&self, usage: Usage) {
         let mut spent = self.spent.lock();
-        spent.cpu = spent.cpu.saturating_add(more.cpu);
-        spent.bytes_sent = spent.bytes_sent.saturating_add(more.bytes_sent);
-        spent.rows_scanned = spent.rows_scanned.saturating_add(more.rows_scanned);
+        spent.cpu = spent.cpu.saturating_add(usage.cpu);
+        spent.bytes_sent = spent.bytes_sent.saturating_add(usage.bytes_sent);
+        spent.rows_scanned = spent.rows_scanned.saturating_add(usage.rows_scanned);
     }
 
-    /// What was spent since the last time.
+    /// Returns the usage recorded since the last call, and resets it.
     pub fn take(&self) -> Usage {
         std::mem::take(&mut *self.spent.lock())
     }
 
-    /// The plan at this node holds so much more.
-    pub fn hold(&self, bytes: usize) {
+    /// Records that the plan on this node allocated `bytes`.
+    pub fn record_allocation(&self, bytes: usize) {
         self.bytes_held.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// It gave so much of it back.
-    pub fn let_go(&self, bytes: usize) {
+    /// Records that the plan released `bytes`.
+    pub fn record_release(&self, bytes: usize) {
         self.bytes_held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// It wanted more and did not get it, for this reason.
-    pub fn refused(&self, words: String) {
-        *self.last_refusal.lock() = Some(words);
+    /// Records the error message of a failed allocation.
+    pub fn record_allocation_error(&self, message: String) {
+        *self.last_allocation_error.lock() = Some(message);
     }
 
-    /// Why it was last refused memory, if it was.
-    pub fn last_refusal(&self) -> Option<String> {
-        self.last_refusal.lock().clone()
+    /// Returns the error message of the last failed allocation, if any.
+    pub fn last_allocation_error(&self) -> Option<String> {
+        self.last_allocation_error.lock().clone()
     }
 
-    /// What the plan at this node holds now: groups, the sides of joins, rows to be sorted.
+    /// Returns the memory currently held by the plan on this node, such as groups, join inputs and sort buffers.
     pub fn bytes_held(&self) -> usize {
         self.bytes_held.load(Ordering::Relaxed)
     }

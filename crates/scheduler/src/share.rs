@@ -1,11 +1,12 @@
-//! Whom work is done for, and what share of a contended node that gives it. A query carries it wherever it goes.
+//! Identifies the flow, client and query to which work is charged. A query's share accompanies its work on every node.
 
 use std::fmt;
 
 use overlay_core::Team;
 use overlay_core::api::query_id::QueryId;
 
-/// Whom a query is billed to: a team, or `none` for queries that name none. `none` is capped like a team.
+/// The unit to which queries are charged: a team, or `none` for all queries that specify no team. `none` has the same
+/// limits as a team.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow(pub Option<Team>);
 
@@ -15,15 +16,15 @@ impl fmt::Display for Flow {
     }
 }
 
-/// One query's claim on a node, three levels deep: flows share by weight, the clients of a flow and the queries of a
-/// client equally.
+/// A query's position in the three-level scheduling hierarchy. Flows share a node by weight. The clients of a flow, and
+/// the queries of a client, share equally.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Share {
     pub flow: Flow,
-    /// Which of the flow's clients it is, as a digest of the name that the client gave itself.
+    /// A digest of the name by which the client identifies itself.
     pub client: u64,
     pub query: QueryId,
-    /// The flow's weight relative to other flows, 1 to 1000. 0: no claim at all; such work is done in the order of its
-    /// arrival, and all of it together has the weight 1.
+    /// The flow's relative weight, from 1 to 1000. A weight of 0 disables fair queueing: such work runs in arrival
+    /// order and competes as a single flow of weight 1.
     pub weight: u32,
 }

@@ -38,8 +38,8 @@ pub struct AccessControl {
     pub trust: Arc<dyn CallerTrust>,
     /// The node's host name in the configuration, which HTTP requests may use in `Host`.
     pub host_name: String,
-    /// Formats the rejection of a path that a front end serves. Returns `None` for all other paths.
-    pub front_rejection: fn(&str, &Failure) -> Option<Response>,
+    /// Formats the rejection for a path that a frontend serves. Returns `None` for all other paths.
+    pub frontend_rejection: fn(&str, &Failure) -> Option<Response>,
 }
 
 /// Marks a `Join` request whose caller needs no token.
@@ -54,10 +54,10 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
     };
     match access.authorize(&mut head, kind, permission).await {
         Ok(()) => next.run(Request::from_parts(head, body)).await,
-        Err(failure) => match ((access.front_rejection)(head.uri.path(), &failure), kind) {
+        Err(failure) => match ((access.frontend_rejection)(head.uri.path(), &failure), kind) {
             (Some(response), _) => response,
             (None, ApiKind::Grpc) => to_status(failure).into_http(),
-            // This build has no HTTP front end.
+            // This build has no HTTP frontend.
             (None, ApiKind::Http) => StatusCode::NOT_FOUND.into_response(),
         },
     }
@@ -69,8 +69,9 @@ pub async fn not_found(request: Request) -> Response {
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return Status::unimplemented("").into_http();
     }
-    let known = "there is /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and /readyz\n";
-    (StatusCode::NOT_FOUND, known).into_response()
+    let message = "not found; available paths: /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and \
+         /readyz\n";
+    (StatusCode::NOT_FOUND, message).into_response()
 }
 
 impl AccessControl {

@@ -1,8 +1,8 @@
-//! Calls as their connections see them: in use from the request to the last byte of the answer.
+//! Marks a connection as busy from the start of a request until the last byte of its response.
 //!
-//! gRPC is HTTP/2. Over HTTP/1 its services would answer as well, and that is what pages of other sites can have a
-//! browser speak, to end a node for instance: there only what is meant for HTTP is answered, and one request a
-//! connection, so that nobody waits for a next one.
+//! Also restricts HTTP/1. gRPC requires HTTP/2, but its services would respond over HTTP/1 too, which a page of another
+//! site could exploit through a browser, for example to shut down a node. HTTP/1 is therefore limited to the HTTP
+//! routes, and to one request per connection so that no idle connection remains.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,7 +20,7 @@ use crate::connector::Caller;
 use crate::request_buffers::RequestBody;
 use crate::response_buffers::SplitMessage;
 
-/// A service whose calls show that their connection is in use, until the last byte of an answer was handed on.
+/// A service wrapper that marks a connection as busy until the last byte of each response has been sent.
 #[derive(Debug, Clone)]
 pub struct CountedCalls<S>(pub S);
 
@@ -39,53 +39,54 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let is_http1 = request.version() < http::Version::HTTP_2;
-        if is_http1 && is_of_grpc(request.uri().path()) {
-            let mut refused = http::Response::new(CountedBody::default());
-            *refused.status_mut() = http::StatusCode::HTTP_VERSION_NOT_SUPPORTED;
-            close(&mut refused);
-            return async move { Ok(refused) }.boxed();
+        if is_http1 && is_grpc_path(request.uri().path()) {
+            let mut rejection = http::Response::new(CountedBody::default());
+            *rejection.status_mut() = http::StatusCode::HTTP_VERSION_NOT_SUPPORTED;
+            close(&mut rejection);
+            return async move { Ok(rejection) }.boxed();
         }
-        let place = request.extensions().get::<Caller>().and_then(|caller| caller.place.clone());
-        let call = place.as_ref().map(ConnectionLease::begin_call);
-        let answering = self.0.call(request.map(|body| Body::new(RequestBody::new(body, place.clone()))));
+        let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.clone());
+        let call = lease.as_ref().map(ConnectionLease::begin_call);
+        let pending_response = self.0.call(request.map(|body| Body::new(RequestBody::new(body, lease.clone()))));
         async move {
-            let mut answer = answering.await?.map(|body| CountedBody { body, place, message: None, _call: call });
+            let mut response =
+                pending_response.await?.map(|body| CountedBody { body, lease, message: None, _call: call });
             if is_http1 {
-                close(&mut answer);
+                close(&mut response);
             }
-            Ok(answer)
+            Ok(response)
         }
         .boxed()
     }
 }
 
-/// The connection ends with this answer.
-fn close<B>(answer: &mut http::Response<B>) {
-    answer.headers_mut().insert(http::header::CONNECTION, http::HeaderValue::from_static("close"));
+/// Closes the connection after this response.
+fn close<B>(response: &mut http::Response<B>) {
+    response.headers_mut().insert(http::header::CONNECTION, http::HeaderValue::from_static("close"));
 }
 
-/// Whether the path is `/package.Service/Method`.
-fn is_of_grpc(path: &str) -> bool {
+/// Returns whether the path has the form `/package.Service/Method`.
+fn is_grpc_path(path: &str) -> bool {
     let mut parts = path.split('/').skip(1);
     parts.next().is_some_and(|service| service.contains('.')) && parts.next().is_some()
 }
 
-/// An answer on its way.
+/// A response body that keeps its call active and tracks large messages.
 #[derive(Default)]
 pub struct CountedBody {
     body: Body,
-    place: Option<ConnectionLease>,
-    /// What is left of a large message.
+    lease: Option<ConnectionLease>,
+    /// The unsent remainder of a large message.
     message: Option<SplitMessage<ConnectionState>>,
     _call: Option<CallGuard>,
 }
 
 impl CountedBody {
-    fn next_piece(&mut self) -> Option<Frame<Bytes>> {
-        let piece = self.message.as_mut()?.next();
-        // Let go with its last piece, though the next message may be long in coming.
+    fn next_fragment(&mut self) -> Option<Frame<Bytes>> {
+        let fragment = self.message.as_mut()?.next();
+        // Release the message with its last fragment, because the next message may not arrive for a long time.
         self.message.take_if(|message| message.is_empty());
-        piece.map(Frame::data)
+        fragment.map(Frame::data)
     }
 }
 
@@ -94,16 +95,16 @@ impl http_body::Body for CountedBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(piece) = self.next_piece() {
-            return Poll::Ready(Some(Ok(piece)));
+        if let Some(fragment) = self.next_fragment() {
+            return Poll::Ready(Some(Ok(fragment)));
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            self.message = self.place.as_ref().and_then(|place| place.unread(data));
+            self.message = self.lease.as_ref().and_then(|lease| lease.track_response(data));
         }
-        Poll::Ready(self.next_piece().map(Ok).or(frame))
+        Poll::Ready(self.next_fragment().map(Ok).or(frame))
     }
 
     fn is_end_stream(&self) -> bool {

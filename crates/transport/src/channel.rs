@@ -9,16 +9,16 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::connector::SharedConnector;
 use crate::{CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES};
 
-/// How long dialling may take before the neighbour counts as unreachable.
+/// The time after which a connection attempt fails and the neighbor counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often an idle connection is probed, and how long the answer may take. Plans and scans of a busy node starve
-/// the answers, so less than 10 s kills healthy connections.
+/// The interval and timeout for probing an idle connection. Planning and scanning on a busy node delay the replies, so
+/// a timeout below 10 s closes healthy connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A channel to an address that is looked up whenever it is dialled.
-pub fn channel(connector: SharedConnector, address: AddressOf) -> Channel {
-    // The name in the URI is not looked up: the connector asks for the address.
+/// Creates a lazy channel that resolves `address` on every connection attempt.
+pub fn channel(connector: SharedConnector, address: AddressResolver) -> Channel {
+    // The URI's host is never resolved, because the connector uses `address` instead.
     Endpoint::from_static("http://overlay")
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -30,11 +30,12 @@ pub fn channel(connector: SharedConnector, address: AddressOf) -> Channel {
         .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let (connector, address) = (Arc::clone(&connector), address());
             async move {
-                let address = address.ok_or_else(|| std::io::Error::other("its address is not known yet"))?;
+                let address =
+                    address.ok_or_else(|| std::io::Error::other("the address of the node is not known yet"))?;
                 connector.connect(address).await.map(TokioIo::new)
             }
         }))
 }
 
-/// Gives the address to dial, which may not be known yet or may change.
-pub type AddressOf = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+/// Returns the address to connect to. It may not be known yet, and it may change.
+pub type AddressResolver = Arc<dyn Fn() -> Option<String> + Send + Sync>;

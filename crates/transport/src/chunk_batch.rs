@@ -1,5 +1,7 @@
-//! `overlay.v1.ChunkBatch` as it is sent: like the generated one, but with `data` in pieces, which are written where
-//! they go and nowhere before. Numbers and types of the fields are those of `proto/overlay.proto`.
+//! A hand-written replacement for the generated `overlay.v1.ChunkBatch`.
+//!
+//! Its `data` field consists of fragments that are written directly to the output buffer, without being concatenated
+//! first. Field numbers and types match `proto/overlay.proto`.
 
 use ::bytes::{Buf, BufMut, Bytes};
 use overlay_columnar::encoding::encoded_bytes::EncodedBytes;
@@ -20,7 +22,7 @@ const SCHEMA: u32 = 6;
 const UID: u32 = 7;
 const TABLES_VERSION: u32 = 8;
 
-/// See the module.
+/// A message with one or more result chunks, encoded without an intermediate copy of `data`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ChunkBatch {
     pub chunks: Vec<wire::ChunkMeta>,
@@ -39,11 +41,11 @@ impl Message for ChunkBatch {
         if !self.data.is_empty() {
             encode_key(DATA, WireType::LengthDelimited, buf);
             encode_varint(self.data.len() as u64, buf);
-            for piece in self.data.iter() {
-                buf.put_slice(piece);
+            for fragment in self.data.iter() {
+                buf.put_slice(fragment);
             }
         }
-        // What has its default value is left out.
+        // As in proto3, fields with default values are omitted.
         if self.checksum != 0 {
             fixed64::encode(CHECKSUM, &self.checksum, buf);
         }
@@ -86,9 +88,9 @@ impl Message for ChunkBatch {
         match tag {
             CHUNKS => message::merge_repeated(wire_type, &mut self.chunks, buf, ctx),
             DATA => {
-                let mut whole = Bytes::new();
-                bytes::merge(wire_type, &mut whole, buf, ctx)?;
-                self.data = whole.into();
+                let mut contiguous = Bytes::new();
+                bytes::merge(wire_type, &mut contiguous, buf, ctx)?;
+                self.data = contiguous.into();
                 Ok(())
             }
             CHECKSUM => fixed64::merge(wire_type, &mut self.checksum, buf, ctx),
@@ -110,8 +112,8 @@ impl Message for ChunkBatch {
 mod tests {
     use super::*;
 
-    /// Written by hand from the rules of the protocol buffers' encoding: key, length or value.
-    fn by_hand() -> Vec<u8> {
+    /// Returns the expected bytes, written by hand from the protobuf specification: a key, then a length or a value.
+    fn expected_bytes() -> Vec<u8> {
         let mut bytes = vec![0x0a, 6, 0x08, 3, 0x10, 7, 0x18, 1];
         bytes.extend([0x12, 8]);
         bytes.extend(b"onetwo33");
@@ -140,21 +142,21 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_as_the_wire_says() {
-        let whole = batch(Bytes::from_static(b"onetwo33").into());
-        assert_eq!(whole.encode_to_vec(), by_hand());
-        assert_eq!(whole.encoded_len(), by_hand().len());
-        assert_eq!(ChunkBatch::decode(&by_hand()[..]).expect("it is read"), whole);
-        let none = ChunkBatch::default();
-        assert_eq!((none.encode_to_vec().len(), none.encoded_len()), (0, 0));
-        assert_eq!(ChunkBatch::decode(&[][..]).expect("it is read"), none);
+    fn encoding_matches_protobuf_specification() {
+        let full = batch(Bytes::from_static(b"onetwo33").into());
+        assert_eq!(full.encode_to_vec(), expected_bytes());
+        assert_eq!(full.encoded_len(), expected_bytes().len());
+        assert_eq!(ChunkBatch::decode(&expected_bytes()[..]).expect("the message decodes"), full);
+        let empty = ChunkBatch::default();
+        assert_eq!((empty.encode_to_vec().len(), empty.encoded_len()), (0, 0));
+        assert_eq!(ChunkBatch::decode(&[][..]).expect("the message decodes"), empty);
     }
 
     #[test]
-    fn its_fields_are_those_of_the_proto_file() {
+    fn fields_match_proto_file() {
         let proto = include_str!("../../../proto/overlay.proto");
-        let (_, after) = proto.split_once("message ChunkBatch {").expect("it is there");
-        let (body, _) = after.split_once('}').expect("it ends");
+        let (_, after) = proto.split_once("message ChunkBatch {").expect("the proto file defines ChunkBatch");
+        let (body, _) = after.split_once('}').expect("the definition has a closing brace");
         let fields = body.lines().map(str::trim).filter(|line| line.ends_with(';'));
         let expected = [
             ("repeated ChunkMeta chunks", CHUNKS),
@@ -171,29 +173,29 @@ mod tests {
     }
 
     #[test]
-    fn of_data_in_pieces_the_other_end_sees_nothing() {
+    fn fragmentation_does_not_affect_encoding() {
         let large: Vec<Bytes> = (0..3_u8).map(|n| vec![n; 5_000 + usize::from(n)].into()).collect();
         let mut writer = overlay_columnar::encoding::encoded_bytes::EncodedBytesWriter::default();
-        large.iter().for_each(|piece| {
+        large.iter().for_each(|fragment| {
             writer.put(b"head");
-            writer.share(piece);
+            writer.share(fragment);
         });
-        let pieces = writer.finish();
-        assert!(pieces.iter().count() > 1);
-        let written = batch(pieces.clone()).encode_to_vec();
-        assert_eq!(written, batch(pieces.joined().into()).encode_to_vec());
-        let read = ChunkBatch::decode(&written[..]).expect("it is read");
-        assert_eq!((read.data.joined(), read.data.iter().count()), (pieces.joined(), 1));
+        let fragments = writer.finish();
+        assert!(fragments.iter().count() > 1);
+        let written = batch(fragments.clone()).encode_to_vec();
+        assert_eq!(written, batch(fragments.joined().into()).encode_to_vec());
+        let read = ChunkBatch::decode(&written[..]).expect("the message decodes");
+        assert_eq!((read.data.joined(), read.data.iter().count()), (fragments.joined(), 1));
     }
 
     #[test]
-    fn what_is_unknown_is_left_out_and_what_is_cut_off_is_an_error() {
-        let mut longer = by_hand();
+    fn skips_unknown_fields_and_rejects_truncation() {
+        let mut longer = expected_bytes();
         longer.extend([0x7a, 2, 1, 2]);
-        assert_eq!(ChunkBatch::decode(&longer[..]).expect("it is read").encode_to_vec(), by_hand());
-        // Field after field the message may end; anywhere else it is broken.
-        let whole = by_hand();
-        let ends = (0..=whole.len()).filter(|end| ChunkBatch::decode(&whole[..*end]).is_ok());
+        assert_eq!(ChunkBatch::decode(&longer[..]).expect("the message decodes").encode_to_vec(), expected_bytes());
+        // A message may end at any field boundary. Truncation anywhere else is an error.
+        let encoded = expected_bytes();
+        let ends = (0..=encoded.len()).filter(|end| ChunkBatch::decode(&encoded[..*end]).is_ok());
         assert_eq!(ends.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46]);
     }
 }

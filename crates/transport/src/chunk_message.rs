@@ -1,23 +1,24 @@
-//! What a client is sent at a time: one chunk of its answer, or several.
+//! The unit in which a result is sent to a client: one or more chunks.
 
 use overlay_columnar::encoding::{ChunkMeta, EncodedBytes};
 use overlay_core::api::response::Footer;
 
-/// One message of an answer.
+/// One message of a query result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChunkMessage {
     pub chunks: Vec<ChunkMeta>,
-    /// In the query's encoding.
+    /// The rows, in the query's encoding.
     pub data: EncodedBytes,
-    /// xxh3 of `data`.
+    /// The XXH3 hash of `data`.
     pub checksum: u64,
-    /// A gap was known when this was sent.
+    /// Whether the result was known to be incomplete when this message was sent.
     pub partial: bool,
-    /// The schema as the head of an Arrow IPC stream; empty where it was sent before.
+    /// The schema, as the header of an Arrow IPC stream. Empty if it has already been sent.
     pub schema: Vec<u8>,
-    /// Identifies the tables that the rows come from; `None` if the same tables may give another result.
+    /// The version of the tables that the rows come from. `None` if unchanged tables may still produce a different
+    /// result.
     pub tables_version: Option<u128>,
     pub total_chunks: Option<u64>,
-    /// With the last chunk.
+    /// Present with the last chunk.
     pub footer: Option<Footer>,
 }

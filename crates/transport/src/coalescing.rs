@@ -1,11 +1,11 @@
-//! Frames of the smallest size that HTTP/2 knows are written several at a time.
+//! Coalesces 16 KiB HTTP/2 frames into larger socket writes.
 //!
-//! Clients in Go and Java, ADBC and JDBC among them, take no frames of more than 16 KiB. The server writes and flushes each
-//! by itself: 2,000 calls into the system for 33 MB, and as many wake-ups of the client, which took a third of the time of
-//! both. A frame that is full is followed by another, so it may wait for it.
+//! Go and Java clients, including ADBC and JDBC drivers, accept frames of at most 16 KiB. The server writes and flushes
+//! each frame separately. For 33 MB that is 2,000 system calls and as many client wake-ups, which took a third of the
+//! time on both sides. A full frame is normally followed by another, so it can be buffered until that one arrives.
 //!
-//! Invariant: bytes leave in their order, and none waits for longer than until its connection is polled again, which is
-//! asked for.
+//! Invariant: bytes are sent in order, and are buffered only until the connection is next polled. That poll is always
+//! scheduled.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,59 +13,60 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// With its head (RFC 9113, 4.1 and 4.2).
+/// The size of a full frame, including its header (RFC 9113, 4.1 and 4.2).
 const FULL_FRAME_BYTES: usize = 9 + (16 << 10);
-/// What a connection holds here at the most. More saves next to nothing, and stays while its client does not read.
-const HELD_BYTES_MAX: usize = 8 * FULL_FRAME_BYTES;
+/// The maximum buffer size per connection. A larger buffer saves almost nothing, and stays allocated while a client is
+/// stalled.
+const BUFFER_BYTES_MAX: usize = 8 * FULL_FRAME_BYTES;
 
-/// See the module.
+/// A stream wrapper that buffers full frames and writes them together.
 pub(super) struct Coalescing<S> {
     stream: S,
-    held: Vec<u8>,
-    /// Of those.
+    buffer: Vec<u8>,
+    /// The number of bytes of `buffer` that have been written.
     sent: usize,
-    /// Whether a frame came since the last flush.
+    /// Whether a frame has been buffered since the last flush.
     is_growing: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Coalescing<S> {
     pub fn new(stream: S) -> Coalescing<S> {
-        Coalescing { stream, held: Vec::new(), sent: 0, is_growing: false }
+        Coalescing { stream, buffer: Vec::new(), sent: 0, is_growing: false }
     }
 
-    fn poll_send_held(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.held.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.held[self.sent..]))? {
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.sent < self.buffer.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.sent..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 bytes => self.sent += bytes,
             }
         }
-        (self.held, self.sent) = (Vec::new(), 0);
+        (self.buffer, self.sent) = (Vec::new(), 0);
         Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_send_held(cx))?;
+        ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let is_full_frame = pieces.iter().map(|piece| piece.len()).sum::<usize>() == FULL_FRAME_BYTES;
-        if !is_full_frame || self.held.len() == HELD_BYTES_MAX {
-            ready!(self.poll_send_held(cx))?;
+        let is_full_frame = slices.iter().map(|slice| slice.len()).sum::<usize>() == FULL_FRAME_BYTES;
+        if !is_full_frame || self.buffer.len() == BUFFER_BYTES_MAX {
+            ready!(self.poll_drain(cx))?;
         }
         if !is_full_frame {
-            return Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+            return Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         }
-        let room = HELD_BYTES_MAX - self.held.len();
-        self.held.reserve_exact(room);
-        pieces.iter().for_each(|piece| self.held.extend_from_slice(piece));
+        let spare = BUFFER_BYTES_MAX - self.buffer.len();
+        self.buffer.reserve_exact(spare);
+        slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
         self.is_growing = true;
         Poll::Ready(Ok(FULL_FRAME_BYTES))
     }
@@ -74,18 +75,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
         self.stream.is_write_vectored()
     }
 
-    /// The one that follows a full frame is put off until the next.
+    /// Defers a flush that directly follows a full frame until the next flush.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.is_growing) {
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_send_held(cx))?;
+        ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_send_held(cx))?;
+        ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -103,20 +104,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_frame_waits_for_one_flush_and_no_longer() {
+    async fn defers_full_frame_by_one_flush() {
         let mut connection = Coalescing::new(Vec::new());
         let frame = vec![7; FULL_FRAME_BYTES];
         for frames in 0..20 {
             assert_eq!(connection.write_vectored(&[IoSlice::new(&frame)]).await.unwrap(), FULL_FRAME_BYTES);
             connection.flush().await.unwrap();
-            assert_eq!(connection.stream.len(), frames / 8 * HELD_BYTES_MAX);
+            assert_eq!(connection.stream.len(), frames / 8 * BUFFER_BYTES_MAX);
         }
         connection.flush().await.unwrap();
         assert_eq!(connection.stream.len(), 20 * FULL_FRAME_BYTES);
     }
 
     #[tokio::test]
-    async fn bytes_keep_their_order_however_slowly_they_are_read() {
+    async fn preserves_byte_order_with_slow_reader() {
         let (near, mut far) = tokio::io::duplex(1000);
         let mut random = fastrand::Rng::with_seed(1);
         let all: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(60 * FULL_FRAME_BYTES).collect();
@@ -132,8 +133,8 @@ mod tests {
             }
             connection.shutdown().await.unwrap();
         };
-        let mut came = Vec::new();
-        tokio::join!(writing, far.read_to_end(&mut came)).1.unwrap();
-        assert!(came == all);
+        let mut received = Vec::new();
+        tokio::join!(writing, far.read_to_end(&mut received)).1.unwrap();
+        assert!(received == all);
     }
 }

@@ -1,5 +1,6 @@
-//! Messages of gRPC by prost, as tonic's own codec does it, but each in a buffer that is large enough from the start: a
-//! buffer that grows behind a megabyte of rows is copied, and takes twice the memory.
+//! A prost codec like tonic's own, except that it reserves each message's full size before encoding.
+//!
+//! Growing a buffer that already holds a megabyte of rows would copy it and double its memory use.
 
 use std::marker::PhantomData;
 
@@ -36,7 +37,7 @@ where
     }
 }
 
-/// See the module.
+/// An encoder that reserves the message's exact size first.
 pub struct SizedEncoder<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for SizedEncoder<T> {

@@ -1,14 +1,13 @@
-//! Places for connections: how many a node holds, and whose.
+//! Limits the number of connections to a node, and shares them fairly between hosts.
 //!
-//! A connection costs a descriptor, of which a process has few, and memory for what is on its way. So there are places
-//! for so many. When all are taken, whoever arrives takes the place of a connection of the host that has most: first of
-//! one that asks for nothing at the moment, the longest idle. So nobody keeps others away by holding many, and no part
-//! of the places has to be kept free for anyone. A client that finds its idle connection closed connects again; who
-//! loses one in use had at least twice as many as the host that needed the place.
+//! Each connection costs a file descriptor and buffer memory. At the limit, a new connection evicts one from the host
+//! that has the most, preferring the connection that has been idle longest. No host can lock others out by opening many
+//! connections, so no capacity has to be reserved. A client reconnects if it finds its idle connection closed. A busy
+//! connection is evicted only if its host has at least twice as many as the new connection's host will have.
 //!
-//! A neighbour's connection stays: it counts as one from the moment that its hello was answered.
+//! A neighbor's connection is never evicted. It counts as one once its hello has been accepted.
 //!
-//! Invariant: `taken` is the number of places in `by_host`, and at most `max`.
+//! Invariant: `count` equals the number of connections in `by_host`, and is at most `max`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,110 +22,117 @@ use overlay_core::moment::Moment;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::MESSAGE_BYTES_MAX;
-use crate::response_buffers::{COUNTED_BYTES, SplitMessage, UnreadAnswers};
+use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
 
-/// Of requests that are not whole, on one connection: the largest message of a neighbour, and some others.
-const REQUESTS_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + (4 << 20);
-/// Of those on all connections together. Beyond it a connection has no more than [`LITTLE_BYTES`]: a client's longest
-/// statement.
-const ALL_REQUESTS_BYTES_MAX: u64 = 256 << 20;
-const LITTLE_BYTES: u64 = 96 << 10;
+/// The limit on incomplete requests per connection, in bytes: a neighbor's largest message plus some smaller ones.
+const CONNECTION_BUFFER_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + (4 << 20);
+/// The limit on incomplete requests over all connections, in bytes. Above it, each connection is limited to
+/// [`GUARANTEED_BUFFER_BYTES`], which is enough for a client's longest statement.
+const TOTAL_BUFFER_BYTES_MAX: u64 = 256 << 20;
+const GUARANTEED_BUFFER_BYTES: u64 = 96 << 10;
 
-/// All places of a node.
+/// Tracks all incoming connections of a node and enforces their limits.
 #[derive(Debug)]
 pub struct ConnectionLimiter {
     max: usize,
     state: Mutex<ConnectionTable>,
-    /// Counts calls, to tell which were last.
+    /// A logical clock that orders calls.
     calls: AtomicU64,
-    /// Bytes of requests that are not whole yet.
+    /// The total size of incomplete requests in bytes.
     request_bytes: AtomicU64,
-    unread: Mutex<UnreadAnswers<ConnectionState>>,
+    responses: Mutex<ResponseBuffers<ConnectionState>>,
 }
 
 #[derive(Debug, Default)]
 struct ConnectionTable {
-    taken: usize,
+    count: usize,
     by_host: BTreeMap<IpAddr, Vec<Arc<ConnectionState>>>,
-    /// Whether it was told that all places are taken, since they last were not.
-    is_fullness_told: bool,
+    /// Whether the warning about reaching the limit has been logged. Reset when usage falls below half.
+    has_warned_full: bool,
 }
 
-/// What is known of one connection.
+/// The shared state of one connection.
 #[derive(Debug, Default)]
 pub struct ConnectionState {
-    calls_under_way: AtomicUsize,
-    /// The number of the last call that began or ended.
+    active_calls: AtomicUsize,
+    /// The logical time at which a call last began or ended.
     last_call: AtomicU64,
     is_neighbor: AtomicBool,
-    /// Bytes of its requests that are not whole yet.
+    /// The size of this connection's incomplete requests in bytes.
     request_bytes: AtomicU64,
-    is_given_up: AtomicBool,
+    is_evicted: AtomicBool,
     reader: AtomicWaker,
 }
 
 impl ConnectionState {
     fn is_idle(&self) -> bool {
-        self.calls_under_way.load(Ordering::Relaxed) == 0
+        self.active_calls.load(Ordering::Relaxed) == 0
     }
 
-    fn give_up(&self) {
-        self.is_given_up.store(true, Ordering::Release);
+    fn evict(&self) {
+        self.is_evicted.store(true, Ordering::Release);
         self.reader.wake();
     }
 }
 
-/// A place that a connection has, until the last clone is dropped.
+/// A connection's slot in the limiter. It is released when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct ConnectionLease(Arc<Lease>);
 
 #[derive(Debug)]
 struct Lease {
-    places: Arc<ConnectionLimiter>,
+    limiter: Arc<ConnectionLimiter>,
     host: IpAddr,
-    place: Arc<ConnectionState>,
+    connection: Arc<ConnectionState>,
 }
 
 impl ConnectionLimiter {
-    /// So many, at least one.
+    /// Creates a limiter for `max` connections, or for one if `max` is 0.
     pub fn new(max: usize) -> Arc<ConnectionLimiter> {
         let (calls, request_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (state, unread) = (Mutex::default(), Mutex::default());
-        Arc::new(ConnectionLimiter { max: max.max(1), state, calls, request_bytes, unread })
+        let (state, responses) = (Mutex::default(), Mutex::default());
+        Arc::new(ConnectionLimiter { max: max.max(1), state, calls, request_bytes, responses })
     }
 
-    /// A place for a connection from this host. None if all are taken, and by connections that have a better right to
-    /// them.
-    pub fn take(self: &Arc<Self>, host: IpAddr) -> Option<ConnectionLease> {
+    /// Admits a connection from `host`, evicting another if necessary. Returns `None` if the limit is reached and no
+    /// connection may be evicted.
+    pub fn try_acquire(self: &Arc<Self>, host: IpAddr) -> Option<ConnectionLease> {
         let host = network(host);
-        let place = Arc::new(ConnectionState::default());
-        place.last_call.store(self.next_call(), Ordering::Relaxed);
+        let connection = Arc::new(ConnectionState::default());
+        connection.last_call.store(self.next_call(), Ordering::Relaxed);
         let mut state = self.state();
-        if state.taken >= self.max {
-            if !std::mem::replace(&mut state.is_fullness_told, true) {
-                tracing::warn!(connections = self.max, "all places are taken; idle connections make room for new ones");
+        if state.count >= self.max {
+            if !std::mem::replace(&mut state.has_warned_full, true) {
+                tracing::warn!(
+                    connections = self.max,
+                    "connection limit reached; closing idle connections to admit new ones"
+                );
             }
-            let (of, given_up) = state.least_right(host)?;
-            state.remove(of, &given_up);
-            given_up.give_up();
+            let (victim_host, victim) = state.choose_victim(host)?;
+            state.remove(victim_host, &victim);
+            victim.evict();
         }
-        state.taken += 1;
-        state.by_host.entry(host).or_default().push(Arc::clone(&place));
+        state.count += 1;
+        state.by_host.entry(host).or_default().push(Arc::clone(&connection));
         drop(state);
-        Some(ConnectionLease(Arc::new(Lease { places: Arc::clone(self), host, place })))
+        Some(ConnectionLease(Arc::new(Lease { limiter: Arc::clone(self), host, connection })))
     }
 
-    /// Closes connections whose clients do not read while too much waits for them; to be called a few times a second.
-    pub fn close_unread(&self, now: Moment) {
-        let overdue = self.unread().overdue(now);
+    /// Closes the connections of stalled clients while too many response bytes are buffered. Call this several times
+    /// per second.
+    pub fn close_stalled(&self, now: Moment) {
+        let overdue = self.responses().overdue(now);
         if !overdue.is_empty() {
-            tracing::warn!(connections = overdue.len(), "closed: too much waited for them, and they did not read");
+            tracing::warn!(
+                connections = overdue.len(),
+                "response buffer limit exceeded; closed the connections of stalled clients"
+            );
         }
-        overdue.iter().for_each(|connection| connection.give_up());
+        overdue.iter().for_each(|connection| connection.evict());
     }
 
-    fn unread(&self) -> MutexGuard<'_, UnreadAnswers<ConnectionState>> {
-        self.unread.lock()
+    fn responses(&self) -> MutexGuard<'_, ResponseBuffers<ConnectionState>> {
+        self.responses.lock()
     }
 
     fn state(&self) -> MutexGuard<'_, ConnectionTable> {
@@ -139,101 +145,110 @@ impl ConnectionLimiter {
 }
 
 impl ConnectionTable {
-    /// The connection that makes room for one more of `newcomer`, with its host.
-    fn least_right(&self, newcomer: IpAddr) -> Option<(IpAddr, Arc<ConnectionState>)> {
-        let own = self.by_host.get(&newcomer).map_or(0, Vec::len);
-        // Among equals, who wants one more has most.
-        let (host, places) = self.by_host.iter().max_by_key(|(host, places)| (places.len(), **host == newcomer))?;
-        let may_be_busy = 2 * (own + 1) <= places.len();
-        let given_up = places
+    /// Chooses the connection to evict for a new connection from `newcomer`, and returns it with its host.
+    fn choose_victim(&self, newcomer: IpAddr) -> Option<(IpAddr, Arc<ConnectionState>)> {
+        let newcomer_count = self.by_host.get(&newcomer).map_or(0, Vec::len);
+        // On a tie, evict from the newcomer's own host.
+        let (host, connections) =
+            self.by_host.iter().max_by_key(|(host, connections)| (connections.len(), **host == newcomer))?;
+        let may_be_busy = 2 * (newcomer_count + 1) <= connections.len();
+        let victim = connections
             .iter()
-            .filter(|place| !place.is_neighbor.load(Ordering::Relaxed) && (place.is_idle() || may_be_busy))
-            .min_by_key(|place| (!place.is_idle(), place.last_call.load(Ordering::Relaxed)))?;
-        Some((*host, Arc::clone(given_up)))
+            .filter(|connection| {
+                !connection.is_neighbor.load(Ordering::Relaxed) && (connection.is_idle() || may_be_busy)
+            })
+            .min_by_key(|connection| (!connection.is_idle(), connection.last_call.load(Ordering::Relaxed)))?;
+        Some((*host, Arc::clone(victim)))
     }
 
-    fn remove(&mut self, host: IpAddr, place: &Arc<ConnectionState>) {
-        let Some(places) = self.by_host.get_mut(&host) else { return };
-        let Some(at) = places.iter().position(|held| Arc::ptr_eq(held, place)) else { return };
-        places.swap_remove(at);
-        if places.is_empty() {
+    fn remove(&mut self, host: IpAddr, connection: &Arc<ConnectionState>) {
+        let Some(connections) = self.by_host.get_mut(&host) else { return };
+        let Some(at) = connections.iter().position(|other| Arc::ptr_eq(other, connection)) else { return };
+        connections.swap_remove(at);
+        if connections.is_empty() {
             self.by_host.remove(&host);
         }
-        self.taken -= 1;
+        self.count -= 1;
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let mut state = self.places.state();
-        // It is not there any more if it was given up.
-        state.remove(self.host, &self.place);
-        // At the edge it would be told again and again.
-        if state.taken < self.places.max / 2 {
-            state.is_fullness_told = false;
+        let mut state = self.limiter.state();
+        // An evicted connection has already been removed.
+        state.remove(self.host, &self.connection);
+        // Hysteresis: without it, the warning would repeat while usage hovers near the limit.
+        if state.count < self.limiter.max / 2 {
+            state.has_warned_full = false;
         }
     }
 }
 
 impl ConnectionLease {
-    /// Fails once the place went to somebody else; wakes the reader then.
-    pub fn poll_given_up(&self, context: &Context<'_>) -> io::Result<()> {
-        let place = &self.0.place;
-        place.reader.register(context.waker());
-        match place.is_given_up.load(Ordering::Acquire) {
-            true => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "another connection needed its place")),
+    /// Fails if the connection has been evicted. Otherwise registers the task to be woken on eviction.
+    pub fn check_evicted(&self, context: &Context<'_>) -> io::Result<()> {
+        let connection = &self.0.connection;
+        connection.reader.register(context.waker());
+        match connection.is_evicted.load(Ordering::Acquire) {
+            true => Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "connection closed because the node reached its connection or buffer limit",
+            )),
             false => Ok(()),
         }
     }
 
-    /// This is a neighbour's: it stays.
-    pub fn is_neighbors(&self) {
-        self.0.place.is_neighbor.store(true, Ordering::Relaxed);
+    /// Marks this as a neighbor's connection, which is never evicted.
+    pub fn mark_neighbor(&self) {
+        self.0.connection.is_neighbor.store(true, Ordering::Relaxed);
     }
 
-    /// So much more came of a request; false if that is too much. Until it is let go, it counts in any case.
-    pub fn holds(&self, bytes: u64) -> bool {
-        let own = self.0.place.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let all = self.0.places.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        own <= REQUESTS_BYTES_MAX && (all <= ALL_REQUESTS_BYTES_MAX || own <= LITTLE_BYTES)
+    /// Accounts for `bytes` of request data. Returns `false` if that exceeds a limit. The bytes count until they are
+    /// released, even in that case.
+    pub fn reserve_request_bytes(&self, bytes: u64) -> bool {
+        let connection_bytes = self.0.connection.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let total_bytes = self.0.limiter.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        connection_bytes <= CONNECTION_BUFFER_BYTES_MAX
+            && (total_bytes <= TOTAL_BUFFER_BYTES_MAX || connection_bytes <= GUARANTEED_BUFFER_BYTES)
     }
 
-    /// A request of so many bytes is whole, or given up.
-    pub fn let_go(&self, bytes: u64) {
-        self.0.place.request_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.0.places.request_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    /// Releases the bytes of a request that has completed or been abandoned.
+    pub fn release_request_bytes(&self, bytes: u64) {
+        self.0.connection.request_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.0.limiter.request_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// The pieces in which a message of an answer is sent, and which count until they are gone. None if it does not
-    /// count: a neighbour's does not.
-    pub fn unread(&self, message: &Bytes) -> Option<SplitMessage<ConnectionState>> {
-        let is_counted = message.len() >= COUNTED_BYTES && !self.0.place.is_neighbor.load(Ordering::Relaxed);
-        is_counted.then(|| self.0.places.unread().begin(&self.0.place, self.0.host, message.clone()))
+    /// Splits a response message into fragments that are tracked until they are dropped. Returns `None` for small
+    /// messages and for neighbors, which are not tracked.
+    pub fn track_response(&self, message: &Bytes) -> Option<SplitMessage<ConnectionState>> {
+        let is_counted = message.len() >= TRACKED_BYTES_MIN && !self.0.connection.is_neighbor.load(Ordering::Relaxed);
+        is_counted.then(|| self.0.limiter.responses().track(&self.0.connection, self.0.host, message.clone()))
     }
 
-    /// A call begins; it ends when this is dropped.
+    /// Starts a call, which lasts until the guard is dropped.
     pub fn begin_call(&self) -> CallGuard {
-        self.0.place.calls_under_way.fetch_add(1, Ordering::Relaxed);
-        self.note_call();
+        self.0.connection.active_calls.fetch_add(1, Ordering::Relaxed);
+        self.record_activity();
         CallGuard(self.clone())
     }
 
-    fn note_call(&self) {
-        self.0.place.last_call.store(self.0.places.next_call(), Ordering::Relaxed);
+    fn record_activity(&self) {
+        self.0.connection.last_call.store(self.0.limiter.next_call(), Ordering::Relaxed);
     }
 }
 
-/// A call under way.
+/// Keeps a connection marked as busy while a call is in progress.
 pub struct CallGuard(ConnectionLease);
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        self.0.0.place.calls_under_way.fetch_sub(1, Ordering::Relaxed);
-        self.0.note_call();
+        self.0.0.connection.active_calls.fetch_sub(1, Ordering::Relaxed);
+        self.0.record_activity();
     }
 }
 
-/// What counts as one host: whoever has one address of version 6 has all of its network.
+/// Maps an address to the host that it counts as. An IPv6 address is truncated to its /64 prefix, because one host may
+/// use the whole prefix.
 fn network(host: IpAddr) -> IpAddr {
     match host.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
@@ -251,68 +266,70 @@ mod tests {
         IpAddr::from([10, 0, 0, number])
     }
 
-    fn is_given_up(taken: &ConnectionLease) -> bool {
-        taken.poll_given_up(&Context::from_waker(Waker::noop())).is_err()
+    fn is_evicted(lease: &ConnectionLease) -> bool {
+        lease.check_evicted(&Context::from_waker(Waker::noop())).is_err()
     }
 
     #[test]
-    fn who_has_most_makes_room_with_what_is_idle_for_longest() {
-        let places = ConnectionLimiter::new(6);
-        let many: Vec<ConnectionLease> = (0..5).map(|_| places.take(host(1)).expect("there is room")).collect();
-        let one = places.take(host(2)).expect("there is room");
+    fn evicts_longest_idle_connection_of_busiest_host() {
+        let limiter = ConnectionLimiter::new(6);
+        let many: Vec<ConnectionLease> =
+            (0..5).map(|_| limiter.try_acquire(host(1)).expect("below the limit")).collect();
+        let one = limiter.try_acquire(host(2)).expect("below the limit");
         let call = many[0].begin_call();
         drop(many[1].begin_call());
-        let new = places.take(host(3)).expect("one is idle");
-        assert_eq!(many.iter().map(is_given_up).collect::<Vec<_>>(), [false, false, true, false, false]);
-        assert!(!is_given_up(&one) && !is_given_up(&new));
-        // The same host again: one of its own.
-        let again = places.take(host(1)).expect("one is idle");
-        assert_eq!(many.iter().map(is_given_up).collect::<Vec<_>>(), [false, false, true, true, false]);
-        assert!(!is_given_up(&again));
+        let new = limiter.try_acquire(host(3)).expect("an idle connection can be evicted");
+        assert_eq!(many.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, false, false]);
+        assert!(!is_evicted(&one) && !is_evicted(&new));
+        // The busiest host evicts one of its own connections.
+        let again = limiter.try_acquire(host(1)).expect("an idle connection can be evicted");
+        assert_eq!(many.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, true, false]);
+        assert!(!is_evicted(&again));
         drop(call);
         drop((many, one, new, again));
-        let state = places.state();
-        assert_eq!((state.taken, state.by_host.len()), (0, 0));
+        let state = limiter.state();
+        assert_eq!((state.count, state.by_host.len()), (0, 0));
     }
 
     #[test]
-    fn who_is_in_use_gives_way_to_who_has_much_less() {
-        let places = ConnectionLimiter::new(4);
-        let many: Vec<ConnectionLease> = (0..4).map(|_| places.take(host(1)).expect("there is room")).collect();
+    fn evicts_busy_connection_only_for_much_smaller_host() {
+        let limiter = ConnectionLimiter::new(4);
+        let many: Vec<ConnectionLease> =
+            (0..4).map(|_| limiter.try_acquire(host(1)).expect("below the limit")).collect();
         let calls: Vec<CallGuard> = many.iter().map(ConnectionLease::begin_call).collect();
-        assert!(places.take(host(1)).is_none(), "it has them all");
-        let first = places.take(host(2)).expect("it has none");
-        assert!(is_given_up(&many[0]) && !is_given_up(&many[1]));
+        assert!(limiter.try_acquire(host(1)).is_none(), "a host cannot evict its own busy connections");
+        let first = limiter.try_acquire(host(2)).expect("a host without connections is admitted");
+        assert!(is_evicted(&many[0]) && !is_evicted(&many[1]));
         let _in_use = first.begin_call();
-        assert!(places.take(host(2)).is_none(), "three to one is not twice as many as two");
+        assert!(limiter.try_acquire(host(2)).is_none(), "three connections are fewer than twice two");
         drop(calls);
     }
 
     #[test]
-    fn who_holds_little_may_always_ask() {
-        let places = ConnectionLimiter::new(100);
-        let place = || places.take(host(1)).expect("there is room");
-        let greedy: Vec<ConnectionLease> = (0..13).map(|_| place()).collect();
-        assert!(greedy.iter().take(12).all(|one| one.holds(REQUESTS_BYTES_MAX)));
-        assert!(!greedy[0].holds(1), "no connection has more");
-        assert!(!greedy[12].holds(REQUESTS_BYTES_MAX), "all together have no more");
-        let modest = place();
-        assert!(modest.holds(LITTLE_BYTES) && !modest.holds(1));
-        modest.let_go(LITTLE_BYTES + 1);
-        greedy[0].let_go(REQUESTS_BYTES_MAX + 1);
-        greedy[12].let_go(REQUESTS_BYTES_MAX);
-        assert!(modest.holds(LITTLE_BYTES + 1), "there is room again");
+    fn small_requests_pass_when_buffers_are_full() {
+        let limiter = ConnectionLimiter::new(100);
+        let acquire = || limiter.try_acquire(host(1)).expect("below the limit");
+        let greedy: Vec<ConnectionLease> = (0..13).map(|_| acquire()).collect();
+        assert!(greedy.iter().take(12).all(|lease| lease.reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX)));
+        assert!(!greedy[0].reserve_request_bytes(1), "the per-connection limit applies");
+        assert!(!greedy[12].reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX), "the total limit applies");
+        let modest = acquire();
+        assert!(modest.reserve_request_bytes(GUARANTEED_BUFFER_BYTES) && !modest.reserve_request_bytes(1));
+        modest.release_request_bytes(GUARANTEED_BUFFER_BYTES + 1);
+        greedy[0].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX + 1);
+        greedy[12].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX);
+        assert!(modest.reserve_request_bytes(GUARANTEED_BUFFER_BYTES + 1), "the total is below the limit again");
     }
 
     #[test]
-    fn neighbors_stay_and_a_network_is_one_host() {
-        let places = ConnectionLimiter::new(2);
+    fn keeps_neighbors_and_groups_ipv6_prefixes() {
+        let limiter = ConnectionLimiter::new(2);
         let address = |end: u16| IpAddr::from([0x2001, 0xdb8, 0, 7, 0, 0, 0, end]);
-        let neighbor = places.take(address(1)).expect("there is room");
-        neighbor.is_neighbors();
-        let other = places.take(address(2)).expect("there is room");
-        assert!(places.take(address(3)).is_some());
-        assert!(!is_given_up(&neighbor) && is_given_up(&other));
-        assert_eq!(network("::ffff:10.0.0.1".parse().expect("an address")), host(1));
+        let neighbor = limiter.try_acquire(address(1)).expect("below the limit");
+        neighbor.mark_neighbor();
+        let other = limiter.try_acquire(address(2)).expect("below the limit");
+        assert!(limiter.try_acquire(address(3)).is_some());
+        assert!(!is_evicted(&neighbor) && is_evicted(&other));
+        assert_eq!(network("::ffff:10.0.0.1".parse().expect("a valid address")), host(1));
     }
 }

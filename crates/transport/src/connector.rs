@@ -1,5 +1,4 @@
-//! How connections are made. One gRPC transport stands on top, whatever is below: TCP here, a pipe inside a process,
-//! a simulated network in a simulation.
+//! Byte-stream connections for gRPC. The same transport runs over TCP, an in-process pipe or a simulated network.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -17,50 +16,55 @@ use tonic::transport::server::Connected;
 
 use crate::connection_limiter::ConnectionLease;
 
-/// What a connection may read and write before the others of its thread have their turn. A thread that serves many
-/// connections would else stay with one that always has more, for as long as its data come quicker than they are taken
-/// in, and a message of a few bytes on another would wait for tens of milliseconds. Less costs more switches; at this,
-/// they come about every 100 µs.
-const SPELL_BYTES: usize = 256 << 10;
+/// The number of bytes that a connection may transfer before it yields to other tasks on its thread.
+///
+/// Without this, a connection that receives data faster than it is processed would monopolize the thread, delaying
+/// small messages on other connections by tens of milliseconds. A smaller value causes more task switches; this one
+/// yields about every 100 µs.
+const YIELD_BYTES: usize = 256 << 10;
 
-/// So much is written at once. Less waits, where so much was read before, until other tasks of its thread that are
-/// ready have run, some or all: several requests came together then, and their answers go out together, since each
-/// write is a call into the system, and a wake-up at the other end. The answer to a single small request does not wait:
-/// beside connections that always have more, that took milliseconds.
-const ALONE_BYTES: usize = 16 << 10;
-const CAME_TOGETHER_BYTES: usize = 512;
+/// Writes of at least this size are sent immediately.
+///
+/// A smaller write first yields to other ready tasks if at least `BATCHED_READ_BYTES` have been read since the last
+/// write. In that case several requests arrived together, and sending their responses together saves system calls and
+/// remote wake-ups. The response to a single small request is never delayed, because yielding next to busy connections
+/// took milliseconds.
+const IMMEDIATE_WRITE_BYTES: usize = 16 << 10;
+const BATCHED_READ_BYTES: usize = 512;
 
-/// What the system holds at the most for each direction of a connection within one host. Elsewhere it is left to the
-/// system, which holds what is under way on a long path. Within a host nothing is: all that it holds, up to tens of
-/// megabytes, are bytes that the other end has not come to read, and a message of a few bytes on the same connection
-/// waits until it has read them all. Less costs more switches between the two ends, for each piece of this size.
+/// The kernel buffer size for each direction of a loopback connection.
+///
+/// Other connections use the system's sizing, which covers the data in flight on a long path. Loopback has no data in
+/// flight, so its buffers (otherwise up to tens of megabytes) hold only unread bytes, behind which small messages must
+/// wait. A smaller value causes more context switches between the two ends.
 pub(super) const LOOPBACK_BUFFER_BYTES: usize = 1 << 20;
 
-/// When a silent connection is probed, and how often until it is given up: nine times, as systems have it.
-const PROBED_AFTER: Duration = Duration::from_secs(15);
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The idle time before the first TCP keepalive probe, and the interval between probes. By default, systems give up
+/// after nine probes.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One connection, either end.
+/// Either end of a connection.
 pub struct Connection {
     stream: Pin<Box<dyn Duplex>>,
     caller: Caller,
-    /// Bytes moved since the last time that others had their turn.
-    moved: usize,
-    /// Bytes read since the last write.
+    /// The number of bytes transferred since the last yield.
+    transferred: usize,
+    /// The number of bytes read since the last write.
     read: usize,
-    /// Whether what is to be written has waited for the others to add to it.
+    /// Whether the pending write has already yielded to let other tasks add to it.
     has_waited: bool,
-    /// Called when something has arrived.
-    when_read: Option<Box<dyn Fn() + Send>>,
+    /// Called whenever data arrives.
+    on_read: Option<Box<dyn Fn() + Send>>,
 }
 
-/// Who is at the other end of a connection that arrived, where that is known.
+/// The remote end of an incoming connection, as far as it is known.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     pub host: Option<IpAddr>,
     /// The caller's TCP port; 0 for other transports.
     pub port: u16,
-    pub place: Option<ConnectionLease>,
+    pub lease: Option<ConnectionLease>,
     pub is_over_unix_socket: bool,
 }
 
@@ -68,30 +72,30 @@ trait Duplex: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
 impl Connection {
-    /// Any byte stream can be a connection.
+    /// Wraps any byte stream.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         Connection {
             stream: Box::pin(stream),
             caller: Caller::default(),
-            moved: 0,
+            transferred: 0,
             read: 0,
             has_waited: false,
-            when_read: None,
+            on_read: None,
         }
     }
 
-    /// Tells somebody whenever something has arrived.
-    pub fn telling(self, when_read: impl Fn() + Send + 'static) -> Connection {
-        Connection { when_read: Some(Box::new(when_read)), ..self }
+    /// Sets a callback that runs whenever data arrives.
+    pub fn with_read_callback(self, when_read: impl Fn() + Send + 'static) -> Connection {
+        Connection { on_read: Some(Box::new(when_read)), ..self }
     }
 
-    /// Says who called, and which of the node's places that takes.
-    pub fn from_host(self, address: SocketAddr, place: ConnectionLease) -> Connection {
+    /// Records the caller's address and the connection's lease.
+    pub fn with_caller(self, address: SocketAddr, lease: ConnectionLease) -> Connection {
         let (host, port) = (Some(address.ip()), address.port());
-        Connection { caller: Caller { host, port, place: Some(place), is_over_unix_socket: false }, ..self }
+        Connection { caller: Caller { host, port, lease: Some(lease), is_over_unix_socket: false }, ..self }
     }
 
-    /// Says that it arrived at a Unix socket.
+    /// Marks the connection as having arrived over a Unix socket.
     pub fn over_unix_socket(mut self) -> Connection {
         self.caller.is_over_unix_socket = true;
         self
@@ -99,37 +103,36 @@ impl Connection {
 }
 
 impl Connection {
-    /// Pending, with a wake that is on its way, when the others are due.
-    fn poll_spell(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.moved < SPELL_BYTES {
+    /// Yields to other tasks once `YIELD_BYTES` have been transferred.
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.transferred < YIELD_BYTES {
             return Poll::Ready(());
         }
-        self.moved = 0;
+        self.transferred = 0;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Pending once, with a wake when other tasks have run, if it is only so little that is to be written, and others
-    /// may have something to add.
-    fn poll_together(&mut self, bytes: usize, cx: &mut Context<'_>) -> Poll<()> {
-        self.has_waited = !self.has_waited && bytes < ALONE_BYTES && self.read >= CAME_TOGETHER_BYTES;
+    /// Yields once before a small write if other tasks may have responses to add to it.
+    fn poll_batch_write(&mut self, bytes: usize, cx: &mut Context<'_>) -> Poll<()> {
+        self.has_waited = !self.has_waited && bytes < IMMEDIATE_WRITE_BYTES && self.read >= BATCHED_READ_BYTES;
         match self.has_waited {
             true => pin!(tokio::task::yield_now()).poll(cx),
             false => Poll::Ready(()),
         }
     }
 
-    /// Fails once its place was given to another. Asked whenever something moves: whoever does not read keeps the
-    /// connection at writing.
-    fn poll_given_up(&self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.caller.place.as_ref().map_or(Ok(()), |place| place.poll_given_up(cx))
+    /// Fails if the connection has been evicted. Writes check this too, because a stalled client leaves the connection
+    /// blocked on a write.
+    fn check_evicted(&self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.caller.lease.as_ref().map_or(Ok(()), |lease| lease.check_evicted(cx))
     }
 
     fn count(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match &written {
-            Poll::Ready(Ok(bytes)) => self.moved += bytes,
-            // Nothing more can be moved now: the others have their turn anyway.
-            _ => self.moved = 0,
+            Poll::Ready(Ok(bytes)) => self.transferred += bytes,
+            // The stream is not ready, so other tasks will run anyway.
+            _ => self.transferred = 0,
         }
         written
     }
@@ -137,12 +140,12 @@ impl Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_spell(cx));
-        self.poll_given_up(cx)?;
+        ready!(self.poll_yield(cx));
+        self.check_evicted(cx)?;
         let before = buf.filled().len();
         let read = self.stream.as_mut().poll_read(cx, buf).map_ok(|()| buf.filled().len() - before);
-        if let (Some(told), Poll::Ready(Ok(1..))) = (&self.when_read, &read) {
-            told();
+        if let (Some(callback), Poll::Ready(Ok(1..))) = (&self.on_read, &read) {
+            callback();
         }
         self.count(read).map_ok(|bytes| self.read += bytes)
     }
@@ -150,16 +153,16 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_spell(cx));
-        self.poll_given_up(cx)?;
-        ready!(self.poll_together(buf.len(), cx));
+        ready!(self.poll_yield(cx));
+        self.check_evicted(cx)?;
+        ready!(self.poll_batch_write(buf.len(), cx));
         let written = self.stream.as_mut().poll_write(cx, buf);
         self.read = 0;
         self.count(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_given_up(cx)?;
+        self.check_evicted(cx)?;
         self.stream.as_mut().poll_flush(cx)
     }
 
@@ -172,9 +175,9 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_spell(cx));
-        self.poll_given_up(cx)?;
-        ready!(self.poll_together(buffers.iter().map(|buffer| buffer.len()).sum(), cx));
+        ready!(self.poll_yield(cx));
+        self.check_evicted(cx)?;
+        ready!(self.poll_batch_write(buffers.iter().map(|buffer| buffer.len()).sum(), cx));
         let written = self.stream.as_mut().poll_write_vectored(cx, buffers);
         self.read = 0;
         self.count(written)
@@ -193,36 +196,37 @@ impl Connected for Connection {
     }
 }
 
-/// Makes connections to an address such as `127.0.0.1:60051`.
+/// Opens connections to addresses such as `127.0.0.1:60051`.
 pub trait Connector: Send + Sync {
-    /// A new connection.
+    /// Opens a new connection.
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>>;
 }
 
-/// Connections over TCP, without Nagle's delay, which costs 40 ms a message pair.
+/// Connects over TCP with Nagle's algorithm disabled, because it adds 40 ms per message pair.
 pub struct Tcp;
 
 impl Connector for Tcp {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         Box::pin(async move {
             let stream = dial(&address).await?;
-            set_up(&stream)?;
+            configure_socket(&stream)?;
             Ok(Connection::new(stream))
         })
     }
 }
 
-/// Connects to the first of the address's hosts that answers. The system chooses the port at this end, and it may
-/// choose one that a node wants to listen at: the customary ports of the overlay lie in the range for outgoing
-/// connections. That node could not start until a minute after the connection has ended, if the connection did not
-/// share its port.
+/// Connects to the first reachable host that `address` resolves to.
+///
+/// Sets `SO_REUSEADDR`, because Overlay's default ports lie in the ephemeral range. The system may assign this
+/// connection a port that a node needs to listen on. Without the option, that node could not start until a minute after
+/// the connection closes.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(ErrorKind::NotFound, format!("{address} names no host"));
+    let mut last = io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}"));
     for address in lookup_host(address).await? {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let connected = async {
             let socket = socket?;
-            // On Windows this would let another program take the port while it is listened at.
+            // On Windows, this option would let another program take over a listening port.
             if cfg!(unix) {
                 socket.set_reuseaddr(true)?;
             }
@@ -236,25 +240,25 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// What both ends ask the system for.
-pub(super) fn set_up(stream: &TcpStream) -> io::Result<()> {
+/// Sets the socket options that both ends use.
+pub(super) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    // HTTP/2 probes for itself. Over HTTP/1 nobody else would notice that the other end is gone; where this cannot be
-    // set, TCP does, late.
-    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBED_AFTER).with_interval(PROBE_INTERVAL));
+    // HTTP/2 has its own keepalive, but HTTP/1 needs this to detect a dead peer. If it cannot be set, TCP still detects
+    // that eventually.
+    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL));
     if stream.peer_addr()?.ip().to_canonical().is_loopback() {
-        // Linux doubles what is asked for, as far as its own limit allows. Without that the system keeps its own sizes.
+        // Linux doubles the requested size, up to its own limit. On failure, the system defaults apply.
         let _ = socket.set_send_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
         let _ = socket.set_recv_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
     }
     Ok(())
 }
 
-/// Connections that arrive.
+/// A stream of incoming connections.
 pub type Incoming = BoxStream<'static, io::Result<Connection>>;
 
-/// Shared by everything in a process that dials.
+/// The connector that all outgoing connections of a process share.
 pub type SharedConnector = Arc<dyn Connector>;
 
 #[cfg(test)]
@@ -268,20 +272,20 @@ mod tests {
 
     use super::*;
 
-    /// What several tasks have to say at the same time goes out in one write, if what they answer came together.
+    /// Concurrent responses are sent in one write if their requests arrived together.
     #[tokio::test]
-    async fn answers_of_requests_that_came_together_go_out_together() {
-        for (came, expected) in
-            [(CAME_TOGETHER_BYTES, &["one two three"][..]), (CAME_TOGETHER_BYTES - 1, &["one ", "two three"])]
+    async fn batches_responses_to_batched_requests() {
+        for (received, expected) in
+            [(BATCHED_READ_BYTES, &["one two three"][..]), (BATCHED_READ_BYTES - 1, &["one ", "two three"])]
         {
             let writes = Arc::default();
-            let mut connection = Connection::new(Written(Arc::clone(&writes)));
-            connection.read_exact(&mut vec![0; came]).await.unwrap();
+            let mut connection = Connection::new(RecordingStream(Arc::clone(&writes)));
+            connection.read_exact(&mut vec![0; received]).await.unwrap();
             let shared = Arc::new(Mutex::new((connection, Vec::new())));
-            // Like a connection of HTTP/2: each adds what it has, and all is written by whoever comes to it.
-            let add = |words: &'static [u8]| {
+            // As in an HTTP/2 connection, each task appends to a shared buffer and one writer sends all of it.
+            let add = |bytes: &'static [u8]| {
                 let shared = Arc::clone(&shared);
-                tokio::spawn(async move { shared.lock().unwrap().1.extend_from_slice(words) })
+                tokio::spawn(async move { shared.lock().unwrap().1.extend_from_slice(bytes) })
             };
             let write = || {
                 let shared = Arc::clone(&shared);
@@ -300,32 +304,32 @@ mod tests {
             if !shared.lock().unwrap().1.is_empty() {
                 write().await.unwrap();
             }
-            assert_eq!(*writes.lock().unwrap(), expected, "{came} bytes came");
+            assert_eq!(*writes.lock().unwrap(), expected, "{received} bytes received");
         }
-        let mut connection = Connection::new(Written(Arc::default()));
-        connection.read_exact(&mut vec![0; CAME_TOGETHER_BYTES]).await.unwrap();
-        let large = vec![b'x'; ALONE_BYTES];
-        let at_once = poll_fn(|cx| Pin::new(&mut connection).poll_write(cx, &large)).now_or_never();
-        assert_eq!(at_once.expect("it does not wait").unwrap(), large.len());
+        let mut connection = Connection::new(RecordingStream(Arc::default()));
+        connection.read_exact(&mut vec![0; BATCHED_READ_BYTES]).await.unwrap();
+        let large = vec![b'x'; IMMEDIATE_WRITE_BYTES];
+        let immediate = poll_fn(|cx| Pin::new(&mut connection).poll_write(cx, &large)).now_or_never();
+        assert_eq!(immediate.expect("a large write is not delayed").unwrap(), large.len());
     }
 
-    /// A node can listen at a port that the system has given to a connection of ours, while that is open and after it.
+    /// A node can listen on the local port of an outgoing connection, both while it is open and after it closes.
     #[tokio::test]
-    async fn a_connection_keeps_its_port_from_nobody() {
+    async fn outgoing_port_remains_bindable() {
         let theirs = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let ours = dial(&theirs.local_addr().unwrap().to_string()).await.unwrap();
         let port = ours.local_addr().unwrap();
         drop(TcpListener::bind(port).await.expect("the connection is open"));
-        // Who closes first is left with the port for a minute.
+        // The side that closes first keeps the port in TIME_WAIT for a minute.
         drop(ours);
         assert_eq!(theirs.accept().await.unwrap().0.read(&mut [0]).await.unwrap(), 0);
         TcpListener::bind(port).await.expect("the connection was closed");
     }
 
-    /// Takes everything and notes what came at once; always has something to read.
-    struct Written(Arc<Mutex<Vec<String>>>);
+    /// A stream that records each write and is always readable.
+    struct RecordingStream(Arc<Mutex<Vec<String>>>);
 
-    impl AsyncWrite for Written {
+    impl AsyncWrite for RecordingStream {
         fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
             self.0.lock().unwrap().push(String::from_utf8_lossy(buf).into_owned());
             Poll::Ready(Ok(buf.len()))
@@ -340,32 +344,32 @@ mod tests {
         }
     }
 
-    impl AsyncRead for Written {
+    impl AsyncRead for RecordingStream {
         fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             buf.put_slice(&vec![0; buf.remaining()]);
             Poll::Ready(Ok(()))
         }
     }
 
-    /// One that always has more lets the others of its thread come between, and loses nothing by it.
+    /// A connection that always has data yields to other tasks without losing any bytes.
     #[tokio::test]
-    async fn a_connection_that_always_has_more_pauses() {
-        let data: Vec<u8> = (0..4 * SPELL_BYTES).map(|byte| byte as u8).collect();
+    async fn busy_connection_yields() {
+        let data: Vec<u8> = (0..4 * YIELD_BYTES).map(|byte| byte as u8).collect();
         let (near, far) = tokio::io::duplex(data.len() + 3);
         let (mut near, mut far) = (Connection::new(near), Connection::new(far));
         let pauses = |mut moving: Pin<Box<dyn Future<Output = ()> + '_>>| {
             (0..).take_while(|_| moving.as_mut().now_or_never().is_none()).take(100).count()
         };
-        // A write may be as large as the whole, so one pause at the least.
+        // A single write may transfer all the data, so only one yield is guaranteed.
         let written = pauses(Box::pin(async {
-            near.write_all(&data).await.expect("it is taken");
-            near.write_all(b"end").await.expect("it is taken");
+            near.write_all(&data).await.expect("the write succeeds");
+            near.write_all(b"end").await.expect("the write succeeds");
         }));
         assert!((1..100).contains(&written), "{written} pauses");
         let mut found = vec![0; data.len() + 3];
         let read = pauses(Box::pin(async {
-            for part in found.chunks_mut(SPELL_BYTES / 4) {
-                far.read_exact(part).await.expect("it is there");
+            for part in found.chunks_mut(YIELD_BYTES / 4) {
+                far.read_exact(part).await.expect("the read succeeds");
             }
         }));
         assert!((3..100).contains(&read), "{read} pauses");

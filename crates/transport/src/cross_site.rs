@@ -13,17 +13,19 @@ use overlay_core::api::reason::Reason;
 
 use crate::access_policy::Permission;
 
-/// Fails unless the request names this node by an IP address, by `localhost` or by `own`. Another site can point any
-/// name of its own at this host, and its pages could then read the responses.
-pub(super) fn check_host_name(head: &Parts, own: &str) -> Result<(), Failure> {
+/// Fails unless the request addresses this node by an IP address, `localhost` or `own_name`. Another site could point
+/// one of its own names at this host, and its pages could then read the responses.
+pub(super) fn check_host_name(head: &Parts, own_name: &str) -> Result<(), Failure> {
     let Some(authority) = authority(head) else { return Ok(()) };
     let name = without_port(&authority);
     let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
-    if is_address || ["localhost", own].iter().any(|known| name.trim_end_matches('.').eq_ignore_ascii_case(known)) {
+    if is_address
+        || ["localhost", own_name].iter().any(|allowed| name.trim_end_matches('.').eq_ignore_ascii_case(allowed))
+    {
         return Ok(());
     }
-    let shown: String = name.chars().take(64).collect();
-    let message = format!("this is {own}, not {shown:?}: ask by that name or by the address");
+    let excerpt: String = name.chars().take(64).collect();
+    let message = format!("unexpected host name {excerpt:?}; address this node as {own_name} or by its IP address");
     Err(Failure::new(Reason::AnotherNode, message))
 }
 
@@ -34,8 +36,8 @@ pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<()
     let is_link = head.method == Method::GET && is("sec-fetch-mode", "navigate") && is("sec-fetch-dest", "document");
     let is_public = permission == Permission::Public;
     let names_other_site = |name| {
-        let own = authority(head);
-        header(head, name).is_some_and(|url| own.is_none() || authority_of(&url) != own.as_deref())
+        let own_authority = authority(head);
+        header(head, name).is_some_and(|url| own_authority.is_none() || authority_of(&url) != own_authority.as_deref())
     };
     let site = header(head, "sec-fetch-site");
     let is_foreign = match site.as_deref() {

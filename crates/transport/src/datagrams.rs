@@ -1,4 +1,4 @@
-//! Datagrams between any two members, for their failure detectors: UDP, or a simulated network.
+//! Datagram sockets for the failure detector's probes between any two members, over UDP or a simulated network.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -7,30 +7,31 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::net::{UdpSocket, lookup_host};
 
-/// Where sockets come from.
+/// A factory for datagram sockets.
 #[async_trait]
 pub trait DatagramNetwork: Send + Sync {
-    /// A socket at an address such as `127.0.0.1:60051`; port 0 is any that is free. It belongs to the runtime that asks.
+    /// Binds a socket to an address such as `127.0.0.1:60051`. Port 0 selects a free port. The socket belongs to the
+    /// calling runtime.
     async fn bind(&self, address: &str) -> io::Result<Arc<dyn DatagramSocket>>;
 }
 
-/// One socket.
+/// A bound datagram socket.
 #[async_trait]
 pub trait DatagramSocket: Send + Sync {
-    /// Its port.
+    /// Returns the local port.
     fn port(&self) -> io::Result<u16>;
 
-    /// Where `HOST:PORT` is for this socket. It may take as long as a name server does.
+    /// Resolves `HOST:PORT` to an address for this socket. May wait for a DNS lookup.
     async fn resolve(&self, address: &str) -> io::Result<SocketAddr>;
 
-    /// That it was sent does not mean that it arrives.
+    /// Sends a datagram. Delivery is not guaranteed.
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
 
-    /// The next one, cut to the buffer; gives its length. Nothing is lost if the wait is given up.
+    /// Receives the next datagram, truncated to fit `buffer`, and returns its length. Cancel-safe.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
-/// Those of the system.
+/// The operating system's UDP sockets.
 pub struct Udp;
 
 #[async_trait]
@@ -47,9 +48,9 @@ impl DatagramSocket for UdpSocket {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
-        let own = self.local_addr()?;
-        let found = lookup_host(address).await?.min_by_key(|found| found.is_ipv4() != own.is_ipv4());
-        found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{address} names no host")))
+        let local = self.local_addr()?;
+        let found = lookup_host(address).await?.min_by_key(|found| found.is_ipv4() != local.is_ipv4());
+        found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}")))
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Calls about data sets that are added while the overlay runs: served here, and made by clients.
+//! The gRPC server adapter and client for managing datasets in a running cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,21 +14,22 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster_key::ClusterKey;
 use crate::convert::dataset::{
-    addition_from_wire, addition_to_wire, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, ids,
-    outcome_from_wire, outcome_to_wire, piece_from_wire, piece_to_wire, refs, wants_from_wire, wants_to_wire,
+    addition_from_wire, addition_to_wire, distinct_partition_ids, edit_from_wire, edit_to_wire, entry_from_wire,
+    entry_to_wire, outcome_from_wire, outcome_to_wire, partition_refs, piece_from_wire, piece_to_wire,
+    upload_progress_from_wire, upload_progress_to_wire,
 };
 use crate::convert::membership::{partition_id, partition_ref};
-use crate::convert::replica::{copy_piece_from_wire, copy_piece_to_wire};
+use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
 use crate::grpc_status::{from_status, to_status};
-use crate::services::{AddOutcome, CopyStream, DatasetAddition, DatasetEdit, DatasetService, UploadedPiece};
+use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment};
 use crate::wire::datasets_client::DatasetsClient;
 use crate::wire::datasets_server::{Datasets, DatasetsServer};
 use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
 
-/// Largest message that a client may send: a piece, or the days of some decades.
+/// The maximum request size. It fits one upload fragment, or a list of several decades of partitions.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// The service on the wire.
+/// Wraps a dataset service as a gRPC server.
 pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
     DatasetsServer::new(DatasetWire { datasets })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -55,13 +56,13 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetOffer>,
     ) -> Result<Response<wire::DatasetWants>, Status> {
-        let partitions = ids(request.into_inner().partitions).map_err(to_status)?;
-        Ok(Response::new(wants_to_wire(&self.datasets.offer(partitions).await.map_err(to_status)?)))
+        let partitions = distinct_partition_ids(request.into_inner().partitions).map_err(to_status)?;
+        Ok(Response::new(upload_progress_to_wire(&self.datasets.offer(partitions).await.map_err(to_status)?)))
     }
 
     async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
-        let piece = piece_from_wire(request.into_inner()).map_err(to_status)?;
-        let received = self.datasets.upload(piece).await.map_err(to_status)?;
+        let fragment = piece_from_wire(request.into_inner()).map_err(to_status)?;
+        let received = self.datasets.upload(fragment).await.map_err(to_status)?;
         Ok(Response::new(wire::PieceReply { received }))
     }
 
@@ -89,19 +90,19 @@ impl Datasets for DatasetWire {
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<Self::DownloadPartitionStream>, Status> {
         let id = partition_id(Some(request.into_inner())).map_err(to_status)?;
-        let pieces = self.datasets.download(id).await.map_err(to_status)?;
-        Ok(Response::new(pieces.map_ok(copy_piece_to_wire).map_err(to_status).boxed()))
+        let fragments = self.datasets.download(id).await.map_err(to_status)?;
+        Ok(Response::new(fragments.map_ok(replica_fragment_to_wire).map_err(to_status).boxed()))
     }
 }
 
-/// Calls about data sets to one node. Cheap to clone.
+/// A client for the dataset calls of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct DatasetConnection {
     client: DatasetsClient<InterceptedService<Channel, ClusterKey>>,
 }
 
 impl DatasetConnection {
-    /// Over a connection that is there.
+    /// Creates a client on an existing channel.
     pub(super) fn new(channel: Channel, key: ClusterKey) -> DatasetConnection {
         let client = DatasetsClient::with_interceptor(channel, key)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -109,43 +110,43 @@ impl DatasetConnection {
         DatasetConnection { client }
     }
 
-    /// All data sets that were added, by name; several of one name are changes that contradict each other.
+    /// Lists all added datasets by name. Several entries with one name are conflicting versions.
     pub async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        let entries = self.client.clone().list_datasets(wire::DatasetListRequest {}).await.map_err(failed)?;
-        entries.into_inner().map(|entry| entry_from_wire(entry.map_err(failed)?)).try_collect().await
+        let entries = self.client.clone().list_datasets(wire::DatasetListRequest {}).await.map_err(to_failure)?;
+        entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await
     }
 
-    /// Which of these partitions have to be sent, and how much of each is there.
+    /// Offers partitions for upload. Returns those that the node needs, each with the number of bytes it already has.
     pub async fn offer(&self, partitions: &[PartitionId]) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        let offer = wire::DatasetOffer { partitions: refs(partitions) };
-        wants_from_wire(self.client.clone().offer_partitions(offer).await.map_err(failed)?.into_inner())
+        let offer = wire::DatasetOffer { partitions: partition_refs(partitions) };
+        upload_progress_from_wire(self.client.clone().offer_partitions(offer).await.map_err(to_failure)?.into_inner())
     }
 
-    /// Sends a piece; gives how much is there.
-    pub async fn upload(&self, piece: UploadedPiece) -> Result<u64, Failure> {
-        let reply = self.client.clone().upload_piece(piece_to_wire(piece)).await.map_err(failed)?;
+    /// Uploads one fragment of a partition. Returns the number of bytes received so far.
+    pub async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
+        let reply = self.client.clone().upload_piece(piece_to_wire(fragment)).await.map_err(to_failure)?;
         Ok(reply.into_inner().received)
     }
 
-    /// Makes a data set of what was sent, or adds it to one.
+    /// Creates a dataset from the uploaded partitions, or adds them to an existing one.
     pub async fn add(&self, addition: &DatasetAddition) -> Result<AddOutcome, Failure> {
-        let reply = self.client.clone().add_partitions(addition_to_wire(addition)).await.map_err(failed)?;
+        let reply = self.client.clone().add_partitions(addition_to_wire(addition)).await.map_err(to_failure)?;
         Ok(outcome_from_wire(reply.into_inner()))
     }
 
-    /// Changes a data set; gives how many nodes know of it.
+    /// Edits a dataset. Returns the number of nodes that have received the change.
     pub async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
-        let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit, change)).await.map_err(failed)?;
+        let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
         Ok(reply.into_inner().nodes_told)
     }
 
-    /// The file of a partition.
-    pub async fn download(&self, partition: &PartitionId) -> Result<CopyStream, Failure> {
-        let pieces = self.client.clone().download_partition(partition_ref(partition)).await.map_err(failed)?;
-        Ok(pieces.into_inner().map(|piece| copy_piece_from_wire(piece.map_err(failed)?)).boxed())
+    /// Downloads a partition's file.
+    pub async fn download(&self, partition: &PartitionId) -> Result<ReplicaStream, Failure> {
+        let fragments = self.client.clone().download_partition(partition_ref(partition)).await.map_err(to_failure)?;
+        Ok(fragments.into_inner().map(|fragment| replica_fragment_from_wire(fragment.map_err(to_failure)?)).boxed())
     }
 }
 
-fn failed(status: Status) -> Failure {
+fn to_failure(status: Status) -> Failure {
     from_status(&status)
 }

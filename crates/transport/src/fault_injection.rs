@@ -1,7 +1,7 @@
-//! Connections that are cut or slow on purpose, for those who want to see what an overlay makes of it.
+//! Injects link failures and latency into connections, to show how a cluster responds.
 //!
-//! A cut one is silent, like one whose cable was pulled: nothing arrives, nothing ends, and when it is mended what
-//! waited goes on its way. A slow one delivers everything later, and as much of it.
+//! A cut connection behaves like an unplugged cable: no data arrives and the connection does not close. Pending data is
+//! delivered once the link is restored. A slow connection delays all data but does not limit its throughput.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,42 +17,42 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::connector::{Connection, Connector, SharedConnector};
 
-/// How often a cut connection looks whether it is mended.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// What is read at once of a slow connection, and how much may be on its way: then the other end waits.
-const PIECE_BYTES: usize = 64 << 10;
-const PIECES_MAX: usize = 64;
+/// The interval at which a cut connection checks whether it has been restored.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The size of one read on a slow connection, and the number of reads that may be queued before the sender is blocked.
+const READ_BYTES: usize = 64 << 10;
+const QUEUED_READS_MAX: usize = 64;
 
-/// What is the matter with a connection.
+/// The fault injected into a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Disturbance {
+pub struct LinkFault {
     pub is_cut: bool,
-    /// By how much later everything arrives.
+    /// The delay added to all incoming data.
     pub delay: Duration,
 }
 
-/// Tells what is the matter now. Asked whenever something moves.
-pub type DisturbanceNow = Arc<dyn Fn() -> Disturbance + Send + Sync>;
+/// Returns the current fault. Called on every read and write.
+pub type FaultSource = Arc<dyn Fn() -> LinkFault + Send + Sync>;
 
-/// Makes connections of another connector that can be disturbed.
-pub struct DisturbedConnector {
+/// Wraps a connector so that faults can be injected into its connections.
+pub struct FaultyConnector {
     pub connector: SharedConnector,
-    pub now: DisturbanceNow,
+    pub current_fault: FaultSource,
 }
 
-impl Connector for DisturbedConnector {
+impl Connector for FaultyConnector {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (connector, now) = (Arc::clone(&self.connector), Arc::clone(&self.now));
+        let (connector, current_fault) = (Arc::clone(&self.connector), Arc::clone(&self.current_fault));
         Box::pin(async move {
-            while now().is_cut {
-                tokio::time::sleep(LOOK_PAUSE).await;
+            while current_fault().is_cut {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let connection = connector.connect(address).await?;
             let (read_timer, write_timer) = (None, None);
-            Ok(Connection::new(DisturbedStream {
+            Ok(Connection::new(FaultyStream {
                 connection,
-                now,
-                on_the_way: VecDeque::new(),
+                current_fault,
+                delayed: VecDeque::new(),
                 read_timer,
                 write_timer,
             }))
@@ -60,18 +60,18 @@ impl Connector for DisturbedConnector {
     }
 }
 
-struct DisturbedStream {
+struct FaultyStream {
     connection: Connection,
-    now: DisturbanceNow,
-    /// What has arrived, and when it is to; nothing of it is the end.
-    on_the_way: VecDeque<(Instant, io::Result<Bytes>)>,
+    current_fault: FaultSource,
+    /// Received data with its delivery time. An empty buffer marks the end of the stream.
+    delayed: VecDeque<(Instant, io::Result<Bytes>)>,
     read_timer: WakeTimer,
     write_timer: WakeTimer,
 }
 
 type WakeTimer = Option<Pin<Box<Sleep>>>;
 
-/// Pending, with a wake when the time has come; ready if it has.
+/// Polls `timer` for the deadline `at`, resetting it if necessary.
 fn poll_until(timer: &mut WakeTimer, at: Instant, cx: &mut Context<'_>) -> Poll<()> {
     let sleep = timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
     if sleep.deadline() != at {
@@ -80,53 +80,53 @@ fn poll_until(timer: &mut WakeTimer, at: Instant, cx: &mut Context<'_>) -> Poll<
     sleep.as_mut().poll(cx)
 }
 
-impl DisturbedStream {
-    /// Pending while it is cut.
-    fn poll_whole(now: &DisturbanceNow, timer: &mut WakeTimer, cx: &mut Context<'_>) -> Poll<()> {
-        while now().is_cut {
-            if poll_until(timer, Instant::now() + LOOK_PAUSE, cx).is_pending() {
+impl FaultyStream {
+    /// Returns `Pending` while the connection is cut.
+    fn poll_connected(current_fault: &FaultSource, timer: &mut WakeTimer, cx: &mut Context<'_>) -> Poll<()> {
+        while current_fault().is_cut {
+            if poll_until(timer, Instant::now() + POLL_INTERVAL, cx).is_pending() {
                 return Poll::Pending;
             }
         }
         Poll::Ready(())
     }
 
-    /// Takes in what there is, each piece with its time.
+    /// Reads all available data and queues it for delivery after `delay`.
     fn fetch(&mut self, delay: Duration, cx: &mut Context<'_>) {
-        let has_ended = |pieces: &VecDeque<(Instant, io::Result<Bytes>)>| {
-            pieces.back().is_some_and(|(_, piece)| piece.as_ref().map_or(true, Bytes::is_empty))
+        let has_ended = |queue: &VecDeque<(Instant, io::Result<Bytes>)>| {
+            queue.back().is_some_and(|(_, data)| data.as_ref().map_or(true, Bytes::is_empty))
         };
-        while self.on_the_way.len() < PIECES_MAX && !has_ended(&self.on_the_way) {
-            let mut piece = vec![0; PIECE_BYTES];
-            let mut buffer = ReadBuf::new(&mut piece);
+        while self.delayed.len() < QUEUED_READS_MAX && !has_ended(&self.delayed) {
+            let mut data = vec![0; READ_BYTES];
+            let mut buffer = ReadBuf::new(&mut data);
             let Poll::Ready(read) = Pin::new(&mut self.connection).poll_read(cx, &mut buffer) else { return };
             let length = buffer.filled().len();
-            piece.truncate(length);
-            self.on_the_way.push_back((Instant::now() + delay, read.map(|()| Bytes::from(piece))));
+            data.truncate(length);
+            self.delayed.push_back((Instant::now() + delay, read.map(|()| Bytes::from(data))));
         }
     }
 }
 
-impl AsyncRead for DisturbedStream {
+impl AsyncRead for FaultyStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        std::task::ready!(DisturbedStream::poll_whole(&this.now, &mut this.read_timer, cx));
-        let delay = (this.now)().delay;
-        if delay.is_zero() && this.on_the_way.is_empty() {
+        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.read_timer, cx));
+        let delay = (this.current_fault)().delay;
+        if delay.is_zero() && this.delayed.is_empty() {
             return Pin::new(&mut this.connection).poll_read(cx, buf);
         }
         this.fetch(delay, cx);
-        let Some((at, _)) = this.on_the_way.front() else { return Poll::Pending };
+        let Some((at, _)) = this.delayed.front() else { return Poll::Pending };
         std::task::ready!(poll_until(&mut this.read_timer, *at, cx));
-        let Some((_, piece)) = this.on_the_way.front_mut() else { return Poll::Pending };
-        match piece {
+        let Some((_, data)) = this.delayed.front_mut() else { return Poll::Pending };
+        match data {
             Ok(bytes) => {
                 let taken = bytes.len().min(buf.remaining());
                 buf.put_slice(&bytes[..taken]);
                 bytes.advance(taken);
-                // An empty piece is the end, and stays.
+                // An empty buffer marks the end of the stream and stays in the queue.
                 if taken > 0 && bytes.is_empty() {
-                    this.on_the_way.pop_front();
+                    this.delayed.pop_front();
                 }
                 Poll::Ready(Ok(()))
             }
@@ -135,10 +135,10 @@ impl AsyncRead for DisturbedStream {
     }
 }
 
-impl AsyncWrite for DisturbedStream {
+impl AsyncWrite for FaultyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        std::task::ready!(DisturbedStream::poll_whole(&this.now, &mut this.write_timer, cx));
+        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
         Pin::new(&mut this.connection).poll_write(cx, buf)
     }
 
@@ -148,7 +148,7 @@ impl AsyncWrite for DisturbedStream {
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        std::task::ready!(DisturbedStream::poll_whole(&this.now, &mut this.write_timer, cx));
+        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
         Pin::new(&mut this.connection).poll_write_vectored(cx, buffers)
     }
 
@@ -176,35 +176,35 @@ mod tests {
 
     impl Connector for Pipe {
         fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Connection>> {
-            let end = self.0.lock().take().expect("dialled once");
+            let end = self.0.lock().take().expect("the pipe is connected only once");
             Box::pin(async move { Ok(Connection::new(end)) })
         }
     }
 
-    /// One end of a pipe that can be disturbed, the other, and what disturbs it.
-    async fn pipe() -> (Connection, DuplexStream, Arc<Mutex<Disturbance>>) {
+    /// Returns the faulty end of a pipe, its other end, and the fault setting.
+    async fn pipe() -> (Connection, DuplexStream, Arc<Mutex<LinkFault>>) {
         let (near, far) = duplex(1 << 20);
-        let state = Arc::new(Mutex::new(Disturbance::default()));
-        let now: DisturbanceNow = {
+        let state = Arc::new(Mutex::new(LinkFault::default()));
+        let current_fault: FaultSource = {
             let state = Arc::clone(&state);
             Arc::new(move || *state.lock())
         };
-        let connector = DisturbedConnector { connector: Arc::new(Pipe(Mutex::new(Some(near)))), now };
+        let connector = FaultyConnector { connector: Arc::new(Pipe(Mutex::new(Some(near)))), current_fault };
         (connector.connect(String::new()).await.expect("a pipe"), far, state)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn everything_arrives_later_and_in_its_order() {
+    async fn delays_data_and_preserves_order() {
         let (mut near, mut far, state) = pipe().await;
         let delay = Duration::from_millis(200);
         state.lock().delay = delay;
-        let begun = Instant::now();
+        let start = Instant::now();
         let sent: Vec<u8> = (0..300_000_u32).map(|number| number as u8).collect();
         far.write_all(&sent).await.expect("written");
         let mut read = vec![0; sent.len()];
         near.read_exact(&mut read).await.expect("read");
-        assert!(read == sent && begun.elapsed() >= delay && begun.elapsed() < delay * 2, "{:?}", begun.elapsed());
-        // What is on its way keeps its place once there is no delay any more; the end comes last.
+        assert!(read == sent && start.elapsed() >= delay && start.elapsed() < delay * 2, "{:?}", start.elapsed());
+        // Queued data stays in order after the delay is removed, and the end of the stream comes last.
         far.write_all(b"last").await.expect("written");
         let mut first = [0; 1];
         near.read_exact(&mut first).await.expect("read");
@@ -217,18 +217,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_connection_is_silent_until_it_is_mended() {
+    async fn cut_connection_stalls_until_restored() {
         let (mut near, mut far, state) = pipe().await;
         state.lock().is_cut = true;
-        far.write_all(b"a").await.expect("it does not know");
+        far.write_all(b"a").await.expect("the remote end does not notice the cut");
         let mut buffer = [0; 1];
         for _ in 0..2 {
             let waiting = tokio::time::timeout(Duration::from_secs(60), near.read_exact(&mut buffer)).await;
-            assert!(waiting.is_err(), "nothing arrives, and nothing ends");
+            assert!(waiting.is_err(), "the read neither returns data nor ends");
         }
         assert!(tokio::time::timeout(Duration::from_secs(60), near.write_all(b"b")).await.is_err());
         state.lock().is_cut = false;
-        near.read_exact(&mut buffer).await.expect("it was on its way");
+        near.read_exact(&mut buffer).await.expect("pending data is delivered");
         near.write_all(b"c").await.expect("written");
         assert_eq!(buffer, *b"a");
         far.read_exact(&mut buffer).await.expect("read");

@@ -1,4 +1,4 @@
-//! Failures as gRPC statuses with google.rpc details, and back.
+//! Converts between failures and gRPC statuses with `google.rpc` error details.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -47,7 +47,7 @@ fn kind(code: Code) -> FailureKind {
     }
 }
 
-/// The failure as a status. The message is cut where headers would become too large.
+/// Converts a failure to a status. Long messages are truncated to keep the headers within their size limit.
 pub fn to_status(failure: Failure) -> Status {
     let mut metadata = HashMap::new();
     if let Some(node) = &failure.node {
@@ -59,7 +59,7 @@ pub fn to_status(failure: Failure) -> Status {
     if !failure.dates.is_empty() {
         metadata.insert("dates".to_owned(), failure.dates.iter().take(400).cloned().collect::<Vec<_>>().join(" "));
     }
-    let mut details = ErrorDetails::with_error_info(failure.word(), DOMAIN, metadata);
+    let mut details = ErrorDetails::with_error_info(failure.reason_code(), DOMAIN, metadata);
     if let Some(after) = failure.retry_after {
         details.set_retry_info(Some(after));
     }
@@ -67,7 +67,7 @@ pub fn to_status(failure: Failure) -> Status {
     Status::with_error_details(code(failure.kind), message, details)
 }
 
-/// The status as a failure; a status that is not ours has neither place nor reason.
+/// Converts a status to a failure. A status that Overlay did not create has no node, route or reason.
 pub fn from_status(status: &Status) -> Failure {
     let details = status.get_error_details();
     let mut message = status.message().to_owned();
@@ -76,14 +76,14 @@ pub fn from_status(status: &Status) -> Failure {
     }
     let kind = if timed_out(status) {
         FailureKind::DeadlineExceeded
-    } else if broke(status) {
+    } else if is_connection_broken(status) {
         FailureKind::Unavailable
     } else {
         kind(status.code())
     };
-    let mut failure = Failure::unexplained(kind, message);
+    let mut failure = Failure::without_reason(kind, message);
     if let Some(info) = details.error_info() {
-        failure.reason = Some(Reason::by_word(&info.reason));
+        failure.reason = Some(Reason::from_code(&info.reason));
         failure.node = info.metadata.get("node").map(|node| NodeId::from(node.as_str()));
         if let Some(route) = info.metadata.get("route") {
             failure.route = route.split(' ').map(NodeId::from).collect();
@@ -96,8 +96,8 @@ pub fn from_status(status: &Status) -> Failure {
     failure
 }
 
-/// The failure that lies behind an error of HTTP's, if it was one of ours.
-pub fn failure_behind(error: &(dyn Error + 'static)) -> Option<Failure> {
+/// Returns the failure from the first gRPC status in an HTTP error's source chain, if there is one.
+pub fn find_failure(error: &(dyn Error + 'static)) -> Option<Failure> {
     let mut source = Some(error);
     while let Some(error) = source {
         if let Some(status) = error.downcast_ref::<Status>() {
@@ -108,7 +108,7 @@ pub fn failure_behind(error: &(dyn Error + 'static)) -> Option<Failure> {
     None
 }
 
-/// Whether the time of the call ended it on this side, which tonic calls a cancel.
+/// Returns whether the call hit its local timeout, which tonic reports as a cancellation.
 fn timed_out(status: &Status) -> bool {
     let mut source = status.source();
     while let Some(error) = source {
@@ -120,29 +120,31 @@ fn timed_out(status: &Status) -> bool {
     false
 }
 
-/// Whether the connection broke under the call. HTTP/2 then says how the stream ended (reset, cancelled, a protocol
-/// error) as if the other end had meant it; what the other end says in words has no source on this side.
-fn broke(status: &Status) -> bool {
+/// Returns whether the connection broke during the call.
+///
+/// HTTP/2 reports this as a reset, cancellation or protocol error, as if the peer had sent it. A status that the peer
+/// really sent has no source error.
+fn is_connection_broken(status: &Status) -> bool {
     matches!(status.code(), Code::Internal | Code::Cancelled) && status.source().is_some()
 }
 
-/// A time in whole milliseconds, at least 1 where there is any.
+/// Converts a duration to whole milliseconds. A non-zero duration yields at least 1.
 pub fn millis(time: Duration) -> u64 {
     let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     if time.is_zero() { 0 } else { millis.max(1) }
 }
 
-/// A time left, as sent.
+/// Converts a received time limit in milliseconds, capping it at `TIME_LEFT_MAX`.
 pub fn time_left(millis: u64) -> Duration {
     Duration::from_millis(millis).min(TIME_LEFT_MAX)
 }
 
-/// A time in whole microseconds.
+/// Converts a duration to whole microseconds.
 pub fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The wire said something that it must not say.
-pub fn malformed(what: impl Into<String>) -> Failure {
-    Failure::new(Reason::Malformed, what)
+/// Creates the failure for a message that violates the protocol.
+pub fn malformed(message: impl Into<String>) -> Failure {
+    Failure::new(Reason::Malformed, message)
 }

@@ -1,19 +1,29 @@
-//! The wire, behind its door: only this folder sees tonic, prost and generated types.
+//! Overlay's network layer: the gRPC protocol, connections, access control and resource limits.
 //!
-//! - [`connector`] says how a connection is made: TCP, or an in-process pipe; [`listener`] takes those that arrive, and
-//!   [`connection_limiter`] says how many stay, and whose; `counted_calls` whether they are in use, `request_bodies`
-//!   how much of unfinished requests is held, `unread_answers` how much of what nobody reads; `coalescing` writes
-//!   small frames together.
-//! - [`unix_sockets`] take the place of TCP within a host; [`overlay::rpc::cached_scan`] is a scan as it lies in the host's cache.
-//! - [`datagrams`] go between any two members, for their probes.
-//! - [`services`] are what a node must offer to be served; [`overlay::rpc::server`] serves them.
-//! - [`access_policy`] lists the permission that each method and route requires. [`access_control`] enforces it, using the
-//!   [`cluster_key`] and the browser checks of `cross_site`.
-//! - [`overlay::rpc::peer_link`] talks to a neighbour and implements [`overlay_engine::exchange::scan_relay::RemoteScan`]; [`node_connection`] talks
-//!   to a Leader, [`datasets`] has the calls about those that are added, [`members`] those of nodes that join.
-//! - `codec` puts messages into buffers, `chunk_batch` the one that carries rows without another copy of them.
-//! - the `convert_*` modules turn our words into messages and back; nothing from the wire is trusted, and `bounds` says
-//!   what its numbers can be.
+//! This crate does not depend on the query engine or DataFusion, so clients can use it without them. The gRPC server
+//! and the scan messages need the engine and are in `src/rpc` of the `overlay` crate. All received data is treated as
+//! untrusted.
+//!
+//! | Area | Modules |
+//! |---|---|
+//! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
+//! | Services and clients | [`services`], [`node_connection`], [`datasets`], [`members`] |
+//! | Connections | [`connector`], [`listener`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
+//! | Access control | [`access_policy`], [`access_control`], [`cluster_key`], `cross_site` |
+//! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
+//! | Failure experiments | [`fault_injection`] |
+//!
+//! # Example
+//!
+//! Every gRPC method and HTTP route requires a permission, and unlisted paths are rejected:
+//!
+//! ```
+//! use overlay_transport::access_policy::{ApiKind, Permission, lookup};
+//!
+//! assert_eq!(lookup("/healthz"), Some((ApiKind::Http, Permission::Public)));
+//! assert_eq!(lookup("/overlay.v1.Overlay/Shutdown"), Some((ApiKind::Grpc, Permission::Admin)));
+//! assert_eq!(lookup("/unknown"), None);
+//! ```
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -42,26 +52,27 @@ mod response_buffers;
 pub mod services;
 pub mod unix_sockets;
 
-/// Largest message that a node takes, and that nodes send each other. Zones travel in parts of about 1 MiB; a row with
-/// six texts of the longest that ingest takes, which cannot be divided, has 6 MiB.
+/// The maximum size of a message between nodes. Zones are sent in parts of about 1 MiB, but a row cannot be split, and
+/// one with six strings of the maximum length takes 6 MiB.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Largest message that a client is sent: what every gRPC library takes unless it is told otherwise. Chunks are cut to
-/// fit ([`overlay_columnar::encoding::size`]).
+/// The maximum size of a message to a client, which is the default limit of every gRPC library. Chunks are sized to fit
+/// ([`overlay_columnar::encoding::size`]).
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Largest request of a client: the longest statement has a quarter. Every stream of a connection may hold one half
-/// sent.
+/// The maximum size of a client's request: four times the longest statement. Every stream of a connection may buffer
+/// one incomplete request.
 pub const REQUEST_BYTES_MAX: usize = 256 << 10;
 
-/// Flow-control window of one stream. A half-read stream may hold this much and no more.
+/// The flow-control window of one stream, which bounds the unread data that it can buffer.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Flow-control window of a connection: that of all its streams together, so that half-read ones stall nobody.
+/// The flow-control window of a connection. It is the sum of all stream windows, so a stalled stream cannot block the
+/// others.
 pub const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
-/// A frame carries up to this much: a message of a megabyte in the customary 16 KiB is many hand-overs. Larger frames
-/// would let small calls on the same connection wait longer behind one.
+/// The maximum HTTP/2 frame size. The default of 16 KiB would split a 1 MB message into many handoffs, while larger
+/// frames would delay small calls on the same connection.
 pub const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// Streams on one connection. More wait for a place on it.
+/// The maximum number of concurrent streams per connection. Further streams wait.
 pub const STREAMS_MAX: u32 = 256;
 
 /// The response stream of a server-streaming call.

@@ -1,10 +1,11 @@
-//! What arrives at a TCP listener, and how long it may be nothing.
+//! Accepts TCP connections and closes those that stay silent.
 //!
-//! A connection costs a descriptor, and a process has few: 1,024 as a rule. Health checks and scanners connect and stay
-//! silent, and the probes of HTTP/2 reach only who has begun to speak it. So who does not say its first words in time
-//! is let go here, and so is who then asks for nothing; from then on the server's probes watch it, and
-//! [`crate::connection_limiter`] says who stays when there are too many. Where descriptors are used up all the same,
-//! taking the next connection fails at once, and again as often as it is tried: then there is a pause before each try.
+//! Each connection uses a file descriptor, and a process typically has only 1,024. Health checks and port scanners
+//! connect without sending anything, and HTTP/2 keepalives cover only connections that have completed the handshake.
+//! This module therefore closes a connection that does not send its preface, and then its first request, in time. After
+//! that, the server's keepalives monitor it and [`crate::connection_limiter`] decides on eviction.
+//!
+//! If descriptors run out anyway, `accept` fails immediately on every attempt, so retries are delayed.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -21,37 +22,37 @@ use tokio::time::{Sleep, sleep};
 
 use crate::coalescing::Coalescing;
 use crate::connection_limiter::ConnectionLimiter;
-use crate::connector::{Connection, Incoming, Tcp, set_up};
+use crate::connector::{Connection, Incoming, Tcp, configure_socket};
 
-/// How long the first words of a connection may take. They are sent with the first packet, so this is for slow networks
-/// and busy hosts; longer lets silent connections hold descriptors for longer.
-pub const FIRST_WORDS_MAX: Duration = Duration::from_secs(5);
-/// How long a connection may be there before it asks for something. Clients connect when they do, and again if they
-/// find themselves let go; longer lets idle ones hold descriptors for longer.
-pub const FIRST_REQUEST_MAX: Duration = Duration::from_secs(30);
-/// What every HTTP/2 connection begins with. Whoever says anything else speaks HTTP/1.
-const FIRST_WORDS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The longest head of a request over HTTP/1. The server would keep 400 KiB of one that does not end.
+/// The timeout for the connection preface. It arrives in the first packet, so this only allows for slow networks and
+/// busy hosts. A longer timeout lets silent connections hold descriptors longer.
+pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for the first request. Clients connect when they have a request, and reconnect if they were closed. A
+/// longer timeout lets idle connections hold descriptors longer.
+pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The HTTP/2 connection preface. A connection that starts with anything else is treated as HTTP/1.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The maximum size of an HTTP/1 request head. The server itself would buffer 400 KiB of an unterminated one.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// What each frame begins with: three bytes for the length of the rest, one for its kind, five more (RFC 9113, 4.1).
-const FRAME_HEAD_BYTES: usize = 9;
-/// The kind of a frame that a request begins with.
+/// The size of an HTTP/2 frame header: three bytes of length, one of type, and five more (RFC 9113, 4.1).
+const FRAME_HEADER_BYTES: usize = 9;
+/// The type of the frame that starts a request.
 const HEADERS: u8 = 1;
-/// The pause after a connection could not be taken. Longer lets the others wait when there is room again.
+/// The delay after a failed `accept`. A longer delay keeps clients waiting after descriptors become available.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a port that is taken is tried, and the pause in between: two seconds in all.
+/// The number of attempts to bind a port that is in use, and the delay between them: two seconds in total.
 const BIND_TRIES: u32 = 20;
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where a node listens: TCP, or a simulated network.
+/// A source of incoming connections: TCP or a simulated network.
 pub trait Listener: Send + Sync {
-    /// Listens at an address such as `127.0.0.1:60051`; port 0 is any that is free. Gives what arrives, as far as there
-    /// are places for it, and the address that it has become.
+    /// Listens on an address such as `127.0.0.1:60051`. Port 0 selects a free port. Returns the bound address and the
+    /// connections that `limiter` admits.
     fn listen(
         &self,
         address: String,
-        places: Arc<ConnectionLimiter>,
+        limiter: Arc<ConnectionLimiter>,
     ) -> BoxFuture<'static, io::Result<(SocketAddr, Incoming)>>;
 }
 
@@ -59,17 +60,17 @@ impl Listener for Tcp {
     fn listen(
         &self,
         address: String,
-        places: Arc<ConnectionLimiter>,
+        limiter: Arc<ConnectionLimiter>,
     ) -> BoxFuture<'static, io::Result<(SocketAddr, Incoming)>> {
         Box::pin(async move {
             let listener = bind(&address).await?;
-            Ok((listener.local_addr()?, tcp_incoming(listener, places)))
+            Ok((listener.local_addr()?, tcp_incoming(listener, limiter)))
         })
     }
 }
 
-/// Listens on the address. A port that is taken is tried again for a while: the customary ports of the overlay lie in
-/// the range from which systems take ports for outgoing connections, so one may be in use for a moment by anybody.
+/// Binds the address, retrying briefly if the port is in use. Overlay's default ports lie in the ephemeral range, so an
+/// outgoing connection of any process may occupy one temporarily.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let mut tries = BIND_TRIES;
     loop {
@@ -81,43 +82,45 @@ async fn bind(address: &str) -> io::Result<TcpListener> {
     }
 }
 
-/// What arrives at the listener, without Nagle's delay: tonic's own setting does not reach a listener passed in.
-pub fn tcp_incoming(listener: TcpListener, places: Arc<ConnectionLimiter>) -> Incoming {
+/// Returns the listener's connections with Nagle's algorithm disabled. tonic's own setting does not apply to a listener
+/// supplied by the caller.
+pub fn tcp_incoming(listener: TcpListener, limiter: Arc<ConnectionLimiter>) -> Incoming {
     let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
-    let set_up = |accepted: io::Result<(TcpStream, SocketAddr)>| {
+    let configure = |accepted: io::Result<(TcpStream, SocketAddr)>| {
         let (stream, address) = accepted?;
-        // It went away while it waited: no reason to pause.
-        set_up(&stream).map_err(|error| io::Error::new(ErrorKind::ConnectionAborted, error))?;
+        // The client disconnected while queued. Report that as an aborted connection, which causes no backoff.
+        configure_socket(&stream).map_err(|error| io::Error::new(ErrorKind::ConnectionAborted, error))?;
         Ok((stream, address))
     };
-    placed(accepted.map(set_up), places)
+    admit_connections(accepted.map(configure), limiter)
 }
 
-/// Those of the connections that find a place. Who finds none is let go at once, and so is who does not speak in time.
-pub fn placed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+/// Applies the connection limit and the handshake timeouts to accepted streams. A connection that is not admitted is
+/// closed immediately.
+pub fn admit_connections<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     accepted: impl Stream<Item = io::Result<(S, SocketAddr)>> + Unpin + Send + 'static,
-    places: Arc<ConnectionLimiter>,
+    limiter: Arc<ConnectionLimiter>,
 ) -> Incoming {
-    let placed = Backoff::new(accepted, ACCEPT_PAUSE).filter_map(move |(stream, address)| {
-        let place = places.take(address.ip());
-        let stream = HandshakeTimeout::new(Coalescing::new(stream), FIRST_WORDS_MAX, FIRST_REQUEST_MAX);
-        std::future::ready(place.map(|place| Ok(Connection::new(stream).from_host(address, place))))
+    let admitted = Backoff::new(accepted, ACCEPT_PAUSE).filter_map(move |(stream, address)| {
+        let lease = limiter.try_acquire(address.ip());
+        let stream = HandshakeTimeout::new(Coalescing::new(stream), PREFACE_TIMEOUT, FIRST_REQUEST_TIMEOUT);
+        std::future::ready(lease.map(|lease| Ok(Connection::new(stream).with_caller(address, lease))))
     });
-    Box::pin(placed)
+    Box::pin(admitted)
 }
 
-/// The successes of a stream that may fail for a while, with a pause after each failure. It never ends.
+/// Yields the successful items of a stream and pauses after each error. An error never ends the stream.
 struct Backoff<S> {
     inner: S,
-    length: Duration,
+    delay: Duration,
     pause: Option<Pin<Box<Sleep>>>,
-    /// Whether the last try failed, which is told once.
+    /// Whether the last attempt failed. Only the first of consecutive failures is logged.
     is_failing: bool,
 }
 
 impl<S> Backoff<S> {
-    fn new(inner: S, length: Duration) -> Backoff<S> {
-        Backoff { inner, length, pause: None, is_failing: false }
+    fn new(inner: S, delay: Duration) -> Backoff<S> {
+        Backoff { inner, delay, pause: None, is_failing: false }
     }
 }
 
@@ -132,71 +135,71 @@ impl<T, S: Stream<Item = io::Result<T>> + Unpin> Stream for Backoff<S> {
             }
             match ready!(self.inner.poll_next_unpin(cx)) {
                 None => return Poll::Ready(None),
-                Some(Ok(taken)) => {
+                Some(Ok(item)) => {
                     self.is_failing = false;
-                    return Poll::Ready(Some(taken));
+                    return Poll::Ready(Some(item));
                 }
-                Some(Err(error)) if is_of_one_connection(&error) => {}
+                Some(Err(error)) if is_connection_error(&error) => {}
                 Some(Err(error)) => {
                     if !self.is_failing {
-                        tracing::warn!(%error, "no connection can be taken; trying on");
+                        tracing::warn!(%error, "failed to accept a connection; retrying");
                     }
                     self.is_failing = true;
-                    self.pause = Some(Box::pin(sleep(self.length)));
+                    self.pause = Some(Box::pin(sleep(self.delay)));
                 }
             }
         }
     }
 }
 
-/// Whether it went away while it waited: the next one may be well.
-fn is_of_one_connection(error: &io::Error) -> bool {
+/// Returns whether the error affects only one connection, so that the next `accept` may succeed.
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused)
 }
 
-/// A stream that fails to be read if its first words, or its first request, do not come in time.
+/// A stream whose reads fail if the preface or the first request does not arrive in time.
 struct HandshakeTimeout<S> {
     stream: S,
-    /// Until both are here.
-    awaited: Option<Handshake>,
+    /// `None` once the first request has arrived.
+    handshake: Option<Handshake>,
 }
 
-/// What is waited for, and how far it has come.
+/// The progress of a connection toward its first request.
 struct Handshake {
-    time: Pin<Box<Sleep>>,
-    /// From the first words on.
-    time_for_request: Duration,
-    /// Bytes before the next frame: of the first words, then of the frame that is being read.
-    before_frame: usize,
-    /// What is here of the next frame's head.
-    head: Vec<u8>,
-    has_spoken: bool,
-    /// Over HTTP/1.
-    text: Option<TextHead>,
+    deadline: Pin<Box<Sleep>>,
+    /// The timeout for the first request, measured from the end of the preface.
+    request_timeout: Duration,
+    /// The number of bytes until the next frame header: the rest of the preface, or of the current frame.
+    bytes_to_skip: usize,
+    /// The bytes received so far of the next frame header.
+    frame_header: Vec<u8>,
+    is_protocol_known: bool,
+    /// Set if the connection uses HTTP/1.
+    http1: Option<Http1Head>,
 }
 
-/// The head of a request over HTTP/1, as far as it is here. It ends with an empty line; those before it are passed
-/// over, and a line may end without its carriage return, as the server reads it too.
+/// Finds the end of an HTTP/1 request head, which is an empty line. Like the server, it skips leading empty lines and
+/// accepts lines without a carriage return.
 #[derive(Default)]
-struct TextHead {
+struct Http1Head {
     bytes: usize,
-    has_words: bool,
+    has_content: bool,
     is_line_empty: bool,
 }
 
-impl TextHead {
-    /// Whether it ends within these bytes, which came next. Fails if it is too long.
-    fn hear(&mut self, bytes: &[u8]) -> io::Result<bool> {
+impl Http1Head {
+    /// Consumes the next bytes and returns whether the head ends within them. Fails if the head is too long.
+    fn feed(&mut self, bytes: &[u8]) -> io::Result<bool> {
         for byte in bytes {
             self.bytes += 1;
             match byte {
-                b'\n' if self.has_words && self.is_line_empty => return Ok(true),
+                b'\n' if self.has_content && self.is_line_empty => return Ok(true),
                 b'\n' => self.is_line_empty = true,
                 b'\r' => {}
-                _ => (self.has_words, self.is_line_empty) = (true, false),
+                _ => (self.has_content, self.is_line_empty) = (true, false),
             }
             if self.bytes > HEAD_BYTES_MAX {
-                return Err(io::Error::new(ErrorKind::InvalidData, "the head of a request is too long"));
+                return Err(io::Error::new(ErrorKind::InvalidData, "the HTTP request headers are too large"));
             }
         }
         Ok(false)
@@ -204,42 +207,42 @@ impl TextHead {
 }
 
 impl Handshake {
-    /// Whether a request begins within these bytes, which came next; over HTTP/1, whether its head ends there. Fails if
-    /// that is too long.
-    fn hear(&mut self, mut bytes: &[u8]) -> io::Result<bool> {
+    /// Consumes the next bytes. Returns whether an HTTP/2 request starts, or an HTTP/1 request head ends, within them.
+    /// Fails if that head is too long.
+    fn feed(&mut self, mut bytes: &[u8]) -> io::Result<bool> {
         while !bytes.is_empty() {
-            if let Some(text) = &mut self.text {
-                return text.hear(bytes);
+            if let Some(head) = &mut self.http1 {
+                return head.feed(bytes);
             }
-            if self.before_frame > 0 {
-                let passed = self.before_frame.min(bytes.len());
-                if !self.has_spoken
-                    && !FIRST_WORDS[FIRST_WORDS.len() - self.before_frame..].starts_with(&bytes[..passed])
+            if self.bytes_to_skip > 0 {
+                let skipped = self.bytes_to_skip.min(bytes.len());
+                if !self.is_protocol_known
+                    && !PREFACE[PREFACE.len() - self.bytes_to_skip..].starts_with(&bytes[..skipped])
                 {
-                    self.has_spoken = true;
-                    self.time = Box::pin(sleep(self.time_for_request));
-                    self.text = Some(TextHead::default());
+                    self.is_protocol_known = true;
+                    self.deadline = Box::pin(sleep(self.request_timeout));
+                    self.http1 = Some(Http1Head::default());
                     continue;
                 }
-                self.before_frame -= passed;
-                bytes = &bytes[passed..];
-                if self.before_frame == 0 && !self.has_spoken {
-                    self.has_spoken = true;
-                    self.time = Box::pin(sleep(self.time_for_request));
+                self.bytes_to_skip -= skipped;
+                bytes = &bytes[skipped..];
+                if self.bytes_to_skip == 0 && !self.is_protocol_known {
+                    self.is_protocol_known = true;
+                    self.deadline = Box::pin(sleep(self.request_timeout));
                 }
                 continue;
             }
-            let (of_head, rest) = bytes.split_at((FRAME_HEAD_BYTES - self.head.len()).min(bytes.len()));
-            self.head.extend_from_slice(of_head);
+            let (header_bytes, rest) = bytes.split_at((FRAME_HEADER_BYTES - self.frame_header.len()).min(bytes.len()));
+            self.frame_header.extend_from_slice(header_bytes);
             bytes = rest;
-            if let [high, middle, low, kind, ..] = self.head[..]
-                && self.head.len() == FRAME_HEAD_BYTES
+            if let [high, middle, low, kind, ..] = self.frame_header[..]
+                && self.frame_header.len() == FRAME_HEADER_BYTES
             {
                 if kind == HEADERS {
                     return Ok(true);
                 }
-                self.before_frame = u32::from_be_bytes([0, high, middle, low]) as usize;
-                self.head.clear();
+                self.bytes_to_skip = u32::from_be_bytes([0, high, middle, low]) as usize;
+                self.frame_header.clear();
             }
         }
         Ok(false)
@@ -247,16 +250,16 @@ impl Handshake {
 }
 
 impl<S> HandshakeTimeout<S> {
-    fn new(stream: S, first_words: Duration, first_request: Duration) -> HandshakeTimeout<S> {
-        let awaited = Handshake {
-            time: Box::pin(sleep(first_words)),
-            time_for_request: first_request,
-            before_frame: FIRST_WORDS.len(),
-            head: Vec::with_capacity(FRAME_HEAD_BYTES),
-            has_spoken: false,
-            text: None,
+    fn new(stream: S, preface_timeout: Duration, first_request: Duration) -> HandshakeTimeout<S> {
+        let handshake = Handshake {
+            deadline: Box::pin(sleep(preface_timeout)),
+            request_timeout: first_request,
+            bytes_to_skip: PREFACE.len(),
+            frame_header: Vec::with_capacity(FRAME_HEADER_BYTES),
+            is_protocol_known: false,
+            http1: None,
         };
-        HandshakeTimeout { stream, awaited: Some(awaited) }
+        HandshakeTimeout { stream, handshake: Some(handshake) }
     }
 }
 
@@ -264,18 +267,22 @@ impl<S: AsyncRead + Unpin> AsyncRead for HandshakeTimeout<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        let Some(awaited) = &mut self.awaited else { return read };
-        // What is here counts, however late it is looked at.
-        match awaited.hear(&buf.filled()[before..]) {
-            Ok(true) => self.awaited = None,
+        let Some(handshake) = &mut self.handshake else { return read };
+        // Data that has already arrived counts, even if the deadline has passed.
+        match handshake.feed(&buf.filled()[before..]) {
+            Ok(true) => self.handshake = None,
             Ok(false) if read.is_pending() => {
-                ready!(awaited.time.as_mut().poll(cx));
-                let what = if awaited.has_spoken { "it asked for nothing" } else { "it did not begin to speak HTTP" };
-                return Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, what)));
+                ready!(handshake.deadline.as_mut().poll(cx));
+                let message = if handshake.is_protocol_known {
+                    "timed out waiting for the first request"
+                } else {
+                    "timed out waiting for the HTTP handshake"
+                };
+                return Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, message)));
             }
             Ok(false) => {}
             Err(error) => {
-                // Whoever hears of an error takes nothing as read.
+                // A read that returns an error must not report any bytes.
                 buf.set_filled(before);
                 return Poll::Ready(Err(error));
             }
@@ -319,74 +326,81 @@ mod tests {
     use super::*;
 
     const LONG: Duration = Duration::from_secs(3600);
-    /// Who waits so long waits for ever.
-    const PATIENCE: Duration = Duration::from_secs(10);
+    /// A timeout that expires only if the test hangs.
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// How reading goes on after a client has said this, with no time left for more: `None` if it waits for more.
-    async fn check(said: &[u8], expected: Option<ErrorKind>) {
+    /// Checks the read that follows `sent`, with both timeouts already expired. `None` expects the read to stay
+    /// pending.
+    async fn check(sent: &[u8], expected: Option<ErrorKind>) {
         let (mut near, far) = tokio::io::duplex(1 << 10);
         let mut far = HandshakeTimeout::new(far, Duration::ZERO, Duration::ZERO);
-        near.write_all(said).await.unwrap();
-        // Byte by byte, as slow ones send; what was said is read whatever the time is.
-        for _ in said {
+        near.write_all(sent).await.unwrap();
+        // Read byte by byte, as from a slow client. Data that has arrived is readable regardless of the timeout.
+        for _ in sent {
             far.read_u8().await.unwrap();
         }
         if expected.is_none() {
-            // Nothing is waited for: a timer that is still there would now be over.
+            // If a timer were still armed, it would expire during this sleep.
             sleep(Duration::from_millis(2)).await;
         }
         let next = async { far.read_u8().await.unwrap_err().kind() };
         let found = match expected {
-            Some(_) => timeout(PATIENCE, next).await.ok(),
+            Some(_) => timeout(TEST_TIMEOUT, next).await.ok(),
             None => next.now_or_never(),
         };
-        assert_eq!(found, expected, "{} bytes", said.len());
+        assert_eq!(found, expected, "{} bytes", sent.len());
     }
 
     #[tokio::test]
-    async fn who_does_not_speak_or_asks_for_nothing_is_let_go() {
-        let words = FIRST_WORDS;
-        // A frame of settings with six bytes, one that acknowledges, and one that begins a request.
-        let (settings, settled) = ([0, 0, 6, 4, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 1], [0, 0, 0, 4, 1, 0, 0, 0, 0]);
+    async fn closes_connection_without_preface_or_request() {
+        let preface = PREFACE;
+        // A six-byte SETTINGS frame, its acknowledgement, and a HEADERS frame.
+        let (settings, settings_ack) = ([0, 0, 6, 4, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 1], [0, 0, 0, 4, 1, 0, 0, 0, 0]);
         let request = [0, 0, 1, HEADERS, 4, 0, 0, 0, 1];
-        let all = [words, &settings, &settled, &request].concat();
-        for said in 0..all.len() {
-            check(&all[..said], Some(ErrorKind::TimedOut)).await;
+        let all = [preface, &settings, &settings_ack, &request].concat();
+        for length in 0..all.len() {
+            check(&all[..length], Some(ErrorKind::TimedOut)).await;
         }
         check(&all, None).await;
         check(&[&all[..], b"x"].concat(), None).await;
-        // POST begins as the first words do.
+        // "P" is a prefix of both POST and the HTTP/2 preface.
         check(b"P", Some(ErrorKind::TimedOut)).await;
         let get = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-        for said in 0..get.len() {
-            check(&get[..said], Some(ErrorKind::TimedOut)).await;
+        for length in 0..get.len() {
+            check(&get[..length], Some(ErrorKind::TimedOut)).await;
         }
         check(get, None).await;
         check(b"POST / HTTP/1.1\r\n\r\n12", None).await;
         check(b"\r\n\r\nGET / HTTP/1.1\r\n", Some(ErrorKind::TimedOut)).await;
         check(b"\r\n\r\nGET / HTTP/1.1\nhost: x\n\n", None).await;
         let (_near, far) = tokio::io::duplex(1);
-        assert!(HandshakeTimeout::new(far, LONG, LONG).read_u8().now_or_never().is_none(), "there is time");
+        assert!(
+            HandshakeTimeout::new(far, LONG, LONG).read_u8().now_or_never().is_none(),
+            "the timeout has not expired"
+        );
     }
 
     #[tokio::test]
-    async fn a_head_that_does_not_end_is_refused() {
+    async fn rejects_oversized_request_head() {
         let (mut near, far) = tokio::io::duplex(1 << 20);
         near.write_all(&[b'x'; HEAD_BYTES_MAX + 1]).await.unwrap();
         let mut far = HandshakeTimeout::new(far, LONG, LONG);
-        let ended = timeout(PATIENCE, far.read_to_end(&mut Vec::new())).await.expect("it waits for more");
+        let ended = timeout(TEST_TIMEOUT, far.read_to_end(&mut Vec::new()))
+            .await
+            .expect("the read fails instead of waiting for more data");
         assert_eq!(ended.unwrap_err().kind(), ErrorKind::InvalidData);
     }
 
     #[tokio::test]
-    async fn after_a_failure_there_is_a_pause_unless_it_was_of_one_connection() {
-        let tries = |kind: ErrorKind, length: Duration| {
+    async fn backs_off_except_after_connection_errors() {
+        let tries = |kind: ErrorKind, delay: Duration| {
             let mut left = [Ok(7), Err(kind), Err(kind)].into_iter().rev().fuse();
-            let inner = stream::poll_fn(move |_| Poll::Ready(left.next().map(|one| one.map_err(io::Error::from))));
-            async move { Backoff::new(inner, length).next().await }
+            let inner =
+                stream::poll_fn(move |_| Poll::Ready(left.next().map(|result| result.map_err(io::Error::from))));
+            async move { Backoff::new(inner, delay).next().await }
         };
-        assert_eq!(tries(ErrorKind::Other, LONG).now_or_never(), None, "it waits");
-        assert_eq!(tries(ErrorKind::Other, Duration::ZERO).await, Some(7), "and goes on");
+        assert_eq!(tries(ErrorKind::Other, LONG).now_or_never(), None, "the stream pauses after an error");
+        assert_eq!(tries(ErrorKind::Other, Duration::ZERO).await, Some(7), "the stream resumes after the pause");
         assert_eq!(tries(ErrorKind::ConnectionAborted, LONG).now_or_never(), Some(Some(7)));
     }
 }

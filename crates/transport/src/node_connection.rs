@@ -1,4 +1,4 @@
-//! Calls of a client to a node, most of all to the Leader.
+//! The client's gRPC connection to a node, usually the Leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{AnswerHead, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
 use overlay_core::api::status::NodeStatus;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -33,16 +33,17 @@ use crate::services::LogRequest;
 use crate::wire::overlay_client::OverlayClient;
 use crate::{MESSAGE_BYTES_MAX, wire};
 
-/// Says in a call that the Leader itself is wanted: another node does not ask it, but says who it is.
-pub const WANTS_LEADER: &str = "overlay-wants-leader";
+/// A header that requests the Leader itself. Any other node responds with the Leader's identity instead of forwarding
+/// the call.
+pub const LEADER_ONLY_HEADER: &str = "overlay-wants-leader";
 
-/// Adds [`WANTS_LEADER`] to every call, and the key if there is one.
+/// Adds [`LEADER_ONLY_HEADER`] to every call, and the key if there is one.
 #[derive(Clone)]
 struct CallHeaders(ClusterKey);
 
 impl Interceptor for CallHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert(WANTS_LEADER, AsciiMetadataValue::from_static("1"));
+        request.metadata_mut().insert(LEADER_ONLY_HEADER, AsciiMetadataValue::from_static("1"));
         self.0.call(request)
     }
 }
@@ -51,21 +52,21 @@ impl Interceptor for CallHeaders {
 #[derive(Clone)]
 pub struct NodeConnection {
     client: OverlayClient<InterceptedService<Channel, CallHeaders>>,
-    /// For calls that not everybody may make.
+    /// Sent with privileged calls.
     key: ClusterKey,
     datasets: DatasetConnection,
     members: MemberConnection,
 }
 
 impl NodeConnection {
-    /// Dials when it is first used.
+    /// Creates a connection, which is established on first use.
     pub fn new(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
         NodeConnection::with_headers(connector, address, key, CallHeaders(ClusterKey::default()))
     }
 
     /// Creates a connection for a node that forwards its clients' queries. Every call carries the key, so the node is
-    /// authorised whichever address it calls from.
-    pub fn of_node(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
+    /// authorized regardless of its source address.
+    pub fn for_forwarding(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
         NodeConnection::with_headers(connector, address, key.clone(), CallHeaders(key))
     }
 
@@ -79,40 +80,40 @@ impl NodeConnection {
         NodeConnection { client, key, datasets, members }
     }
 
-    /// For who joins or leaves, over the same connection.
+    /// Returns the membership client, which shares this connection.
     pub fn members(&self) -> &MemberConnection {
         &self.members
     }
 
-    /// What there is to say of added data sets, over the same connection.
+    /// Returns the dataset client, which shares this connection.
     pub fn datasets(&self) -> &DatasetConnection {
         &self.datasets
     }
 
-    /// Opens a query. `timeout` bounds this call only.
+    /// Submits a query. `timeout` applies only to this call.
     pub async fn submit(
         &self,
         spec: QuerySpec,
         client_id: &str,
         timeout: Option<Duration>,
     ) -> Result<QueryHandle, Failure> {
-        let request = timed(spec_to_wire(spec, client_id), timeout);
-        Wire::from_wire(self.client.clone().query(request).await.map_err(failed)?.into_inner())
+        let request = with_timeout(spec_to_wire(spec, client_id), timeout);
+        Wire::from_wire(self.client.clone().query(request).await.map_err(to_failure)?.into_inner())
     }
 
-    /// Opens a query and reads it from its first chunk on, in one round trip.
-    pub async fn ask(
+    /// Submits a query and streams its result from the first chunk, in one round trip.
+    pub async fn submit_and_stream(
         &self,
         spec: QuerySpec,
         client_id: &str,
     ) -> Result<(QueryId, BoxStream<'static, Result<ChunkMessage, Failure>>), Failure> {
-        let mut stream = self.client.clone().ask(spec_to_wire(spec, client_id)).await.map_err(failed)?.into_inner();
-        let opened = stream.message().await.map_err(failed)?;
-        let id = query_id(&opened.ok_or_else(|| malformed("a query without an id"))?.uid)?;
-        Ok((id, stream.map(|batch| batch_from_wire(batch.map_err(failed)?)).boxed()))
+        let mut stream = self.client.clone().ask(spec_to_wire(spec, client_id)).await.map_err(to_failure)?.into_inner();
+        let first = stream.message().await.map_err(to_failure)?;
+        let id = query_id(&first.ok_or_else(|| malformed("the response does not include a query id"))?.uid)?;
+        Ok((id, stream.map(|batch| batch_from_wire(batch.map_err(to_failure)?)).boxed()))
     }
 
-    /// One chunk.
+    /// Fetches one chunk.
     pub async fn chunk(
         &self,
         id: QueryId,
@@ -122,22 +123,24 @@ impl NodeConnection {
     ) -> Result<ChunkMessage, Failure> {
         let request =
             wire::ChunkRequest { uid: id.to_string(), chunk_index: index, acknowledged_through, columns_only: false };
-        chunk_from_wire(self.client.clone().get_chunk(timed(request, timeout)).await.map_err(failed)?.into_inner())
+        chunk_from_wire(
+            self.client.clone().get_chunk(with_timeout(request, timeout)).await.map_err(to_failure)?.into_inner(),
+        )
     }
 
-    /// The columns of an answer, once they are known.
-    pub async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure> {
+    /// Fetches a result's header, waiting until its schema is known.
+    pub async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure> {
         let request = wire::ChunkRequest { uid: id.to_string(), columns_only: true, ..Default::default() };
-        let reply = self.client.clone().get_chunk(request).await.map_err(failed)?.into_inner();
+        let reply = self.client.clone().get_chunk(request).await.map_err(to_failure)?.into_inner();
         let schema = decode_schema(&reply.schema);
-        Ok(AnswerHead {
+        Ok(ResultHeader {
             schema: schema.map_err(|error| Failure::new(Reason::Damaged, error.to_string()))?,
             total_chunks: reply.total_chunks,
             total_records: reply.total_chunks.map(|_| reply.rows),
         })
     }
 
-    /// The chunks from an index on.
+    /// Streams the chunks starting at `from_index`.
     pub async fn stream(
         &self,
         id: QueryId,
@@ -147,7 +150,7 @@ impl NodeConnection {
         self.stream_part(id, from_index, None, acknowledged_through).await
     }
 
-    /// The same up to another index, without that one.
+    /// Streams the chunks from `from_index` up to, but not including, `until_index`.
     pub async fn stream_part(
         &self,
         id: QueryId,
@@ -156,92 +159,98 @@ impl NodeConnection {
         acknowledged_through: Option<u64>,
     ) -> Result<BoxStream<'static, Result<ChunkMessage, Failure>>, Failure> {
         let request = wire::StreamRequest { uid: id.to_string(), from_index, acknowledged_through, until_index };
-        let stream = self.client.clone().stream_chunks(request).await.map_err(failed)?.into_inner();
-        Ok(stream.map(|batch| batch_from_wire(batch.map_err(failed)?)).boxed())
+        let stream = self.client.clone().stream_chunks(request).await.map_err(to_failure)?.into_inner();
+        Ok(stream.map(|batch| batch_from_wire(batch.map_err(to_failure)?)).boxed())
     }
 
-    /// Ends the query or frees its result.
+    /// Cancels the query, or releases its result.
     pub async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
         let request = wire::CancelRequest { uid: id.to_string() };
-        state(&self.client.clone().cancel(request).await.map_err(failed)?.into_inner().status)
+        state(&self.client.clone().cancel(request).await.map_err(to_failure)?.into_inner().status)
     }
 
-    /// How far a query is.
+    /// Returns the progress of a query.
     pub async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
         let request = wire::StatusRequest { uid: id.to_string() };
-        let reply = self.client.clone().get_status(request).await.map_err(failed)?.into_inner();
-        Wire::from_wire(reply.query.ok_or_else(|| malformed("the status of no query"))?)
+        let reply = self.client.clone().get_status(request).await.map_err(to_failure)?.into_inner();
+        Wire::from_wire(reply.query.ok_or_else(|| malformed("the response does not include the query status"))?)
     }
 
-    /// The node's view of the overlay.
+    /// Returns the node's view of the cluster.
     pub async fn node_status(&self, timeout: Duration) -> Result<NodeStatus, Failure> {
-        let request = timed(wire::StatusRequest { uid: String::new() }, Some(timeout));
-        let reply = self.client.clone().get_status(request).await.map_err(failed)?.into_inner();
-        Wire::from_wire(reply.node.ok_or_else(|| malformed("the status of no node"))?)
+        let request = with_timeout(wire::StatusRequest { uid: String::new() }, Some(timeout));
+        let reply = self.client.clone().get_status(request).await.map_err(to_failure)?.into_inner();
+        Wire::from_wire(reply.node.ok_or_else(|| malformed("the response does not include the node status"))?)
     }
 
-    /// The node's figures.
+    /// Returns the node's metrics.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
-        let request = timed(wire::MetricsRequest {}, Some(timeout));
-        Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(failed)?.into_inner())
+        let request = with_timeout(wire::MetricsRequest {}, Some(timeout));
+        Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(to_failure)?.into_inner())
     }
 
-    /// Which data the Leader would answer from now, if that is settled.
+    /// Returns the version of the data that the Leader would query now, or `None` if it is not settled.
     pub async fn data_version(&self) -> Result<Option<u128>, Failure> {
-        let reply = self.client.clone().get_data_version(wire::DataVersionRequest {}).await.map_err(failed)?;
+        let reply = self.client.clone().get_data_version(wire::DataVersionRequest {}).await.map_err(to_failure)?;
         Ok(reply.into_inner().version.try_into().ok().map(u128::from_be_bytes))
     }
 
-    /// The route probe from this node. Each hop keeps 100 ms for itself.
+    /// Traces the routes from this node. Each hop reserves 100 ms of `time_left` for itself.
     pub async fn forward(&self, time_left: Duration) -> Result<Trace, Failure> {
         let request = wire::ForwardRequest { time_left_ms: millis(time_left) };
-        let request = timed(request, Some(time_left.saturating_add(Duration::from_secs(1))));
-        Wire::from_wire(self.client.clone().forward(request).await.map_err(failed)?.into_inner())
+        let request = with_timeout(request, Some(time_left.saturating_add(Duration::from_secs(1))));
+        Wire::from_wire(self.client.clone().forward(request).await.map_err(to_failure)?.into_inner())
     }
 
-    /// Lines of the node's log as they come. `timeout` bounds the wait for the first answer only.
+    /// Streams the node's log lines. `timeout` applies only to the first response.
     pub async fn logs(
         &self,
-        asked: LogRequest,
+        options: LogRequest,
         timeout: Duration,
     ) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        let wanted = wire::LogsRequest { process_id: asked.node.to_string(), lines: asked.lines, follow: asked.follow };
-        let (request, mut client) = (self.keyed(Request::new(wanted)), self.client.clone());
+        let message =
+            wire::LogsRequest { process_id: options.node.to_string(), lines: options.lines, follow: options.follow };
+        let (request, mut client) = (self.with_key(Request::new(message)), self.client.clone());
         let opened = tokio::time::timeout(timeout, client.get_logs(request)).await;
         let opened = opened.map_err(|_| {
-            let message = format!("no answer within {} ms", millis(timeout));
+            let message = format!("no response within {} ms", millis(timeout));
             Failure::new(Reason::Timeout, message)
         })?;
-        let stream = opened.map_err(failed)?.into_inner();
-        Ok(stream.map(|reply| reply.map(|reply| reply.lines).map_err(failed)).boxed())
+        let stream = opened.map_err(to_failure)?.into_inner();
+        Ok(stream.map(|reply| reply.map(|reply| reply.lines).map_err(to_failure)).boxed())
     }
 
-    /// Puts another fairness strategy in force, unless none is named; gives the one in force.
+    /// Sets the fairness strategy, if one is given, and returns the active strategy.
     pub async fn control(&self, fairness_strategy: Option<&str>, timeout: Duration) -> Result<String, Failure> {
         let request = wire::ControlRequest { fairness_strategy: fairness_strategy.unwrap_or_default().to_owned() };
-        let reply = self.client.clone().control(self.keyed(timed(request, Some(timeout)))).await.map_err(failed)?;
+        let reply = self
+            .client
+            .clone()
+            .control(self.with_key(with_timeout(request, Some(timeout))))
+            .await
+            .map_err(to_failure)?;
         Ok(reply.into_inner().fairness_strategy)
     }
 
-    /// The call with the cluster's key.
-    fn keyed<T>(&self, mut request: Request<T>) -> Request<T> {
+    /// Attaches the cluster key to a request.
+    fn with_key<T>(&self, mut request: Request<T>) -> Request<T> {
         self.key.attach(request.metadata_mut());
         request
     }
 
-    /// Asks the node to end.
+    /// Requests that the node shut down.
     pub async fn shutdown(&self, graceful: bool, timeout: Duration) -> Result<(), Failure> {
-        let request = self.keyed(timed(wire::ShutdownRequest { graceful }, Some(timeout)));
-        self.client.clone().shutdown(request).await.map_err(failed)?;
+        let request = self.with_key(with_timeout(wire::ShutdownRequest { graceful }, Some(timeout)));
+        self.client.clone().shutdown(request).await.map_err(to_failure)?;
         Ok(())
     }
 }
 
-fn failed(status: Status) -> Failure {
+fn to_failure(status: Status) -> Failure {
     from_status(&status)
 }
 
-fn timed<T>(message: T, timeout: Option<Duration>) -> Request<T> {
+fn with_timeout<T>(message: T, timeout: Option<Duration>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(timeout) = timeout {
         request.set_timeout(timeout);

@@ -1,9 +1,8 @@
-//! Requests that are not whole yet: how much a node holds of them, and for how long. It keeps slow and half-sent
-//! requests (slowloris) from filling a node.
+//! Limits the size and age of incomplete requests, to defend against slow-request (slowloris) attacks.
 //!
-//! A message is put together before it can be read, so who sends most of one and never its end has that much of our
-//! memory. What is under way is counted by connection and in all; beyond the bounds a request is refused, but for those
-//! of connections that hold little. So nobody keeps others from asking.
+//! A message is buffered until it is complete, so a client that never finishes one ties up memory. Buffered bytes are
+//! counted per connection and in total, and requests beyond the limits are rejected. Connections with little buffered
+//! data are exempt from the total limit, so one client cannot lock others out.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,30 +19,30 @@ use tonic::body::Body;
 use crate::connection_limiter::ConnectionLease;
 use crate::grpc_status::to_status;
 
-/// A request that is not whole by then is given up. Shorter: slow links between hosts lose large scans.
-const TIME_MAX: Duration = Duration::from_secs(30);
+/// The time allowed for a request to arrive completely. A shorter timeout would fail large scan requests on slow links.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A request on its way in.
+/// An incoming request body, subject to the size and time limits.
 pub struct RequestBody {
     body: Body,
-    place: Option<ConnectionLease>,
-    /// What came of it so far.
+    lease: Option<ConnectionLease>,
+    /// The number of bytes received so far.
     bytes: u64,
-    /// Runs while it is waited for.
-    time: Option<Pin<Box<Sleep>>>,
+    /// Started when the body first has to wait for data.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
-    /// Of a connection with this place, if it has one.
-    pub fn new(body: Body, place: Option<ConnectionLease>) -> RequestBody {
-        RequestBody { body, place, bytes: 0, time: None }
+    /// Wraps `body`, charging its bytes to the connection's lease if there is one.
+    pub fn new(body: Body, lease: Option<ConnectionLease>) -> RequestBody {
+        RequestBody { body, lease, bytes: 0, deadline: None }
     }
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if let Some(place) = &self.place {
-            place.let_go(self.bytes);
+        if let Some(lease) = &self.lease {
+            lease.release_request_bytes(self.bytes);
         }
     }
 }
@@ -56,22 +55,23 @@ impl http_body::Body for RequestBody {
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                let time = self.time.get_or_insert_with(|| Box::pin(sleep(TIME_MAX)));
-                let is_over = time.as_mut().poll(context).is_ready();
-                let message = format!("a request was not whole after {} s", TIME_MAX.as_secs());
-                return if is_over {
+                let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(REQUEST_TIMEOUT)));
+                let has_expired = deadline.as_mut().poll(context).is_ready();
+                let message = format!("request was not received completely within {} s", REQUEST_TIMEOUT.as_secs());
+                return if has_expired {
                     Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestTime, message)))))
                 } else {
                     Poll::Pending
                 };
             }
         };
-        let came = frame.as_ref().and_then(|frame| Some(frame.as_ref().ok()?.data_ref()?.len() as u64)).unwrap_or(0);
-        self.bytes += came;
-        match self.place.as_ref().is_none_or(|place| place.holds(came)) {
+        let received =
+            frame.as_ref().and_then(|frame| Some(frame.as_ref().ok()?.data_ref()?.len() as u64)).unwrap_or(0);
+        self.bytes += received;
+        match self.lease.as_ref().is_none_or(|lease| lease.reserve_request_bytes(received)) {
             true => Poll::Ready(frame),
             false => {
-                let message = "too much of other requests is under way; send them to their end first";
+                let message = "request buffer limit exceeded; finish sending pending requests, then retry";
                 Poll::Ready(Some(Err(to_status(Failure::new(Reason::Requests, message)))))
             }
         }

@@ -1,9 +1,9 @@
-//! Answers on their way that nobody reads: how much of them a node holds, and for how long.
+//! Limits the memory held by responses to slow clients.
 //!
-//! A message stays in memory until its reader has room for all of it. A client can have hundreds of readers that have
-//! stopped on each of its connections, so beyond a bound those are closed whose readers have stopped: of the host that
-//! has most, the connection that has most. Who reads on keeps it, unless very much waits. Results stay where they are:
-//! who comes back asks for the chunks that are missing.
+//! A message stays in memory until the client has accepted all of it, and one connection can have hundreds of stalled
+//! streams. Above the limit, stalled connections are closed, starting with the largest connection of the host that
+//! holds the most bytes. A client that keeps reading is closed only if the limit is exceeded eightfold. Query results
+//! are unaffected, so a client can reconnect and request the missing chunks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,18 +16,19 @@ use overlay_core::moment::Moment;
 
 use crate::FRAME_BYTES_MAX;
 
-/// Smaller messages are not counted: what the network holds of a connection is more.
-pub const COUNTED_BYTES: usize = 64 << 10;
-/// A reader has moved when so much more was taken, in one piece or in smaller ones: what is sent at once.
-const PIECE_BYTES: usize = FRAME_BYTES_MAX as usize;
-/// About 30 readers that have stopped at their largest messages.
+/// Messages below this size are not tracked; the socket buffers already hold more.
+pub const TRACKED_BYTES_MIN: usize = 64 << 10;
+/// The fragment size, equal to one full frame. A client makes progress each time it consumes a whole fragment.
+const FRAGMENT_BYTES: usize = FRAME_BYTES_MAX as usize;
+/// The limit on buffered response bytes: about 30 streams stalled on a message of the maximum size.
 const BYTES_MAX: u64 = 128 << 20;
 
-/// Closed at a time: each is looked for among all, while others wait to send. The next look is a moment later.
+/// The maximum number of connections closed per check. Finding each one scans all messages while senders are blocked,
+/// and the next check follows shortly.
 const CLOSED_MAX: usize = 32;
 
-/// For how long a message may lie still while so much waits; none if it may for as long as it likes.
-fn patience(waiting_bytes: u64) -> Option<Duration> {
+/// Returns how long a message may stall while `waiting_bytes` are buffered, or `None` for no limit.
+fn stall_timeout(waiting_bytes: u64) -> Option<Duration> {
     match waiting_bytes.saturating_sub(1) / BYTES_MAX {
         0 => None,
         1..4 => Some(Duration::from_secs(5)),
@@ -36,45 +37,45 @@ fn patience(waiting_bytes: u64) -> Option<Duration> {
     }
 }
 
-/// The messages that wait, of connections that are known as `C`.
+/// The buffered response messages of all connections. `C` is the connection type.
 #[derive(Debug)]
-pub struct UnreadAnswers<C>(Vec<HeldMessage<C>>);
+pub struct ResponseBuffers<C>(Vec<TrackedMessage<C>>);
 
 #[derive(Debug)]
-struct HeldMessage<C> {
+struct TrackedMessage<C> {
     message: Weak<UnreadMessage<C>>,
-    /// When it was first seen to lie still, since it last moved.
-    still_since: Option<Moment>,
+    /// The time at which the message was first seen stalled since it last made progress.
+    stalled_since: Option<Moment>,
 }
 
-/// A message in memory, until its last piece is gone.
+/// A buffered message, which lives until its last fragment is dropped.
 #[derive(Debug)]
 struct UnreadMessage<C> {
     connection: Arc<C>,
     host: IpAddr,
     bytes: u64,
-    has_moved: AtomicBool,
+    has_progressed: AtomicBool,
 }
 
-/// Part of a message. It is gone when it was written, or nobody wants it any more.
-struct MessagePiece<C> {
+/// A fragment of a message. It is dropped once it has been written or its stream is closed.
+struct MessageFragment<C> {
     bytes: Bytes,
     message: Arc<UnreadMessage<C>>,
 }
 
-impl<C> AsRef<[u8]> for MessagePiece<C> {
+impl<C> AsRef<[u8]> for MessageFragment<C> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl<C> Drop for MessagePiece<C> {
+impl<C> Drop for MessageFragment<C> {
     fn drop(&mut self) {
-        self.message.has_moved.store(true, Ordering::Relaxed);
+        self.message.has_progressed.store(true, Ordering::Relaxed);
     }
 }
 
-/// The pieces of a message that are still to be handed on, first to last.
+/// An iterator over the unsent fragments of a message.
 #[derive(Debug)]
 pub struct SplitMessage<C> {
     rest: Bytes,
@@ -85,68 +86,69 @@ impl<C: Send + Sync + 'static> Iterator for SplitMessage<C> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let bytes = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
+        let bytes = self.rest.split_to(self.rest.len().min(FRAGMENT_BYTES));
         let message = Arc::clone(&self.message);
-        (!bytes.is_empty()).then(|| Bytes::from_owner(MessagePiece { bytes, message }))
+        (!bytes.is_empty()).then(|| Bytes::from_owner(MessageFragment { bytes, message }))
     }
 }
 
 impl<C> SplitMessage<C> {
-    /// Whether all were handed on.
+    /// Returns whether all fragments have been yielded.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 }
 
-impl<C> Default for UnreadAnswers<C> {
+impl<C> Default for ResponseBuffers<C> {
     fn default() -> Self {
-        UnreadAnswers(Vec::new())
+        ResponseBuffers(Vec::new())
     }
 }
 
-impl<C> UnreadAnswers<C> {
-    /// A message is to be sent over a connection from this host. It counts until the last of its pieces is gone.
-    pub fn begin(&mut self, connection: &Arc<C>, host: IpAddr, bytes: Bytes) -> SplitMessage<C> {
-        let (connection, has_moved) = (Arc::clone(connection), AtomicBool::new(true));
-        let message = Arc::new(UnreadMessage { connection, host, bytes: bytes.len() as u64, has_moved });
-        self.0.push(HeldMessage { message: Arc::downgrade(&message), still_since: None });
+impl<C> ResponseBuffers<C> {
+    /// Starts tracking a message for a connection from `host`. It counts until its last fragment is dropped.
+    pub fn track(&mut self, connection: &Arc<C>, host: IpAddr, bytes: Bytes) -> SplitMessage<C> {
+        let (connection, has_progressed) = (Arc::clone(connection), AtomicBool::new(true));
+        let message = Arc::new(UnreadMessage { connection, host, bytes: bytes.len() as u64, has_progressed });
+        self.0.push(TrackedMessage { message: Arc::downgrade(&message), stalled_since: None });
         SplitMessage { rest: bytes, message }
     }
 
-    /// The connections that are to be closed now; what they have counts no more. To be called a few times a second.
+    /// Returns the connections to close now, and stops tracking their messages. Call this several times per second.
     pub fn overdue(&mut self, now: Moment) -> Vec<Arc<C>> {
         let mut waiting = Vec::with_capacity(self.0.len());
-        self.0.retain_mut(|one| {
-            let Some(message) = one.message.upgrade() else { return false };
-            match message.has_moved.swap(false, Ordering::Relaxed) {
-                true => one.still_since = None,
-                false => _ = one.still_since.get_or_insert(now),
+        self.0.retain_mut(|tracked| {
+            let Some(message) = tracked.message.upgrade() else { return false };
+            match message.has_progressed.swap(false, Ordering::Relaxed) {
+                true => tracked.stalled_since = None,
+                false => _ = tracked.stalled_since.get_or_insert(now),
             }
-            waiting.push((message, one.still_since));
+            waiting.push((message, tracked.stalled_since));
             true
         });
         let mut overdue = Vec::new();
         while overdue.len() < CLOSED_MAX
-            && let Some(patience) = patience(waiting.iter().map(|(message, _)| message.bytes).sum())
-            && let Some(connection) = holds_most(&waiting, |since| match since {
-                Some(since) => now.since(since) >= patience,
-                None => patience.is_zero(),
+            && let Some(timeout) = stall_timeout(waiting.iter().map(|(message, _)| message.bytes).sum())
+            && let Some(connection) = largest_overdue(&waiting, |since| match since {
+                Some(since) => now.since(since) >= timeout,
+                None => timeout.is_zero(),
             })
         {
             waiting.retain(|(message, _)| !Arc::ptr_eq(&message.connection, &connection));
             overdue.push(connection);
         }
         if !overdue.is_empty() {
-            let is_left =
-                |message: &Arc<UnreadMessage<C>>| !overdue.iter().any(|one| Arc::ptr_eq(one, &message.connection));
-            self.0.retain(|one| one.message.upgrade().is_some_and(|message| is_left(&message)));
+            let is_retained = |message: &Arc<UnreadMessage<C>>| {
+                !overdue.iter().any(|closed| Arc::ptr_eq(closed, &message.connection))
+            };
+            self.0.retain(|tracked| tracked.message.upgrade().is_some_and(|message| is_retained(&message)));
         }
         overdue
     }
 }
 
-/// Of the host that has most, the connection that has most, among those with a message that `is_overdue`.
-fn holds_most<C>(
+/// Returns the largest connection of the host that holds the most bytes, among the connections with an overdue message.
+fn largest_overdue<C>(
     waiting: &[(Arc<UnreadMessage<C>>, Option<Moment>)],
     is_overdue: impl Fn(Option<Moment>) -> bool,
 ) -> Option<Arc<C>> {
@@ -155,7 +157,7 @@ fn holds_most<C>(
         *by_host.entry(message.host).or_insert(0) += message.bytes;
         *by_connection.entry(Arc::as_ptr(&message.connection)).or_insert(0) += message.bytes;
     }
-    // Among equals, the one that has waited longest.
+    // On a tie, choose the oldest message.
     let (message, _) = waiting
         .iter()
         .rev()
@@ -171,73 +173,74 @@ mod tests {
     use super::*;
 
     const MESSAGE: usize = 4 << 20;
-    const AT_BOUND: usize = BYTES_MAX as usize / MESSAGE;
+    const MESSAGES_AT_LIMIT: usize = BYTES_MAX as usize / MESSAGE;
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    /// So many messages of a connection, as their readers have them: none has taken anything.
-    fn begin(unread: &mut UnreadAnswers<u32>, connection: u32, host: u8, messages: usize) -> Vec<SplitMessage<u32>> {
+    /// Tracks `messages` unread messages for one connection.
+    fn begin(unread: &mut ResponseBuffers<u32>, connection: u32, host: u8, messages: usize) -> Vec<SplitMessage<u32>> {
         let (connection, host) = (Arc::new(connection), IpAddr::from([10, 0, 0, host]));
-        (0..messages).map(|_| unread.begin(&connection, host, vec![0; MESSAGE].into())).collect()
+        (0..messages).map(|_| unread.track(&connection, host, vec![0; MESSAGE].into())).collect()
     }
 
-    fn closed(unread: &mut UnreadAnswers<u32>, at: u64) -> Vec<u32> {
+    fn closed(unread: &mut ResponseBuffers<u32>, at: u64) -> Vec<u32> {
         unread.overdue(Moment::after(seconds(at))).iter().map(|connection| **connection).collect()
     }
 
     #[test]
-    fn who_holds_most_and_lies_still_is_closed_until_there_is_room() {
-        let mut unread = UnreadAnswers::default();
-        let _held = [begin(&mut unread, 1, 1, AT_BOUND / 2), begin(&mut unread, 2, 2, AT_BOUND / 2)];
-        assert!((0..100).all(|at| closed(&mut unread, at).is_empty()), "there is room for all");
+    fn closes_largest_stalled_connection_until_below_limit() {
+        let mut unread = ResponseBuffers::default();
+        let _held = [begin(&mut unread, 1, 1, MESSAGES_AT_LIMIT / 2), begin(&mut unread, 2, 2, MESSAGES_AT_LIMIT / 2)];
+        assert!((0..100).all(|at| closed(&mut unread, at).is_empty()), "the total is within the limit");
 
         let _more = [begin(&mut unread, 3, 1, 1), begin(&mut unread, 4, 1, 2)];
-        assert_eq!(closed(&mut unread, 100), [1], "it has lain still, and its host has most");
-        assert!((101..200).all(|at| closed(&mut unread, at).is_empty()), "there is room again");
+        assert_eq!(closed(&mut unread, 100), [1], "connection 1 is stalled and its host holds the most");
+        assert!((101..200).all(|at| closed(&mut unread, at).is_empty()), "the total is within the limit again");
     }
 
     #[test]
-    fn the_more_waits_the_less_time_there_is() {
+    fn stall_timeout_shrinks_as_buffers_grow() {
         for (times, time) in [(1, 5), (4, 1)] {
-            let mut unread = UnreadAnswers::default();
-            let _held = begin(&mut unread, 1, 1, times * AT_BOUND + 1);
+            let mut unread = ResponseBuffers::default();
+            let _held = begin(&mut unread, 1, 1, times * MESSAGES_AT_LIMIT + 1);
             let first = (0..100).find(|at| closed(&mut unread, *at) == [1]);
-            assert_eq!(first, Some(1 + time), "{times} times as much as there is room for, seen to lie still at 1 s");
+            assert_eq!(first, Some(1 + time), "{times} times the limit, first seen stalled at 1 s");
         }
     }
 
     #[test]
-    fn who_reads_on_is_not_closed_for_those_who_do_not() {
-        let mut unread = UnreadAnswers::default();
-        let _still = [1, 2].map(|connection| begin(&mut unread, connection, 1, AT_BOUND / 2));
-        let mut slow = begin(&mut unread, 3, 1, 2 * AT_BOUND);
-        let mut closed_in_all = Vec::new();
-        for at in 0..MESSAGE as u64 / PIECE_BYTES as u64 {
+    fn keeps_connection_that_makes_progress() {
+        let mut unread = ResponseBuffers::default();
+        let _stalled = [1, 2].map(|connection| begin(&mut unread, connection, 1, MESSAGES_AT_LIMIT / 2));
+        let mut slow = begin(&mut unread, 3, 1, 2 * MESSAGES_AT_LIMIT);
+        let mut all_closed = Vec::new();
+        for at in 0..MESSAGE as u64 / FRAGMENT_BYTES as u64 {
             assert!(slow.iter_mut().all(|message| message.next().is_some()));
-            closed_in_all.extend(closed(&mut unread, at));
+            all_closed.extend(closed(&mut unread, at));
         }
-        assert_eq!(closed_in_all, [1, 2]);
+        assert_eq!(all_closed, [1, 2]);
         assert!(slow.iter_mut().all(|message| message.next().is_none()));
     }
 
-    /// More than anybody may hold, however they read.
+    /// Above eight times the limit, connections are closed even if they are making progress.
     #[test]
-    fn beyond_eight_times_as_much_reading_does_not_help() {
-        let mut unread = UnreadAnswers::default();
-        let _held = [begin(&mut unread, 1, 1, 4 * AT_BOUND), begin(&mut unread, 2, 1, 4 * AT_BOUND + 1)];
+    fn closes_immediately_above_eight_times_limit() {
+        let mut unread = ResponseBuffers::default();
+        let _held =
+            [begin(&mut unread, 1, 1, 4 * MESSAGES_AT_LIMIT), begin(&mut unread, 2, 1, 4 * MESSAGES_AT_LIMIT + 1)];
         assert_eq!(closed(&mut unread, 0), [2]);
     }
 
-    /// The last piece may lie in the connection's own buffer long after the answer is done.
+    /// The last fragment may stay in the connection's buffer long after the response has finished.
     #[test]
-    fn a_message_counts_until_its_last_piece_is_gone() {
-        let mut unread = UnreadAnswers::default();
-        let text: Vec<u8> = (0..MESSAGE).map(|at| (at / 1_000) as u8).collect();
-        let pieces = unread.begin(&Arc::new(1), IpAddr::from([10, 0, 0, 1]), text.clone().into());
-        let mut sent: Vec<Bytes> = pieces.collect();
-        assert!(sent.concat() == text && sent.len() == MESSAGE / PIECE_BYTES);
+    fn tracks_message_until_last_fragment_is_dropped() {
+        let mut unread = ResponseBuffers::default();
+        let data: Vec<u8> = (0..MESSAGE).map(|at| (at / 1_000) as u8).collect();
+        let fragments = unread.track(&Arc::new(1), IpAddr::from([10, 0, 0, 1]), data.clone().into());
+        let mut sent: Vec<Bytes> = fragments.collect();
+        assert!(sent.concat() == data && sent.len() == MESSAGE / FRAGMENT_BYTES);
         let last = sent.pop();
         drop(sent);
         assert!(unread.overdue(Moment::after(seconds(0))).is_empty());

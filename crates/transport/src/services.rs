@@ -1,5 +1,6 @@
-//! What a node offers to its neighbours and to clients, in our own words. `node` implements these; [`overlay::rpc::server`]
-//! puts them on the wire.
+//! The services that a node provides, and their messages, as plain Rust types without protobuf.
+//!
+//! The `overlay` crate implements these traits in its `node` module and serves them over gRPC in `rpc::server`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,52 +21,52 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{AnswerHead, LeftOutDays, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, PartitionId, Team};
 
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::KeyStep;
 
-/// The first word of a link.
+/// The handshake request that opens a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     pub process_id: NodeId,
     pub incarnation: u64,
-    /// A random number of this process: tells two processes with one id apart, whatever they count.
+    /// A random number chosen at startup. It distinguishes two processes that have the same id and incarnation.
     pub nonce: u64,
-    /// Key path to a digest of its value, for everything that must agree.
+    /// A digest of each setting that must be equal on all nodes, by configuration key path.
     pub fingerprint: BTreeMap<String, u64>,
     pub kind: LinkKind,
 }
 
-/// Why two nodes have a link.
+/// The reason that a link exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkKind {
-    /// The configuration says so.
+    /// The link is listed in the configuration.
     Configured,
-    /// The caller adopted it, because it is cut off from the Leader.
+    /// The caller adopted the link because it has no route to the Leader.
     Adopted,
-    /// The called node adopted it, and this is its other direction.
+    /// The reverse direction of a link that the called node adopted.
     AdoptedBack,
 }
 
-/// The reply to it.
+/// The response to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HelloAnswer {
+pub struct HelloResponse {
     pub process_id: NodeId,
     pub incarnation: u64,
-    /// A random number of this process: tells two processes with one id apart, whatever they count.
+    /// A random number chosen at startup. It distinguishes two processes that have the same id and incarnation.
     pub nonce: u64,
-    /// The highest incarnation ever heard of the caller.
+    /// The caller's highest incarnation that the responding node has seen.
     pub newest_incarnation: u64,
-    /// How the hello came; the wire fills it in.
+    /// Whether the handshake arrived over a Unix socket. Set by the gRPC layer.
     pub is_over_unix_socket: bool,
 }
 
-/// News from a neighbour.
+/// Announcements sent by a neighbour.
 #[derive(Debug, Clone)]
-pub struct News {
+pub struct AnnouncementBatch {
     pub from: NodeId,
     pub incarnation: u64,
     pub announcements: Vec<Announcement>,
@@ -74,42 +75,42 @@ pub struct News {
     pub bases: BTreeMap<NodeId, u64>,
 }
 
-/// The reply to news.
+/// The response to an [`AnnouncementBatch`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct NewsAnswer {
+pub struct AnnounceResponse {
     /// Origins whose announcement must be sent again in full.
-    pub wanted: Vec<NodeId>,
-    /// A random number of this process: tells two processes with one id apart, whatever they count.
+    pub resend: Vec<NodeId>,
+    /// A random number chosen at startup. It distinguishes two processes that have the same id and incarnation.
     pub nonce: u64,
-    /// How busy the node is at this moment, if it says so.
+    /// The node's current load, if it reports one.
     pub load: Option<Load>,
     /// See [`overlay_cluster::routing::Announcements::digest`].
     pub digest: u64,
 }
 
-/// Asks for a copy of a partition.
+/// A request for a replica of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// From the node that wants it to the one that has it.
+    /// The route from the requesting node to the node that stores the partition.
     pub path: Path,
     pub partition: PartitionId,
-    /// Bytes of the file that are there already.
+    /// The number of bytes of the file that the requester already has.
     pub offset: u64,
-    /// Asks the holder to verify that it stores and serves the partition, and to send nothing.
+    /// Only verifies that the node stores and serves the partition; no data is sent.
     pub confirm_only: bool,
 }
 
-/// A piece of a copy, the next one of its file.
+/// The next fragment of a replica's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopyPiece {
-    /// What the copy is of, see [`overlay_ingest::CopyHead`]; only with the first piece.
+pub struct ReplicaFragment {
+    /// The serialized `ReplicaManifest` that describes the replica. Present only in the first fragment.
     pub head: Option<Vec<u8>>,
     pub file: Bytes,
 }
 
 /// A request or response with which two neighbours reconcile their replicated state.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SharedNews {
+pub struct SharedStateUpdate {
     /// The sender's dataset catalog.
     pub catalog: CatalogSummary,
     /// The sender's stored partition lists.
@@ -124,35 +125,35 @@ pub struct SharedNews {
     pub inventories: Vec<(NodeId, Inventory)>,
 }
 
-impl SharedNews {
+impl SharedStateUpdate {
     /// Returns whether it carries more than summaries and the member table.
     pub fn has_payload(&self) -> bool {
         !(self.entries.is_empty() && self.proposal.is_empty() && self.inventories.is_empty())
     }
 }
 
-/// The pieces of a copy as they come.
-pub type CopyStream = BoxStream<'static, Result<CopyPiece, Failure>>;
+/// The fragments of a replica, in file order.
+pub type ReplicaStream = BoxStream<'static, Result<ReplicaFragment, Failure>>;
 
-/// A piece of a partition that a client sends.
+/// A fragment of a partition file that a client uploads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UploadedPiece {
+pub struct UploadFragment {
     pub partition: PartitionId,
-    /// See [`overlay_ingest::CopyHead`]; with the first piece.
+    /// The serialized `ReplicaManifest` that describes the partition. Present only in the first fragment.
     pub head: Option<Vec<u8>>,
     pub offset: u64,
     pub file: Bytes,
-    /// Who is billed for it; `None`: like queries that name no team.
+    /// The team to bill. If `None`, the upload is billed like a query without a team.
     pub team: Option<Team>,
 }
 
-/// Days for a data set, which were sent before.
+/// A request to add previously uploaded partitions to a dataset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatasetAddition {
     pub name: String,
     pub partitions: Vec<PartitionId>,
     pub tags: BTreeSet<String>,
-    /// Whose nodes hold them; `None`: the dates decide.
+    /// The team whose nodes store the partitions. If `None`, each partition's date determines the team.
     pub team: Option<Team>,
     /// Removes all rows of the dataset that are not in `partitions`.
     pub replace: bool,
@@ -160,17 +161,17 @@ pub struct DatasetAddition {
     pub change: ChangeId,
 }
 
-/// What became of them.
+/// The outcome of a [`DatasetAddition`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddOutcome {
     pub summary: ChangeSummary,
-    /// On how many nodes each partition is, at least.
-    pub copies: u32,
-    /// Nodes that know of the change, the Leader among them.
-    pub nodes_told: u32,
+    /// The minimum number of replicas of any added partition.
+    pub replicas: u32,
+    /// The number of nodes that have stored the change, including the Leader.
+    pub nodes_notified: u32,
 }
 
-/// What else can become of a data set.
+/// A change to a dataset other than adding partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatasetEdit {
     Remove,
@@ -188,137 +189,139 @@ pub enum DatasetEdit {
     },
 }
 
-/// A node that wants to join.
+/// A node's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinOffer {
-    /// What it was called when it was here before.
+    /// The node's previous id, if it is rejoining.
     pub id: Option<NodeId>,
-    /// With `id`: see [`overlay_cluster::routing::JoinedNode::admitted_ms`].
+    /// If `id` is set, the node's [`overlay_cluster::routing::JoinedNode::admitted_ms`].
     pub admitted_ms: u64,
-    /// What it wants to be called, where it was not here before.
+    /// The requested id, if the node is joining for the first time.
     pub name: Option<NodeId>,
-    /// `None`: the team with the fewest nodes.
+    /// The team to join. Defaults to the team with the fewest nodes.
     pub team: Option<Team>,
-    /// Where it will listen.
+    /// The host at which the node will listen.
     pub host: String,
     pub port: u16,
     /// The join token. At the Leader, `None` means that the caller is authorised without one.
     pub token: Option<String>,
 }
 
-/// What it is told.
+/// The response to an accepted [`JoinOffer`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Welcome {
+pub struct JoinAcceptance {
     pub id: NodeId,
     pub team: Team,
-    /// Whom it has links to.
+    /// The nodes to which the new member has links.
     pub neighbors: Vec<NodeId>,
-    /// See [`overlay::config::Config::agreed`].
-    pub agreed: String,
-    /// The text of the cluster's key, if there is one.
+    /// The configuration that all members share, as JSON.
+    pub shared_config: String,
+    /// The cluster key, if the cluster has one.
     pub key: Option<String>,
 }
 
 /// The result of removing a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaveOutcome {
-    /// Its partitions that other members have.
+    /// The number of its partitions that other members store.
     pub partitions: u32,
-    /// Its partitions that no live member has; 0 unless the removal was forced.
+    /// The number of its partitions that no live member stores; 0 unless the removal was forced.
     pub abandoned: u32,
 }
 
-/// Who has a new key.
+/// The outcome of rotating the cluster key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRotation {
-    pub told: Vec<NodeId>,
-    /// Members that could not be reached. They are shut out until a person gives it to them.
-    pub untold: Vec<NodeId>,
+    /// Members that received the new key.
+    pub updated: Vec<NodeId>,
+    /// Members that could not be reached. They are locked out until an operator installs the new key.
+    pub unreachable: Vec<NodeId>,
 }
 
-/// For nodes that come and go. Only the Leader lets them.
+/// Manages cluster membership and the cluster key. Only the Leader admits and removes nodes.
 #[async_trait]
 pub trait MemberService: Send + Sync + 'static {
-    /// A token with which one node may join within an hour.
+    /// Creates a token that allows one node to join within an hour.
     fn create_token(&self) -> Result<String, Failure>;
 
-    /// Makes all tokens worthless that nobody has used; gives how many those were.
+    /// Revokes all unused tokens and returns their number.
     fn revoke_tokens(&self) -> Result<u32, Failure>;
 
-    /// Takes a node in.
-    async fn join(&self, offer: JoinOffer) -> Result<Welcome, Failure>;
+    /// Admits a node to the cluster.
+    async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure>;
 
     /// Removes a member once others have its partitions. `force` removes a dead member even if they do not.
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure>;
 
-    /// Gives all members another key, and shuts out who has only the one before.
+    /// Distributes a new cluster key to all members. The old key is no longer accepted afterwards.
     async fn rotate_key(&self) -> Result<KeyRotation, Failure>;
 
-    /// Goes a step towards another key, on any node.
+    /// Performs one step of a key rotation. Every node serves this call.
     fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure>;
 }
 
-/// For clients that change what there is to be asked. Only the Leader does.
+/// Lists, uploads, changes and downloads datasets. Only the Leader accepts changes.
 #[async_trait]
 pub trait DatasetService: Send + Sync + 'static {
-    /// All data sets that were added, by name; removed ones are none.
+    /// Returns all added datasets by name, excluding removed ones.
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
-    /// Which of these partitions have to be sent, and how much of each is here.
+    /// Returns the partitions that must be uploaded, each with the number of bytes already received.
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure>;
 
-    /// Takes a piece; gives how much is here, or the greatest number of a partition that need not be sent.
-    async fn upload(&self, piece: UploadedPiece) -> Result<u64, Failure>;
+    /// Stores a fragment. Returns the number of bytes received so far, or `u64::MAX` if the partition need not be
+    /// uploaded.
+    async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure>;
 
-    /// Makes a data set of what was sent, or adds it to one, once all have it who should hold it.
+    /// Creates or extends a dataset from uploaded partitions, once all their replica nodes store them.
     async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure>;
 
-    /// Gives how many nodes know of the change.
+    /// Applies an edit and returns the number of nodes that have stored the change.
     async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure>;
 
-    /// The file of a partition, from whoever has it.
-    async fn download(&self, partition: PartitionId) -> Result<CopyStream, Failure>;
+    /// Streams a partition's file from any node that stores it.
+    async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure>;
 }
 
-/// Which part of a node's log is wanted.
+/// A request for part of a node's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRequest {
-    /// The node that is meant.
+    /// The node whose log is requested.
     pub node: NodeId,
-    /// Of what was written before.
+    /// The number of existing lines to return.
     pub lines: u32,
-    /// Also what is written from then on.
+    /// Whether to keep streaming new lines.
     pub follow: bool,
 }
 
-/// What answers clients.
+/// The services that handle client requests.
 #[derive(Clone)]
 pub struct ClientServices {
-    /// Those who want the Leader itself, and are told who it is if it is another node.
+    /// Serves clients that require the Leader itself. On any other node, queries fail with an error that names the
+    /// Leader.
     pub direct: Arc<dyn ClientService>,
-    /// All others.
+    /// Serves clients that accept any node.
     pub any_node: Arc<dyn ClientService>,
-    /// Those who add data sets.
+    /// Serves dataset requests.
     pub datasets: Arc<dyn DatasetService>,
-    /// Nodes that join or leave.
+    /// Serves requests to join or leave the cluster.
     pub members: Arc<dyn MemberService>,
 }
 
-/// For clients.
+/// Runs queries, delivers their results and reports the node's state.
 #[async_trait]
 pub trait ClientService: Send + Sync + 'static {
-    /// Opens a query. `client` is what the client calls itself: queries of one name share what the team gets with those
-    /// of other names.
+    /// Submits a query. `client` is the client's self-chosen name; a team's share is divided between its clients.
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure>;
 
-    /// One chunk, in any order.
+    /// Returns one chunk of a result. Chunks may be requested in any order.
     async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure>;
 
-    /// The columns of an answer, once its first rows are there. That is no reading yet: if nobody comes for the rows,
-    /// the query ends.
-    async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure>;
+    /// Returns the header of a result once its first rows are available. This does not count as reading: the query is
+    /// still cancelled if no client reads the rows.
+    async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure>;
 
-    /// The chunks from an index on; with `until_index` a part, which ends before that one.
+    /// Streams the chunks from `from_index` up to, but excluding, `until_index` (by default, to the end).
     fn stream(
         &self,
         id: QueryId,
@@ -327,51 +330,52 @@ pub trait ClientService: Send + Sync + 'static {
         acknowledged_through: Option<u64>,
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>>;
 
-    /// Ends a query or frees its result; gives the state before.
+    /// Cancels a query or frees its result. Returns the query's previous state.
     async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure>;
 
-    /// The same for who does not wait for it, as when a client went away.
+    /// Cancels a query without waiting for the outcome, for example after its client has disconnected.
     fn abandon(&self, id: QueryId);
 
-    /// Computes something for a query, in turn with the node's other work, and bills it.
+    /// Runs `work` under the node's fair CPU scheduler and bills it to the query.
     async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure>;
 
-    /// Bills a query for bytes that a front end sends: in its format rows take many times what they took to get there.
+    /// Bills a query for bytes that a frontend sends. Rows in a frontend's format can be many times larger than in the
+    /// internal encoding.
     fn bill_sent(&self, id: QueryId, bytes: u64);
 
-    /// How far a query is.
+    /// Returns the progress of a query.
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure>;
 
-    /// The tables that a statement can name, with their columns.
+    /// Returns the name and schema of each table that can be queried.
     fn tables(&self) -> Vec<(String, SchemaRef)>;
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure>;
 
-    /// The statement with the values of this row in the places of its parameters.
+    /// Returns the statement with its parameters replaced by the single row of `values`.
     fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure>;
 
-    /// This node's view.
+    /// Returns this node's view of the cluster.
     fn node_status(&self) -> NodeStatus;
 
-    /// Days that the data set has and no node can be given.
-    fn left_out(&self) -> Vec<LeftOutDays>;
+    /// Returns the days that exist in a dataset but cannot be assigned to any node.
+    fn unassigned_days(&self) -> Vec<UnassignedDays>;
 
-    /// Which data a query would be answered from now, if that is settled. Only the Leader tells.
+    /// Returns the data version that a query would read now, if it is settled. Only the Leader serves this call.
     fn data_version(&self) -> Result<Option<u128>, Failure>;
 
-    /// This node's figures.
+    /// Returns this node's metrics.
     fn metrics(&self) -> Metrics;
 
-    /// Visits every node over the paths of a query.
+    /// Traces the routes that a query would take to every node.
     async fn forward(&self, time_left: Duration) -> Trace;
 
-    /// Lines of this node's log as they come, some at a time.
-    fn logs(&self, asked: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure>;
+    /// Streams lines of this node's log in batches.
+    fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure>;
 
-    /// Puts another fairness strategy in force, unless none is named; gives the one in force.
+    /// Switches to the named fairness strategy, if any, and returns the active one.
     fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure>;
 
-    /// Begins to end the process.
+    /// Starts shutting down the process.
     fn shutdown(&self, graceful: bool);
 }

@@ -1,5 +1,7 @@
-//! Connections within one host, beside those over TCP and for the same addresses: who finds a node's socket in its own
-//! state folder takes that. Nothing above a connection knows the difference.
+//! Unix socket connections between processes on one host.
+//!
+//! They use the same addresses as TCP: a caller that finds the node's socket in its own state directory connects to it
+//! instead. Higher layers see no difference.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,47 +10,47 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_host::{HostFolder, Socket, SocketListener};
+use overlay_host::{HostDirectory, Socket, SocketListener};
 
 use crate::connection_limiter::ConnectionLimiter;
 use crate::connector::{Connection, Connector, Incoming, LOOPBACK_BUFFER_BYTES, SharedConnector};
-use crate::listener::placed;
+use crate::listener::admit_connections;
 
-/// Connects over a Unix socket where there is one, and else as another connector does.
+/// A connector that tries a Unix socket first and falls back to another connector.
 pub struct UnixSocketFirst {
     state_dir: PathBuf,
     fallback: SharedConnector,
 }
 
 impl UnixSocketFirst {
-    /// To nodes that keep their state in this folder.
-    pub fn before(fallback: SharedConnector, state_dir: &Path) -> SharedConnector {
+    /// Creates a connector that looks for the sockets of nodes in `state_dir`.
+    pub fn with_fallback(fallback: SharedConnector, state_dir: &Path) -> SharedConnector {
         Arc::new(UnixSocketFirst { state_dir: state_dir.to_owned(), fallback })
     }
 }
 
 impl Connector for UnixSocketFirst {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (folder, fallback) = (HostFolder::open(&self.state_dir), Arc::clone(&self.fallback));
+        let (dir, fallback) = (HostDirectory::open(&self.state_dir), Arc::clone(&self.fallback));
         Box::pin(async move {
-            // Whatever is wrong with the socket, it is TCP's word that counts.
-            match async { folder?.connect(&address).await }.await {
-                Ok(socket) => Ok(Connection::new(set_up(socket))),
+            // Socket errors are ignored; only the fallback's outcome is reported.
+            match async { dir?.connect(&address).await }.await {
+                Ok(socket) => Ok(Connection::new(configure(socket))),
                 Err(_) => fallback.connect(address).await,
             }
         })
     }
 }
 
-/// What arrives there. It counts as coming from loopback, and takes the same places.
-pub fn incoming(listener: SocketListener, places: Arc<ConnectionLimiter>) -> Incoming {
+/// Accepts connections on a Unix socket. They count as loopback connections and share the same connection limits.
+pub fn incoming(listener: SocketListener, limiter: Arc<ConnectionLimiter>) -> Incoming {
     let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
-    let accepted = accepted.map_ok(|socket| (set_up(socket), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))));
-    placed(accepted, places).map_ok(Connection::over_unix_socket).boxed()
+    let accepted = accepted.map_ok(|socket| (configure(socket), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))));
+    admit_connections(accepted, limiter).map_ok(Connection::over_unix_socket).boxed()
 }
 
-fn set_up(socket: Socket) -> Socket {
-    // As over loopback; without it the system keeps its own size.
+fn configure(socket: Socket) -> Socket {
+    // Use the same buffer size as for loopback. On failure the system default remains.
     let _ = socket2::SockRef::from(&socket).set_send_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
     socket
 }

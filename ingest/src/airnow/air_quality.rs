@@ -1,45 +1,45 @@
-//! The Air Quality Index (AQI) of the United States: what a concentration means for the people who breathe it.
+//! Computes the United States Air Quality Index (AQI) from pollutant concentrations.
 //!
-//! 40 CFR part 58, appendix G, as EPA-454/B-24-002 explains it. The concentration is cut to the digits that the index
-//! is defined for, never rounded; within its band the index is linear, and rounded with halves up, in whole numbers.
-//! Every one of the 1,098,520 indices of the 2020 fire season is what this gives.
+//! The formula is from 40 CFR part 58, appendix G, as explained in EPA-454/B-24-002. The concentration is truncated,
+//! never rounded, to the precision for which the index is defined. Within a band the index is linear and is rounded
+//! half up, using integer arithmetic. This reproduces all 1,098,520 indices of the 2020 fire season.
 //!
-//! The breakpoints were changed: those of PM2.5 on 18 March 2013 and 6 May 2024, those of ozone on 28 December 2015. So
-//! an index is one of a [`Standard`].
+//! The breakpoints for PM2.5 changed on 18 March 2013 and 6 May 2024, and those for ozone on 28 December 2015. An index
+//! is therefore relative to a [`Standard`].
 
 use overlay_core::Date;
 
-/// Which breakpoints count.
+/// A revision of the AQI breakpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Standard {
-    /// From 18 March 2013 to 5 May 2024; of ozone those since 28 December 2015.
+    /// In effect from 18 March 2013 (for ozone, 28 December 2015) to 5 May 2024.
     Of2012,
-    /// Since 6 May 2024.
+    /// In effect since 6 May 2024.
     Of2024,
 }
 
-/// A pollutant that has an index.
+/// A pollutant for which an AQI is defined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Pollutant {
     Pm25,
     Pm10,
-    /// By the breakpoints for a mean of eight hours, as AirNow does it hour by hour.
+    /// Uses the breakpoints for the 8-hour mean, as AirNow does for hourly values.
     Ozone,
     No2,
     So2,
-    /// AirNow gives none in hourly data, though there is one for a mean of eight hours.
+    /// AirNow's hourly data has no AQI for CO, although one is defined for the 8-hour mean.
     Co,
 }
 
-/// What a `parameter` of AirNow is.
+/// A value of AirNow's `parameter` column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parameter {
     Pollutant(Pollutant),
-    /// Such as the temperature.
+    /// A parameter without an AQI, such as temperature.
     WithoutIndex,
 }
 
-/// Pollutants as AirNow names them.
+/// The pollutants and their AirNow names.
 const POLLUTANTS: [(&str, Pollutant); 6] = [
     ("PM2.5", Pollutant::Pm25),
     ("PM10", Pollutant::Pm10),
@@ -49,34 +49,34 @@ const POLLUTANTS: [(&str, Pollutant); 6] = [
     ("CO", Pollutant::Co),
 ];
 
-/// What AirNow's hourly files have besides.
+/// The other parameters that occur in AirNow's hourly files.
 const WITHOUT_INDEX: [&str; 17] = [
     "NO", "NOX", "NOY", "NO2Y", "NH3", "PMC", "BC", "UV-AETH", "TEMP", "WS", "RWS", "WD", "RWD", "RHUM", "BARPR",
     "SRAD", "PRECIP",
 ];
 
-/// The greatest concentration of a band, in steps of the pollutant, and the index there.
+/// A breakpoint: the highest concentration of a band, in units of the pollutant's precision, and its index.
 type Band = (i64, i64);
 
 impl Parameter {
-    /// The parameter that AirNow calls so, in whatever case; `None` if it knows none of this name.
-    pub fn named(name: &str) -> Option<Parameter> {
-        let pollutant = POLLUTANTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        let other = || WITHOUT_INDEX.iter().any(|known| known.eq_ignore_ascii_case(name));
+    /// Returns the parameter with this AirNow name, ignoring case, or `None` if the name is unknown.
+    pub fn from_name(name: &str) -> Option<Parameter> {
+        let pollutant = POLLUTANTS.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name));
+        let other = || WITHOUT_INDEX.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
         match pollutant {
             Some((_, pollutant)) => Some(Parameter::Pollutant(*pollutant)),
             None => other().then_some(Parameter::WithoutIndex),
         }
     }
 
-    /// Every name there is, those with an index first.
+    /// Returns all parameter names, starting with those that have an index.
     pub fn names() -> impl Iterator<Item = &'static str> {
         POLLUTANTS.iter().map(|(name, _)| *name).chain(WITHOUT_INDEX)
     }
 }
 
 impl Standard {
-    /// What counted for a pollutant on a day; `None` where that is neither.
+    /// Returns the standard in effect for a pollutant on a day, or `None` if the day precedes both standards.
     pub fn on(day: Date, pollutant: Pollutant) -> Option<Standard> {
         let first = match pollutant {
             Pollutant::Ozone => Date::new(2015, 12, 28),
@@ -90,7 +90,7 @@ impl Standard {
 }
 
 impl Pollutant {
-    /// Whether its index is defined for tenths of its unit; that of the others is for whole numbers.
+    /// Returns whether the index is defined for tenths of the unit rather than for integers.
     fn has_tenths(self) -> bool {
         matches!(self, Pollutant::Pm25 | Pollutant::Co)
     }
@@ -124,16 +124,17 @@ impl Pollutant {
         }
     }
 
-    /// Whether the index is not defined above the last band: ozone above that is judged by its mean of one hour, SO2 by
-    /// that of 24. The others go on as their last band does, without a greatest value.
-    fn ends(self) -> bool {
+    /// Returns whether the index is undefined above the last band. Higher ozone values are rated by the 1-hour mean,
+    /// and higher SO2 values by the 24-hour mean. For the other pollutants, the last band is extrapolated without
+    /// limit.
+    fn is_capped(self) -> bool {
         matches!(self, Pollutant::Ozone | Pollutant::So2)
     }
 
-    /// The index of a concentration in the unit that AirNow gives (UG/M3, PPB, and PPM of CO); `None` below zero, where
-    /// it is not defined, or where there is no concentration.
+    /// Returns the index of a concentration in AirNow's unit (UG/M3, PPB, or PPM for CO). Returns `None` if the
+    /// concentration is negative, not finite, or outside the range for which the index is defined.
     pub fn aqi(self, standard: Standard, concentration: f64) -> Option<i32> {
-        /// Means of tenths are a little less than what they stand for.
+        /// Compensates for floating-point error: a mean of tenths can fall just below its exact value.
         const HALF_A_MILLIONTH: f64 = 5e-7;
         let tenths = (concentration + HALF_A_MILLIONTH.copysign(concentration)) * 10.0;
         if !tenths.is_finite() {
@@ -142,9 +143,9 @@ impl Pollutant {
         self.aqi_of_tenths(standard, tenths as i64)
     }
 
-    /// The same of a concentration in tenths of its unit.
+    /// Like [`Pollutant::aqi`], but takes the concentration in tenths of its unit.
     pub fn aqi_of_tenths(self, standard: Standard, tenths: i64) -> Option<i32> {
-        // Toward zero: what is less than a step below zero is zero.
+        // Truncate toward zero, so that a value less than one step below zero counts as zero.
         let value = i128::from(if self.has_tenths() { tenths } else { tenths / 10 });
         if value < 0 {
             return None;
@@ -152,25 +153,25 @@ impl Pollutant {
         let bands = self.bands(standard);
         let last = bands.len().checked_sub(1)?;
         let band = bands.iter().position(|(end, _)| value <= i128::from(*end));
-        let place = band.or((!self.ends()).then_some(last))?;
-        let (low, index_low) = match place.checked_sub(1) {
+        let band_index = band.or((!self.is_capped()).then_some(last))?;
+        let (low, index_low) = match band_index.checked_sub(1) {
             Some(before) => (bands[before].0 + 1, bands[before].1 + 1),
             None => (0, 0),
         };
-        let (high, index_high) = bands[place];
+        let (high, index_high) = bands[band_index];
         let (run, rise) = (i128::from(high - low), i128::from(index_high - index_low));
         let twice = 2 * (value - i128::from(low)) * rise + (2 * i128::from(index_low) + 1) * run;
         i32::try_from(twice / (2 * run)).ok()
     }
 }
 
-/// What an index means, from 1 to 6; `None` for what is no index.
+/// Returns the category of an index, from 1 to 6, or `None` if the index is negative.
 pub fn category(aqi: i64) -> Option<i8> {
     const BOUNDS: [i64; 5] = [50, 100, 150, 200, 300];
     (aqi >= 0).then(|| 1 + BOUNDS.iter().filter(|bound| aqi > **bound).count() as i8)
 }
 
-/// The name of a category.
+/// Returns the name of a category.
 pub fn category_name(category: i8) -> Option<&'static str> {
     Some(match category {
         1 => "Good",
@@ -183,7 +184,7 @@ pub fn category_name(category: i8) -> Option<&'static str> {
     })
 }
 
-/// The colour of a category, as `#RRGGBB`: EPA-454/B-24-002, table 2.
+/// Returns the color of a category as `#RRGGBB`, from table 2 of EPA-454/B-24-002.
 pub fn category_color(category: i8) -> Option<&'static str> {
     Some(match category {
         1 => "#00E400",
@@ -196,11 +197,11 @@ pub fn category_color(category: i8) -> Option<&'static str> {
     })
 }
 
-/// Whether a site's id, short or full, is that of a monitor that moves. Its place is the one that it had last, not
-/// where the air was.
+/// Returns whether a short or full site ID belongs to a mobile monitor. Such a monitor's coordinates are its last
+/// position, not where each reading was taken.
 pub fn is_mobile(id: &str) -> bool {
-    // Those of the United States, Canada and Mexico. Elsewhere MM may be the beginning of a country: 104MMR010001 is an
-    // embassy.
+    // Strip only the country codes of the United States, Canada and Mexico. In other IDs, MM may start a country
+    // abbreviation: 104MMR010001 is an embassy.
     let within_country = ["840", "124", "484"].iter().find_map(|country| id.strip_prefix(country));
     within_country.unwrap_or(id).starts_with("MM")
 }
@@ -211,13 +212,13 @@ mod tests {
 
     #[track_caller]
     fn check(pollutant: Pollutant, concentration: f64, of_2012: Option<i32>, of_2024: Option<i32>) {
-        let found = [Standard::Of2012, Standard::Of2024].map(|standard| pollutant.aqi(standard, concentration));
-        assert_eq!(found, [of_2012, of_2024], "{pollutant:?} {concentration}");
+        let actual = [Standard::Of2012, Standard::Of2024].map(|standard| pollutant.aqi(standard, concentration));
+        assert_eq!(actual, [of_2012, of_2024], "{pollutant:?} {concentration}");
     }
 
-    /// Worked out from the published breakpoints by hand, or printed with them.
+    /// The expected values were published with the breakpoints or computed from them by hand.
     #[test]
-    fn the_index_of_a_concentration() {
+    fn aqi_matches_published_breakpoints() {
         let both = |pollutant, cases: &[(f64, Option<i32>)]| {
             cases.iter().for_each(|(concentration, aqi)| check(pollutant, *concentration, *aqi, *aqi));
         };
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_breakpoints_of_a_day() {
+    fn selects_standard_by_date() {
         let check = |pollutant, day: &str, standard| {
             assert_eq!(Standard::on(day.parse().unwrap(), pollutant), standard, "{pollutant:?} {day}");
         };
@@ -287,10 +288,10 @@ mod tests {
     }
 
     #[test]
-    fn categories_begin_after_their_bounds() {
-        let found = [-1, 0, 50, 51, 100, 150, 200, 201, 300, 301, 7000].map(category);
+    fn category_upper_bounds_are_inclusive() {
+        let actual = [-1, 0, 50, 51, 100, 150, 200, 201, 300, 301, 7000].map(category);
         assert_eq!(
-            found,
+            actual,
             [None, Some(1), Some(1), Some(2), Some(2), Some(3), Some(4), Some(5), Some(5), Some(6), Some(6)]
         );
         for category in 1..=6 {
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_that_moves() {
+    fn detects_mobile_monitor_ids() {
         for id in ["MMAIR0001", "840MMA000123", "840MMHI11018"] {
             assert!(is_mobile(id), "{id}");
         }
@@ -310,10 +311,10 @@ mod tests {
     }
 
     #[test]
-    fn parameters_by_name() {
-        assert_eq!(Parameter::named("pm2.5"), Some(Parameter::Pollutant(Pollutant::Pm25)));
-        assert_eq!(Parameter::named("TEMP"), Some(Parameter::WithoutIndex));
-        assert_eq!(Parameter::named("O3"), None);
-        assert!(Parameter::names().all(|name| Parameter::named(name).is_some()));
+    fn looks_up_parameters_by_name() {
+        assert_eq!(Parameter::from_name("pm2.5"), Some(Parameter::Pollutant(Pollutant::Pm25)));
+        assert_eq!(Parameter::from_name("TEMP"), Some(Parameter::WithoutIndex));
+        assert_eq!(Parameter::from_name("O3"), None);
+        assert!(Parameter::names().all(|name| Parameter::from_name(name).is_some()));
     }
 }

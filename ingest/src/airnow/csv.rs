@@ -1,31 +1,32 @@
-//! A record to 13 fields, and the rejections that need no meaning: quotes, lengths, bytes, counts. What the fields mean
-//! is left to [`crate::airnow::row`], and where a record ends to [`crate::airnow::records`].
+//! Splits a record into 13 fields and checks its syntax: quoting, lengths, character encoding and field count.
+//! [`crate::airnow::records`] finds record boundaries, and [`crate::airnow::row`] interprets the fields.
 //!
-//! A whole file is rarely split: see [`crate::airnow::series`] for the rows that are recognised instead. For the others there
-//! are two splitters: [`split_plain`] for a line in which every field is quoted and no quote is escaped, which is all
-//! of the real data, and [`split_any`] for the rest. Invariant: where the first gives an answer, the second would give
-//! the same one; a test holds both against a third, plain one.
+//! Most rows are never split, because [`crate::airnow::series`] recognizes them. For the others there are two
+//! splitters. [`split_plain`] handles lines in which every field is quoted and no quote is escaped, which covers all of
+//! the real data. [`split_any`] handles everything else.
+//!
+//! Invariant: whenever `split_plain` succeeds, `split_any` would return the same fields. A test compares both with a
+//! simple reference implementation.
 
 use memchr::{memchr, memchr3};
 
 use crate::rejects::{FIELD_BYTES_MAX, Reason};
 use crate::schema::COLUMN_COUNT;
 
-/// The longest text of a record: 13 fields of the greatest length, each in quotes and consisting of quotes.
+/// The maximum length of a record: 13 quoted fields of maximum length that consist entirely of escaped quotes.
 pub(crate) const RECORD_BYTES_MAX: usize = COLUMN_COUNT * (2 * FIELD_BYTES_MAX + 3);
 
 /// The fields of a record, without their quotes.
 pub(crate) type Fields<'a> = [&'a [u8]; COLUMN_COUNT];
 
-/// A record taken apart.
+/// A record split into fields.
 pub(crate) struct Record<'a> {
     pub(crate) fields: Fields<'a>,
-    /// The record, if it is one line and the fields stand in it as they are: each of them in quotes, none with a quote
-    /// in it.
+    /// The raw record, if it is a single line in which every field is quoted and none contains a quote.
     pub(crate) quoted: Option<&'a [u8]>,
 }
 
-/// The 13 fields of a line, valid UTF-8 and without NUL, if it has nothing unusual about it.
+/// Splits a line on the fast path. Returns `None` unless it is valid UTF-8 without NUL and has 13 simple quoted fields.
 pub(crate) fn split_plain(line: &[u8]) -> Option<Fields<'_>> {
     let usual = line.len() <= FIELD_BYTES_MAX
         && memchr3(0, b'\n', b'\r', line).is_none()
@@ -33,10 +34,10 @@ pub(crate) fn split_plain(line: &[u8]) -> Option<Fields<'_>> {
     if usual { split_quoted(line) } else { None }
 }
 
-/// The fast path: `None` unless the line is 13 quoted fields without a quote inside.
+/// Splits a line of 13 quoted fields that contain no quotes. Returns `None` for any other line.
 fn split_quoted(line: &[u8]) -> Option<Fields<'_>> {
     let mut fields: Fields = [&[]; COLUMN_COUNT];
-    // Starts at the first field's opening quote and then, always, just past a field's `",`.
+    // `rest` always starts just after a field's opening quote.
     let mut rest = line.strip_prefix(b"\"")?;
     let (last, others) = fields.split_last_mut()?;
     for field in others {
@@ -49,7 +50,8 @@ fn split_quoted(line: &[u8]) -> Option<Fields<'_>> {
     (end + 1 == rest.len()).then_some(fields)
 }
 
-/// The slow path: any record, field by field into `unquoted`; or the first structural reason that applies.
+/// Splits any record on the slow path, copying its fields into `unquoted`. Fails with the first applicable syntax
+/// error.
 pub(crate) fn split_any<'a>(record: &[u8], unquoted: &'a mut Vec<u8>) -> Result<Fields<'a>, Reason> {
     if record.len() > RECORD_BYTES_MAX {
         return Err(Reason::RecordTooLong);
@@ -93,8 +95,10 @@ pub(crate) fn split_any<'a>(record: &[u8], unquoted: &'a mut Vec<u8>) -> Result<
     Ok(ends.map(|end| &unquoted[std::mem::replace(&mut start, end)..end]))
 }
 
-/// Appends a quoted field, given from past its opening quote, and gives what follows it: `Some(None)` at the end of
-/// the line, else the text after the comma. `None` if the field has no proper end.
+/// Appends a quoted field to `unquoted`. `text` starts just after the opening quote.
+///
+/// Returns the input after the following comma, `Some(None)` at the end of the record, or `None` if the field is not
+/// terminated properly.
 fn unquote<'a>(mut text: &'a [u8], unquoted: &mut Vec<u8>) -> Option<Option<&'a [u8]>> {
     loop {
         let end = memchr(b'"', text)?;
@@ -113,42 +117,42 @@ fn unquote<'a>(mut text: &'a [u8], unquoted: &mut Vec<u8>) -> Option<Option<&'a 
 mod tests {
     use super::*;
 
-    /// The rules said once more, byte by byte, with nothing shared with the code above.
-    fn plain_split(line: &[u8]) -> Result<Vec<Vec<u8>>, Reason> {
+    /// An independent reference splitter, written as a byte-by-byte state machine.
+    fn reference_split(line: &[u8]) -> Result<Vec<Vec<u8>>, Reason> {
         #[derive(PartialEq)]
-        enum At {
+        enum State {
             Start,
             Unquoted,
             Quoted,
             QuoteInQuoted,
         }
         let mut fields = vec![Vec::new()];
-        let mut at = At::Start;
+        let mut state = State::Start;
         for &byte in line {
             let field = fields.last_mut().unwrap();
-            at = match (at, byte) {
-                (At::Start, b'"') => At::Quoted,
-                (At::Start | At::Unquoted | At::QuoteInQuoted, b',') => {
+            state = match (state, byte) {
+                (State::Start, b'"') => State::Quoted,
+                (State::Start | State::Unquoted | State::QuoteInQuoted, b',') => {
                     fields.push(Vec::new());
-                    At::Start
+                    State::Start
                 }
-                (At::Start | At::Unquoted, _) => {
+                (State::Start | State::Unquoted, _) => {
                     field.push(byte);
-                    At::Unquoted
+                    State::Unquoted
                 }
-                (At::Quoted, b'"') => At::QuoteInQuoted,
-                (At::Quoted, _) => {
+                (State::Quoted, b'"') => State::QuoteInQuoted,
+                (State::Quoted, _) => {
                     field.push(byte);
-                    At::Quoted
+                    State::Quoted
                 }
-                (At::QuoteInQuoted, b'"') => {
+                (State::QuoteInQuoted, b'"') => {
                     field.push(b'"');
-                    At::Quoted
+                    State::Quoted
                 }
-                (At::QuoteInQuoted, _) => return Err(Reason::UnterminatedQuote),
+                (State::QuoteInQuoted, _) => return Err(Reason::UnterminatedQuote),
             };
         }
-        if at == At::Quoted {
+        if state == State::Quoted {
             return Err(Reason::UnterminatedQuote);
         }
         if fields.iter().any(|field| field.len() > 1_048_576) {
@@ -174,38 +178,38 @@ mod tests {
 
     fn check(line: &[u8], note: &str) {
         let fields = split(line);
-        assert_eq!(fields, plain_split(line), "{note}: {:?}", String::from_utf8_lossy(line));
+        assert_eq!(fields, reference_split(line), "{note}: {:?}", String::from_utf8_lossy(line));
     }
 
     #[test]
-    fn mutated_lines_split_like_the_plain_splitter() {
+    fn mutated_lines_split_like_the_reference() {
         let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(7_041_993);
         let mut random = fastrand::Rng::with_seed(seed);
         let quoted =
             br#""41.7","-124.2","2020-08-10T01:00","PM2.5","17.3","UG/M3","18","62","2","A, B","C ","84","85""#;
         let mixed = br#"41.7,-124.2,"2020-08-10T01:00",PM2.5,"17.3",UG/M3,18,62,2,"A ""x"" B","C, ",84,85"#;
-        let pieces: [&[u8]; 13] =
+        let fragments: [&[u8]; 13] =
             [b"\"", b"\"\"", b",", b"\",\"", b",\"", b"\",", b"\0", b"\xff", "é".as_bytes(), b" ", b"x", b"\r", b"\t"];
         for case in 0..60_000 {
             let mut line = if random.bool() { quoted.to_vec() } else { mixed.to_vec() };
             for _ in 0..random.usize(0..4) {
                 let at = random.usize(0..=line.len());
                 let end = (at + random.usize(0..4)).min(line.len());
-                let piece = random.choice(&pieces).unwrap();
-                line.splice(at..end, piece.iter().copied());
+                let fragment = random.choice(&fragments).unwrap();
+                line.splice(at..end, fragment.iter().copied());
             }
             check(&line, &format!("seed {seed}, case {case}"));
         }
     }
 
     #[test]
-    fn the_longest_field_is_accepted_and_one_byte_more_is_not() {
+    fn enforces_field_length_limit() {
         for (length, quotes) in [(1 << 20, ""), ((1 << 20) + 1, ""), (1 << 20, "\""), ((1 << 20) + 1, "\"")] {
             let line = format!("1,2,3,4,5,6,7,8,9,10,11,12,{quotes}{}{quotes}", "x".repeat(length));
             check(line.as_bytes(), "long");
             assert_eq!(split(line.as_bytes()).is_ok(), length == 1 << 20);
         }
-        // Two quotes count as the one they stand for.
+        // An escaped quote counts as one byte.
         check(format!("1,2,3,4,5,6,7,8,9,10,11,12,\"{}\"", "\"\"".repeat(1 << 20)).as_bytes(), "escaped");
     }
 }

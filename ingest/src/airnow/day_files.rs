@@ -1,50 +1,52 @@
-//! The files of one day, read one after the other: the day's rows, and what became of each file.
+//! Reads the files of one day in order, collecting the day's rows and a result for each file.
 //!
-//! A file is read for the rows of the hour that it is named after. If it has others, it is read once more when all
-//! files of the day are through (see [`crate::airnow::row`]). Most have none, so nothing is kept of them for it.
+//! The first pass accepts only rows of the hour in a file's name. A file with rows of other hours is read again after
+//! all files of the day (see [`crate::airnow::row`]). That is rare, so file contents are not retained between the
+//! passes.
 
 use std::fs;
 use std::path::Path;
 
 use overlay_core::Date;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
-use crate::airnow::file_diagnosis::{START_BYTES, recognise};
-use crate::airnow::file_window::{FileWindow, WholeFile};
-use crate::airnow::records::{Found, Records};
-use crate::airnow::row::{DayRows, FileTurn, NotTaken};
-use crate::dataset::{Dataset, Refusal, SourceFile};
+use crate::airnow::file_diagnosis::{START_BYTES, diagnose};
+use crate::airnow::file_window::{FileDigest, FileWindow};
+use crate::airnow::records::{RawRecord, Records};
+use crate::airnow::row::{DayRows, FilePass, NotAccepted};
+use crate::dataset::{Dataset, FileRejection, SourceFile};
 use crate::error::Error;
 use crate::manifest::SourceEntry;
-use crate::rejects::{Place, RAW_BYTES_MAX, Reason, Reject, RejectList};
+use crate::rejects::{RAW_BYTES_MAX, Reason, Reject, RejectList, RowLocation};
 
-/// A day in the making.
+/// The files of one day and the rows parsed from them.
 pub(crate) struct DayFiles<'a> {
     root: &'a Path,
     date: Date,
     files: &'a [SourceFile],
     pub(crate) rows: DayRows,
-    /// One for each of the files.
+    /// One result per entry of `files`.
     read: Vec<ReadFile>,
-    /// What files are read into.
+    /// The read buffer, reused for every file.
     buffer: Vec<u8>,
 }
 
 struct ReadFile {
     entry: SourceEntry,
     rejects: RejectList,
-    other_hours: Vec<OtherHour>,
+    other_hours: Vec<DeferredRecord>,
 }
 
-/// Where a record is that waits for the other files of the day. A day has less than 2^31 bytes.
-struct OtherHour {
+/// The position of a record that is deferred to the second pass. `u32` suffices because a day has fewer than 2^31
+/// bytes.
+struct DeferredRecord {
     line: u32,
     start: u32,
     bytes: u32,
 }
 
 impl<'a> DayFiles<'a> {
-    /// Reads the files of a day, telling of each one's bytes and rows when it is done.
+    /// Reads the files of a day, calling `done` with the bytes and accepted rows of each finished file.
     pub(crate) fn read(dataset: &'a Dataset, date: Date, done: &dyn Fn(u64, u64)) -> Result<DayFiles<'a>, Error> {
         let (files, rows) = (dataset.files(date), DayRows::new(date, dataset.csv_bytes(date)));
         let mut day = DayFiles { root: &dataset.root, date, files, rows, read: Vec::new(), buffer: Vec::new() };
@@ -62,7 +64,7 @@ impl<'a> DayFiles<'a> {
         Ok(day)
     }
 
-    /// What became of the files, and the rejected rows, both in the order of the files.
+    /// Returns the manifest entry of each file and the rejected rows, both in file order.
     pub(crate) fn into_outcome(self) -> (Vec<SourceEntry>, Vec<Reject>) {
         let read = self.read.into_iter().map(|read| (read.entry, read.rejects.into_rejects()));
         let (sources, rejects): (Vec<_>, Vec<_>) = read.unzip();
@@ -71,24 +73,24 @@ impl<'a> DayFiles<'a> {
 
     fn read_file(&mut self, number: usize) -> Result<ReadFile, Error> {
         let file = &self.files[number];
-        let (mut entry, rejects) = (SourceEntry::of(file), RejectList::new(&file.path));
+        let (mut entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
         if file.refused.is_some() {
-            entry.digest = whole_file(self.root, file, &mut self.buffer)?.digest;
+            entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
             return Ok(ReadFile { entry, rejects, other_hours: Vec::new() });
         }
         let mut read = ReadFile { entry, rejects, other_hours: Vec::new() };
         let mut window = FileWindow::open(self.root, file, std::mem::take(&mut self.buffer))?;
         if window.is_gzip() {
-            read.entry.refused = Some(Refusal::Gzip);
+            read.entry.refused = Some(FileRejection::Gzip);
         } else {
-            self.rows.begin_file(FileTurn { number: number as u8, hour: file.hour() });
+            self.rows.begin_file(FilePass { number: number as u8, hour: file.hour() });
             let start = window.text()[..window.text().len().min(START_BYTES)].to_vec();
             self.read_windows(&mut window, &mut read)?;
-            read.refuse_other_content(&start);
+            read.reject_if_wrong_format(&start);
         }
-        let (whole, buffer) = window.finish()?;
+        let (summary, buffer) = window.finish()?;
         self.buffer = buffer;
-        (read.entry.digest, read.entry.bytes) = (whole.digest, whole.bytes);
+        (read.entry.digest, read.entry.bytes) = (summary.digest, summary.bytes);
         read.entry.rows_in = read.entry.ok + read.entry.rejected;
         Ok(read)
     }
@@ -96,18 +98,18 @@ impl<'a> DayFiles<'a> {
     fn read_windows(&mut self, window: &mut FileWindow, read: &mut ReadFile) -> Result<(), Error> {
         let mut lines = 0;
         loop {
-            let mut records = Records::of(window.text(), lines, window.is_last());
-            let not_taken = |found: &Found, why| read.not_taken(self.files, window.start(), found, why);
-            let ok = read_records(&mut records, &mut self.rows, not_taken);
+            let mut records = Records::new(window.text(), lines, window.is_last());
+            let on_skipped = |record: &RawRecord, cause| read.handle_skipped(self.files, window.start(), record, cause);
+            let ok = read_records(&mut records, &mut self.rows, on_skipped);
             read.entry.ok += ok;
             if window.is_last() {
                 return Ok(());
             }
-            let (line, at, is_cut) = (records.next_line(), records.at(), records.is_cut());
+            let (line, at, is_cut) = (records.next_line(), records.offset(), records.is_truncated());
             lines = line - 1;
             if is_cut {
                 let start = window.text()[at..][..RAW_BYTES_MAX].to_vec();
-                let bytes = window.pass_line(at)?;
+                let bytes = window.skip_line(at)?;
                 read.reject(line, &start, bytes, Reason::RecordTooLong, None);
                 lines = line;
             } else {
@@ -116,122 +118,125 @@ impl<'a> DayFiles<'a> {
         }
     }
 
-    /// Takes the rows of a file that waited for all the others.
+    /// Runs the second pass over a file, reading its deferred records.
     fn read_other_hours(&mut self, number: usize) -> Result<(), Error> {
         let read = &mut self.read[number];
-        let waiting = std::mem::take(&mut read.other_hours);
-        if waiting.is_empty() {
+        let deferred = std::mem::take(&mut read.other_hours);
+        if deferred.is_empty() {
             return Ok(());
         }
         let changed = || Error::FilesChanged { date: self.date };
         let mut window = FileWindow::open(self.root, &self.files[number], std::mem::take(&mut self.buffer))?;
-        self.rows.begin_file(FileTurn { number: number as u8, hour: None });
+        self.rows.begin_file(FilePass { number: number as u8, hour: None });
         let mut unquoted = Vec::new();
-        for OtherHour { line, start, bytes } in waiting {
+        for DeferredRecord { line, start, bytes } in deferred {
             let text = window.seek(start.into(), bytes as usize)?.ok_or_else(changed)?;
-            let found = Found::again(text, line.into());
-            match push(&mut self.rows, &found, &mut unquoted) {
+            let record = RawRecord::from_line(text, line.into());
+            match push(&mut self.rows, &record, &mut unquoted) {
                 Ok(()) => read.entry.other_hour += 1,
-                Err(why) => read.not_taken(self.files, 0, &found, why),
+                Err(cause) => read.handle_skipped(self.files, 0, &record, cause),
             }
         }
         read.entry.ok += read.entry.other_hour;
         read.entry.rows_in = read.entry.ok + read.entry.rejected;
-        let (whole, buffer) = window.finish()?;
+        let (summary, buffer) = window.finish()?;
         self.buffer = buffer;
-        if whole.digest == read.entry.digest { Ok(()) } else { Err(changed()) }
+        if summary.digest == read.entry.digest { Ok(()) } else { Err(changed()) }
     }
 }
 
 impl ReadFile {
-    /// If no row was taken because the file is something else: says so, and counts no rows.
-    fn refuse_other_content(&mut self, start: &[u8]) {
+    /// Rejects the whole file if it has no valid row and is empty or in another format. Its rows are then not counted.
+    fn reject_if_wrong_format(&mut self, start: &[u8]) {
         if self.entry.ok > 0 || !self.other_hours.is_empty() {
             return;
         }
         if self.entry.rejected == 0 {
-            self.entry.refused = Some(Refusal::Empty);
+            self.entry.refused = Some(FileRejection::Empty);
             return;
         }
-        let Some((refusal, why)) = recognise(start, self.rejects.listed()) else { return };
-        (self.entry.refused, self.entry.refused_for) = (Some(refusal), why);
+        let Some((reason, detail)) = diagnose(start, self.rejects.listed()) else { return };
+        (self.entry.refused, self.entry.refused_for) = (Some(reason), detail);
         self.entry.rejected = 0;
         self.entry.reasons.clear();
         self.rejects = RejectList::new(&self.entry.path);
     }
 
-    /// Notes a record of the window that starts here in the file.
-    fn not_taken(&mut self, files: &[SourceFile], window: u64, found: &Found, why: NotTaken) {
-        let (reason, taken) = match why {
-            NotTaken::OtherHour => {
-                let start = (window + found.start as u64) as u32;
-                self.other_hours.push(OtherHour {
-                    line: found.line as u32,
+    /// Defers or rejects a record that was not accepted. `window` is the file offset of the current window.
+    fn handle_skipped(&mut self, files: &[SourceFile], window: u64, record: &RawRecord, cause: NotAccepted) {
+        let (reason, original) = match cause {
+            NotAccepted::OtherHour => {
+                let start = (window + record.start as u64) as u32;
+                self.other_hours.push(DeferredRecord {
+                    line: record.line as u32,
                     start,
-                    bytes: in_32_bits(found.text.len()),
+                    bytes: to_u32(record.text.len()),
                 });
                 return;
             }
-            NotTaken::Rejected(reason) => (reason, None),
-            NotTaken::Duplicate { file, line } => {
-                (Reason::Duplicate, Some(Place { file: files[usize::from(file)].path.clone(), line: line.into() }))
-            }
+            NotAccepted::Rejected(reason) => (reason, None),
+            NotAccepted::Duplicate { file, line } => (
+                Reason::Duplicate,
+                Some(RowLocation { file: files[usize::from(file)].path.clone(), line: line.into() }),
+            ),
         };
-        self.reject(found.line, found.text, found.text.len() as u64, reason, taken);
+        self.reject(record.line, record.text, record.text.len() as u64, reason, original);
     }
 
-    /// `start` is all of the row, or the first of its bytes.
-    fn reject(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, taken: Option<Place>) {
+    /// Records a rejected row of `bytes` bytes. `start` is the row or a prefix of it.
+    fn reject(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
         self.entry.rejected += 1;
         *self.entry.reasons.entry(reason).or_default() += 1;
-        self.rejects.push(line, start, bytes, reason, taken);
+        self.rejects.push(line, start, bytes, reason, original);
     }
 }
 
-/// Takes the rows of a text, and tells of the records that are not taken, and why. Gives the number of those taken.
+/// Adds the records to `rows` and calls `on_skipped` for each one that is not accepted. Returns the number accepted.
 pub(crate) fn read_records(
     records: &mut Records,
     rows: &mut DayRows,
-    mut not_taken: impl FnMut(&Found, NotTaken),
+    mut on_skipped: impl FnMut(&RawRecord, NotAccepted),
 ) -> u64 {
-    let mut taken = 0;
+    let mut accepted = 0;
     let mut unquoted = Vec::new();
     loop {
         if let Some(bytes) = rows.push_expected(records.rest(), records.next_line()) {
-            records.pass(bytes);
-            taken += 1;
+            records.skip_line(bytes);
+            accepted += 1;
             continue;
         }
-        let Some(found) = records.next() else { return taken };
-        match push(rows, &found, &mut unquoted) {
-            Ok(()) => taken += 1,
-            Err(why) => not_taken(&found, why),
+        let Some(record) = records.next() else { return accepted };
+        match push(rows, &record, &mut unquoted) {
+            Ok(()) => accepted += 1,
+            Err(cause) => on_skipped(&record, cause),
         }
     }
 }
 
-/// The long way of a record.
-pub(crate) fn push(rows: &mut DayRows, found: &Found, unquoted: &mut Vec<u8>) -> Result<(), NotTaken> {
-    rows.push(&found.split(unquoted)?, found.line)
+/// Splits and adds a record on the slow path.
+pub(crate) fn push(rows: &mut DayRows, record: &RawRecord, unquoted: &mut Vec<u8>) -> Result<(), NotAccepted> {
+    rows.push(&record.split(unquoted)?, record.line)
 }
 
-/// The digest and size of a file. Of a file refused by the walk nothing is read: a link stands for the text of its
-/// target, any other for its name alone. What is read last is left in `buffer`.
-pub(crate) fn whole_file(root: &Path, file: &SourceFile, buffer: &mut Vec<u8>) -> Result<WholeFile, Error> {
+/// Returns the digest and size of a file, using `buffer` for reading.
+///
+/// Files that the directory scan rejected are not read. A link is represented by its target path, and any other such
+/// file by its name alone.
+pub(crate) fn digest_file(root: &Path, file: &SourceFile, buffer: &mut Vec<u8>) -> Result<FileDigest, Error> {
     let text = match file.refused {
-        Some(Refusal::BadDirectoryName) => String::new(),
-        Some(Refusal::SymlinkOutside) => {
+        Some(FileRejection::BadDirectoryName) => String::new(),
+        Some(FileRejection::SymlinkOutside) => {
             let path = root.join(&file.path);
             let target = fs::read_link(&path).map_err(Error::io("read the link", &path))?;
             format!("link to {}", target.to_string_lossy())
         }
         None | Some(_) => {
-            let (whole, room) = FileWindow::open(root, file, std::mem::take(buffer))?.finish()?;
-            *buffer = room;
-            return Ok(whole);
+            let (summary, used_buffer) = FileWindow::open(root, file, std::mem::take(buffer))?.finish()?;
+            *buffer = used_buffer;
+            return Ok(summary);
         }
     };
-    Ok(WholeFile {
+    Ok(FileDigest {
         digest: blake3::hash(text.as_bytes()).to_hex().to_string(),
         bytes: text.len() as u64,
         is_gzip: false,

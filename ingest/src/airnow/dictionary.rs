@@ -1,25 +1,27 @@
-//! Texts to numbers, and numbers back to Arrow dictionaries in one canonical form.
+//! Interns strings as integer IDs and builds canonical Arrow dictionaries.
 //!
-//! Canonical: values sorted by their bytes, each once, none unused. So a partition's dictionaries depend on its rows
-//! alone, not on the order in which files were read or on what Parquet made of them.
+//! A canonical dictionary is sorted bytewise and has no duplicate or unused values. A partition's dictionaries
+//! therefore depend only on its rows, not on the order in which files were read or on how Parquet encoded them.
 
 use std::sync::Arc;
 
 use arrow::array::{Array, DictionaryArray, Int32Array, StringArray};
 use arrow::datatypes::Int32Type;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use xxhash_rust::xxh3::xxh3_64;
 
 const EMPTY: u32 = u32::MAX;
 
-/// Gives each distinct text a number, counted from 0. Open addressing over one arena: a lookup touches the table once
-/// and compares once, and a text that repeats the one before it is not even hashed.
+/// Assigns consecutive IDs, starting at 0, to distinct strings.
+///
+/// This is an open-addressing hash table over one arena. A lookup typically takes one probe and one comparison, and a
+/// string equal to the previous one is not even hashed.
 pub(crate) struct Interner {
     arena: Vec<u8>,
-    /// Where each text ends in the arena; it starts where the one before ends.
+    /// The end offset of each string in `arena`. Each string starts where the previous one ends.
     ends: Vec<usize>,
     hashes: Vec<u64>,
-    /// Ids, at most half full; the length is a power of two.
+    /// The hash table of IDs. Its length is a power of two, and it is at most half full.
     table: Vec<u32>,
     last: u32,
 }
@@ -52,7 +54,7 @@ impl Interner {
     }
 
     fn insert(&mut self, text: &[u8], hash: u64, slot: usize) -> u32 {
-        let id = in_32_bits(self.ends.len());
+        let id = to_u32(self.ends.len());
         self.arena.extend_from_slice(text);
         self.ends.push(self.arena.len());
         self.hashes.push(hash);
@@ -75,21 +77,21 @@ impl Interner {
         }
     }
 
-    /// The texts in order, and for each id the place of its text among them.
+    /// Returns the strings in sorted order, and for each ID the index of its string in that order.
     pub(crate) fn ranked(&self) -> (StringArray, Vec<i32>) {
-        let mut order: Vec<u32> = (0..in_32_bits(self.ends.len())).collect();
+        let mut order: Vec<u32> = (0..to_u32(self.ends.len())).collect();
         order.sort_unstable_by_key(|&id| self.text(id));
         let mut ranks = vec![0; order.len()];
         for (rank, &id) in order.iter().enumerate() {
             ranks[id as usize] = rank as i32;
         }
-        let text = |id: &u32| std::str::from_utf8(self.text(*id)).expect("the splitter lets only UTF-8 through");
+        let text = |id: &u32| std::str::from_utf8(self.text(*id)).expect("the splitter accepts only valid UTF-8");
         (StringArray::from_iter_values(order.iter().map(text)), ranks)
     }
 }
 
-/// The same texts in canonical form, whatever the dictionary looked like. A null becomes an error of the caller: the
-/// text columns have none.
+/// Returns the array with a canonical dictionary. Returns `None` if it contains nulls, which string columns never do,
+/// or is otherwise invalid.
 pub(crate) fn canonical(array: &DictionaryArray<Int32Type>) -> Option<DictionaryArray<Int32Type>> {
     let values = array.values().as_any().downcast_ref::<StringArray>()?;
     if array.logical_null_count() > 0 {
@@ -119,13 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_texts_share_a_number_and_ranks_follow_the_bytes() {
+    fn equal_strings_share_an_id_and_ranks_are_sorted() {
         let mut interner = Interner::new();
-        let texts: Vec<String> = (0..5000).map(|i| format!("{}", (i * 7919) % 1000)).collect();
-        let ids: Vec<u32> = texts.iter().map(|text| interner.intern(text.as_bytes())).collect();
+        let strings: Vec<String> = (0..5000).map(|i| format!("{}", (i * 7919) % 1000)).collect();
+        let ids: Vec<u32> = strings.iter().map(|text| interner.intern(text.as_bytes())).collect();
         let (values, ranks) = interner.ranked();
         assert_eq!(values.len(), 1000);
-        for (text, id) in texts.iter().zip(ids) {
+        for (text, id) in strings.iter().zip(ids) {
             assert_eq!(values.value(ranks[id as usize] as usize), text);
         }
         assert!((1..values.len()).all(|i| values.value(i - 1) < values.value(i)));

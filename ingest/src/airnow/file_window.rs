@@ -1,5 +1,5 @@
-//! A CSV file, read in windows: of a file of any length no more than [`WINDOW_BYTES`] are in memory. The files of an
-//! hour are a thousand times shorter, and are one window.
+//! Reads a CSV file through a sliding window, so that at most [`WINDOW_BYTES`] are in memory regardless of its size. A
+//! typical hourly file is a thousand times smaller and fits in one window.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,27 +12,27 @@ use crate::airnow::csv::RECORD_BYTES_MAX;
 use crate::dataset::SourceFile;
 use crate::error::Error;
 
-/// More would be memory for nothing; a record and as much again must fit.
+/// The size of a window. It must hold two records of maximum length; a larger one would only waste memory.
 const WINDOW_BYTES: usize = 64 << 20;
 const _: () = assert!(WINDOW_BYTES > 2 * RECORD_BYTES_MAX);
 
 /// An open file and the part of it that is in memory.
 pub(crate) struct FileWindow {
     path: PathBuf,
-    open: File,
-    /// Bytes that may still be read.
-    left: u64,
+    file: File,
+    /// The number of bytes that may still be read.
+    bytes_left: u64,
     hasher: blake3::Hasher,
     text: Vec<u8>,
-    /// Where `text` starts in the file.
+    /// The file offset of `text`.
     start: u64,
     is_last: bool,
     is_gzip: bool,
 }
 
-/// What a file was when it was read.
-pub(crate) struct WholeFile {
-    /// blake3 in hexadecimal.
+/// The digest, size and format of a file at the time it was read.
+pub(crate) struct FileDigest {
+    /// The BLAKE3 digest in hexadecimal.
     pub(crate) digest: String,
     pub(crate) bytes: u64,
     pub(crate) is_gzip: bool,
@@ -41,16 +41,17 @@ pub(crate) struct WholeFile {
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 impl FileWindow {
-    /// Opens a file that was not refused, with its first window. `buffer` is what the window is kept in.
-    pub(crate) fn open(root: &Path, file: &SourceFile, mut buffer: Vec<u8>) -> Result<FileWindow, Error> {
+    /// Opens a file that passed the directory scan and reads its first window into `buffer`.
+    pub(crate) fn open(root: &Path, source: &SourceFile, mut buffer: Vec<u8>) -> Result<FileWindow, Error> {
         buffer.clear();
-        let path = root.join(&file.path);
-        let open = File::open(&path).map_err(Error::io("open", &path))?;
-        // One byte more than it had, so that a file that grew since is caught by the next freshness check.
-        let left = DAY_BYTES_MAX.min(file.bytes.saturating_add(1));
+        let path = root.join(&source.path);
+        let file = File::open(&path).map_err(Error::io("open", &path))?;
+        // Allow one byte more than the scanned size, so that the next freshness check detects a file that has grown
+        // since.
+        let bytes_left = DAY_BYTES_MAX.min(source.bytes.saturating_add(1));
         let hasher = blake3::Hasher::new();
         let mut window =
-            FileWindow { path, open, left, hasher, text: buffer, start: 0, is_last: false, is_gzip: false };
+            FileWindow { path, file, bytes_left, hasher, text: buffer, start: 0, is_last: false, is_gzip: false };
         window.advance(0)?;
         window.is_gzip = window.text.starts_with(GZIP_MAGIC);
         Ok(window)
@@ -60,38 +61,39 @@ impl FileWindow {
         &self.text
     }
 
-    /// Where the window starts in the file.
+    /// Returns the file offset of the window.
     pub(crate) fn start(&self) -> u64 {
         self.start
     }
 
-    /// Whether the file starts like one of gzip.
+    /// Returns whether the file starts with the gzip magic number.
     pub(crate) fn is_gzip(&self) -> bool {
         self.is_gzip
     }
 
-    /// Whether the file ends with this window.
+    /// Returns whether this window reaches the end of the file.
     pub(crate) fn is_last(&self) -> bool {
         self.is_last
     }
 
-    /// Moves the window on by some of its bytes.
+    /// Discards the first `bytes` bytes of the window and refills it.
     pub(crate) fn advance(&mut self, bytes: usize) -> Result<(), Error> {
         self.text.drain(..bytes);
         self.start += bytes as u64;
-        let known = self.text.len();
-        let wanted = self.left.min((WINDOW_BYTES - known) as u64);
-        self.text.reserve(wanted as usize);
-        let read = self.open.by_ref().take(wanted).read_to_end(&mut self.text);
+        let retained = self.text.len();
+        let requested = self.bytes_left.min((WINDOW_BYTES - retained) as u64);
+        self.text.reserve(requested as usize);
+        let read = self.file.by_ref().take(requested).read_to_end(&mut self.text);
         let read = read.map_err(Error::io("read", &self.path))? as u64;
-        self.hasher.update(&self.text[known..]);
-        self.left -= read;
-        self.is_last = read < wanted || self.left == 0;
+        self.hasher.update(&self.text[retained..]);
+        self.bytes_left -= read;
+        self.is_last = read < requested || self.bytes_left == 0;
         Ok(())
     }
 
-    /// Moves the window to behind the line that starts in it here and does not end in it. Gives the line's bytes.
-    pub(crate) fn pass_line(&mut self, start: usize) -> Result<u64, Error> {
+    /// Skips the line that starts at offset `start` of the window and extends past its end. Returns the line's length
+    /// in bytes.
+    pub(crate) fn skip_line(&mut self, start: usize) -> Result<u64, Error> {
         let mut bytes = (self.text.len() - start) as u64;
         loop {
             self.advance(self.text.len())?;
@@ -109,24 +111,24 @@ impl FileWindow {
         }
     }
 
-    /// Moves the window to these bytes of the file, which are no more than a record and not before the window. `None`
-    /// if the file ends before them.
+    /// Advances the window to the given byte range of the file and returns its contents, or `None` if the file ends
+    /// first. The range must not start before the window or be longer than a record.
     pub(crate) fn seek(&mut self, start: u64, bytes: usize) -> Result<Option<&[u8]>, Error> {
         while !self.is_last && start + bytes as u64 > self.start + self.text.len() as u64 {
-            let passed = usize::try_from(start - self.start).unwrap_or(usize::MAX);
-            self.advance(passed.min(self.text.len()))?;
+            let skipped = usize::try_from(start - self.start).unwrap_or(usize::MAX);
+            self.advance(skipped.min(self.text.len()))?;
         }
         let start = usize::try_from(start - self.start).unwrap_or(usize::MAX);
         Ok(self.text.get(start..start.saturating_add(bytes)))
     }
 
-    /// Reads what is left, and gives the buffer back.
-    pub(crate) fn finish(mut self) -> Result<(WholeFile, Vec<u8>), Error> {
+    /// Reads the rest of the file. Returns its digest and the buffer for reuse.
+    pub(crate) fn finish(mut self) -> Result<(FileDigest, Vec<u8>), Error> {
         while !self.is_last {
             self.advance(self.text.len())?;
         }
         let digest = self.hasher.finalize().to_hex().to_string();
         let bytes = self.start + self.text.len() as u64;
-        Ok((WholeFile { digest, bytes, is_gzip: self.is_gzip }, self.text))
+        Ok((FileDigest { digest, bytes, is_gzip: self.is_gzip }, self.text))
     }
 }

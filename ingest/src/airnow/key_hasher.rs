@@ -1,5 +1,5 @@
-//! Hashes of short keys made of integers, for maps whose keys nobody outside chooses: numbers that we gave ourselves,
-//! and hashes of texts.
+//! A fast hasher for short integer keys. Use it only for keys that an attacker cannot choose, such as internally
+//! assigned IDs and string hashes.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -23,7 +23,8 @@ impl Hasher for KeyHasher {
     }
 
     fn write_u64(&mut self, value: u64) {
-        // The high half of a product depends on all bits below it; the next round and `finish` bring it down again.
+        // The high half of a product depends on all lower bits. The XOR, the next round and `finish` mix it into the
+        // low half.
         let product = (self.0.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = product ^ (product >> 32);
     }

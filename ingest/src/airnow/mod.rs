@@ -1,4 +1,15 @@
-//! TODO
+//! The AirNow hourly CSV format: parsing, export and synthetic data.
+//!
+//! Parsing a day uses these modules:
+//! - `day_files` reads the day's files, each through a `file_window`.
+//! - `records` splits a file into records, and `csv` splits a record into 13 fields.
+//! - `row` validates and deduplicates rows, with help from `number`, `dictionary` and `key_hasher`.
+//! - `series` is the fast path, which recognizes rows by the text that a site repeats every hour.
+//! - `sorted` sorts the rows and converts them to Arrow.
+//! - `file_diagnosis` identifies files that contain no valid row.
+//!
+//! [`air_quality`] computes the Air Quality Index, [`csv_export`] writes partitions as CSV files, and [`generate`]
+//! creates synthetic datasets.
 
 pub mod air_quality;
 pub(crate) mod csv;

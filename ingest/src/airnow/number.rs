@@ -1,20 +1,21 @@
-//! Text to decimal numbers.
+//! Parses decimal numbers.
 //!
-//! Two readers: [`number`] for a whole field, and [`short_decimal`] for the common form of one at the start of a longer
-//! text, eight bytes at once. Invariant: both give the bits that `str::parse` gives, but 0 for -0. Digits read as one
-//! integer below 2^53 and a power of ten up to 10^15 are both exact in 64-bit floats, so their quotient is rounded
-//! once; a test says so.
+//! [`number`] parses a complete field. [`short_decimal`] parses the common short format at the start of a longer input,
+//! eight bytes at a time.
 //!
-//! The two zeros are equal, and yet they sort, group and print as two. Adding 0 makes them one, and leaves every other
-//! number as it is.
+//! Invariant: both return the same bits as `str::parse`, except that -0 becomes 0. An integer below 2^53 and a power of
+//! ten up to 10^15 are both exact in an `f64`, so their quotient is rounded only once. A test verifies this.
+//!
+//! -0 and 0 compare equal, but they sort, group and print differently. Adding 0 turns -0 into 0 and leaves all other
+//! numbers unchanged.
 
 use crate::rejects::Reason;
 
 const POWERS_OF_TEN: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
-/// A decimal number: `BadNumber` if it is none, `NotFinite` if it is infinite or NaN.
+/// Parses a decimal number. Fails with `BadNumber` if it is malformed, or `NotFinite` if it is infinite or NaN.
 ///
-/// Up to 15 digits with a point among them are read by hand, the rest by the standard library.
+/// Plain decimals of up to 15 digits are parsed directly, and all other formats by the standard library.
 pub(crate) fn number(text: &[u8]) -> Result<f64, Reason> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -40,20 +41,20 @@ pub(crate) fn number(text: &[u8]) -> Result<f64, Reason> {
     Ok(if negative { -value + 0.0 } else { value })
 }
 
-/// A number without a fraction, however it is written.
-pub(crate) fn whole_number(text: &[u8]) -> Result<f64, Reason> {
+/// Parses a number in any format and checks that it has no fractional part.
+pub(crate) fn integer(text: &[u8]) -> Result<f64, Reason> {
     let value = number(text)?;
     if value.fract() == 0.0 { Ok(value) } else { Err(Reason::BadNumber) }
 }
 
-/// Everything else that Rust calls a float: exponents, a leading plus, many digits, infinities, NaN.
+/// Parses the remaining float formats that Rust accepts: exponents, a leading plus, many digits, infinities and NaN.
 #[cold]
 fn any_number(text: &[u8]) -> Result<f64, Reason> {
     let value: f64 = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Reason::BadNumber)?;
     if value.is_finite() { Ok(value + 0.0) } else { Err(Reason::NotFinite) }
 }
 
-/// A decimal of at most seven bytes, as [`short_decimal`] reads it.
+/// A decimal of at most seven bytes, as parsed by [`short_decimal`].
 #[derive(Clone, Copy)]
 pub(crate) struct ShortDecimal {
     negative: bool,
@@ -67,47 +68,48 @@ impl ShortDecimal {
         if self.negative { -value + 0.0 } else { value }
     }
 
-    /// Its value, if it is written without a point.
-    pub(crate) fn whole(self) -> Option<i32> {
-        // Seven digits at most.
+    /// Returns the value if it was written without a decimal point.
+    pub(crate) fn as_integer(self) -> Option<i32> {
+        // At most seven digits, so the cast cannot overflow.
         let value = self.mantissa as i32;
         (self.decimals == 0).then_some(if self.negative { -value } else { value })
     }
 }
 
-/// Every byte of a word the same.
-const fn each(byte: u8) -> u64 {
+/// Returns a word with `byte` in every position.
+const fn splat(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; 8])
 }
 
-/// The top bit of the lowest byte that is `byte`; higher bits mean nothing. 0 if there is none.
+/// Returns a word whose lowest set bit is the top bit of the first byte equal to `byte`, or 0 if there is none. Higher
+/// bits are meaningless.
 ///
-/// Subtracting 1 from every byte borrows past a byte only if it was zero, so nothing below the first zero byte is
-/// touched, and it alone of them has its top bit set without having had it before.
-fn first_of(word: u64, byte: u8) -> u64 {
-    let zeroed = word ^ each(byte);
-    zeroed.wrapping_sub(each(1)) & !zeroed & each(0x80)
+/// This is the standard zero-byte test. Subtracting 1 from every byte borrows only from a zero byte, so up to the first
+/// zero byte, only that byte's top bit changes from clear to set.
+fn find_byte(word: u64, byte: u8) -> u64 {
+    let zeroed = word ^ splat(byte);
+    zeroed.wrapping_sub(splat(1)) & !zeroed & splat(0x80)
 }
 
-/// The decimal at the start of `text`, which a quote must end within eight bytes, and the text from that quote on.
-/// `None` if it has any other form: then [`number`] knows better.
+/// Parses the decimal at the start of `text`, which must be terminated by a quote within eight bytes. Also returns the
+/// input from that quote on. Returns `None` for any other format; use [`number`] in that case.
 ///
-/// The text is one word, its first byte lowest. The point is taken out by shifting what follows it down a byte; the
-/// digits are then shifted up so that the last one is the highest byte and zeros stand before the first; then pairs,
-/// fours and eights of digits are summed, each step with one multiplication.
+/// This uses SWAR (SIMD within a register) on one little-endian word. The point is removed by shifting the following
+/// bytes down. The digits are then shifted up, so that the last is in the highest byte and zeros precede the first.
+/// Finally, groups of two, four and eight digits are summed with one multiplication per step.
 #[inline]
 pub(crate) fn short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
     let mut word = u64::from_le_bytes(*text.first_chunk()?);
-    let quote = first_of(word, b'"');
+    let quote = find_byte(word, b'"');
     if quote == 0 {
         return None;
     }
     let length = quote.trailing_zeros() / 8;
     let negative = word as u8 == b'-';
-    // A leading minus counts as a digit 0.
+    // Treat a leading minus as the digit 0.
     word ^= u64::from(negative) * u64::from(b'-' ^ b'0');
     word &= bytes_below(length);
-    let point = first_of(word, b'.');
+    let point = find_byte(word, b'.');
     let (mut digits, mut decimals) = (length, 0);
     if point != 0 {
         let at = point.trailing_zeros() / 8;
@@ -123,9 +125,9 @@ pub(crate) fn short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
     if digits == u32::from(negative) {
         return None;
     }
-    let values = (word ^ (each(b'0') & bytes_below(digits))) << (64 - 8 * digits);
-    // A byte above 9 was no digit: adding 0x76 carries into its top bit, or that bit was set before.
-    if (values | values.wrapping_add(each(0x76)) & each(0x80)) & each(0x80) != 0 {
+    let values = (word ^ (splat(b'0') & bytes_below(digits))) << (64 - 8 * digits);
+    // A byte above 9 was not a digit: either its top bit is already set, or adding 0x76 sets it.
+    if (values | values.wrapping_add(splat(0x76)) & splat(0x80)) & splat(0x80) != 0 {
         return None;
     }
     let pairs = values.wrapping_mul(1 + (10 << 8)) >> 8 & 0x00ff_00ff_00ff_00ff;
@@ -134,7 +136,7 @@ pub(crate) fn short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
     Some((ShortDecimal { negative, mantissa, decimals }, &text[length as usize..]))
 }
 
-/// A mask of the lowest `count` bytes, `count` below 8.
+/// Returns a mask of the lowest `count` bytes. `count` must be less than 8.
 fn bytes_below(count: u32) -> u64 {
     (1 << (8 * count)) - 1
 }
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fast_decimal_equals_the_standard_one() {
+    fn number_matches_std_parse() {
         let mut random = fastrand::Rng::with_seed(seed());
         for case in 0..200_000 {
             let mut text = String::new();
@@ -163,7 +165,8 @@ mod tests {
         }
     }
 
-    /// What the short decimal reads, it reads as [`number`] and [`whole_number`] do, and stops at the first quote.
+    /// Returns whether [`short_decimal`] accepts `text`. If so, asserts that it agrees with [`number`] and [`integer`]
+    /// and stops at the first quote.
     fn check_short(text: &[u8], note: &str) -> bool {
         let note = format!("{note}: {:?}", String::from_utf8_lossy(text));
         let Some((decimal, rest)) = short_decimal(text) else { return false };
@@ -171,14 +174,14 @@ mod tests {
         assert_eq!(rest, &text[length..], "{note}");
         let field = &text[..length];
         assert_eq!(Ok(decimal.value().to_bits()), number(field).map(f64::to_bits), "{note}");
-        if let Some(whole) = decimal.whole() {
-            assert_eq!(Ok(f64::from(whole)), whole_number(field), "{note}");
+        if let Some(value) = decimal.as_integer() {
+            assert_eq!(Ok(f64::from(value)), integer(field), "{note}");
         }
         true
     }
 
     #[test]
-    fn the_short_decimal_equals_the_other_where_it_answers() {
+    fn short_decimal_agrees_with_number() {
         let mut random = fastrand::Rng::with_seed(seed());
         let alphabet = b"0123456789012345678901234567890123456789....---\"\"\"\"\"\" +e,/:\0\x01\x80\xb0\xff";
         let mut read = 0;
@@ -186,11 +189,11 @@ mod tests {
             let text: Vec<u8> = (0..random.usize(0..14)).map(|_| *random.choice(alphabet).unwrap()).collect();
             read += usize::from(check_short(&text, &format!("seed {}, case {case}", seed())));
         }
-        assert!(read > 10_000, "{read} were in the common form");
+        assert!(read > 10_000, "only {read} inputs were in the short format");
     }
 
     #[test]
-    fn the_short_decimal_reads_the_common_forms_and_no_others() {
+    fn short_decimal_accepts_only_common_formats() {
         for text in
             ["0", "62", "17.3", "-999", "-999.0", "-0.0", "-0", "5643.8", "1234567", "-123456", "00.10", "1.23456"]
         {
@@ -203,7 +206,7 @@ mod tests {
         {
             assert!(short_decimal(format!("{text}\",\"17.3\",\"").as_bytes()).is_none(), "{text}");
         }
-        // No quote, and a text too short to say.
+        // An input without a quote, and one shorter than eight bytes.
         assert!(short_decimal(b"12345678").is_none() && short_decimal(b"12\"").is_none());
     }
 }

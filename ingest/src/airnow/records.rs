@@ -1,11 +1,13 @@
-//! Bytes to records: where one ends and the next begins.
+//! Splits a file into records.
 //!
-//! A line ends with LF, CRLF or CR, and a record with its first line that ends outside of quotes: a quoted field may
-//! hold line ends. A quote that was only forgotten must not cost the rows behind it, though. So a record goes beyond
-//! its first line only if its quotes close, and never over a line that is a row by itself; else it is that line alone.
+//! A line ends with LF, CRLF or CR. A record ends with the first line ending outside quotes, so a quoted field may span
+//! lines. However, a missing quote must not swallow the following rows. A record therefore extends past its first line
+//! only if its quotes are eventually closed and none of the added lines is a row on its own. Otherwise the record is
+//! just that line.
 //!
-//! Looking ahead stays linear: whatever a line leaves open ends a field of every record that is followed over it, and a
-//! record is followed through [`FIELDS_FOLLOWED_MAX`] fields. So no line is looked at more often than that.
+//! Lookahead takes linear time. A line that leaves a quote open also ends a field of every record that is scanned
+//! across it, and a record is scanned for at most [`LOOKAHEAD_FIELDS_MAX`] fields. No line is therefore scanned more
+//! often than that.
 
 use std::ops::Range;
 
@@ -16,76 +18,78 @@ use crate::airnow::series::UTC_BYTES;
 use crate::rejects::Reason;
 use crate::schema::COLUMN_COUNT;
 
-/// More than a row has, so that a row of several lines with some fields too many is still one record.
-const FIELDS_FOLLOWED_MAX: usize = 2 * COLUMN_COUNT;
+/// The lookahead limit. It exceeds the column count so that a multi-line row with a few extra fields is still one
+/// record.
+const LOOKAHEAD_FIELDS_MAX: usize = 2 * COLUMN_COUNT;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The records of a file, or of a window of it, that are not blank lines.
+/// An iterator over the records in a file or a window of one. Blank lines are skipped.
 #[derive(Clone)]
 pub(crate) struct Records<'a> {
     text: &'a [u8],
-    /// Where the next line starts.
-    at: usize,
-    /// Records that start before this are in the text as a whole, unless they are longer than any may be.
-    until: usize,
-    /// Lines before the next one.
-    before: u64,
+    /// The offset of the next line.
+    offset: usize,
+    /// Records that start before this offset are complete in `text`, unless they exceed the maximum record length.
+    limit: usize,
+    /// The number of lines before the next one.
+    lines_before: u64,
 }
 
-/// A record where it stands in its file.
-pub(crate) struct Found<'a> {
-    /// Of its first line, from 1.
+/// A record that has not been split yet, with its position.
+pub(crate) struct RawRecord<'a> {
+    /// The number of its first line, from 1.
     pub(crate) line: u64,
-    /// Where it starts in the text.
+    /// Its offset in the window.
     pub(crate) start: usize,
-    /// Without its line end.
+    /// Its bytes, without the line ending.
     pub(crate) text: &'a [u8],
     plain: Option<Fields<'a>>,
 }
 
 impl<'a> Records<'a> {
-    /// Of a window that starts after so many lines, and with which the file ends or not.
-    pub(crate) fn of(text: &'a [u8], before: u64, is_last: bool) -> Records<'a> {
-        let at = if before == 0 && text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
-        // With its line end.
+    /// Creates an iterator over a window that starts after `lines_before` lines. `is_last` is true if the window
+    /// reaches the end of the file.
+    pub(crate) fn new(text: &'a [u8], lines_before: u64, is_last: bool) -> Records<'a> {
+        let offset = if lines_before == 0 && text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+        // Reserve two more bytes for the line ending.
         let longest = if is_last { 0 } else { RECORD_BYTES_MAX + 2 };
-        Records { text, at, until: text.len().saturating_sub(longest), before }
+        Records { text, offset, limit: text.len().saturating_sub(longest), lines_before }
     }
 
-    /// The text from the start of the next line on, for a caller who can do without splitting it. Empty if no record
-    /// starts there.
+    /// Returns the input from the start of the next line, for the fast path that does not split records. Empty if no
+    /// more records start in this window.
     #[inline]
     pub(crate) fn rest(&self) -> &'a [u8] {
-        if self.at < self.until { &self.text[self.at..] } else { &[] }
+        if self.offset < self.limit { &self.text[self.offset..] } else { &[] }
     }
 
-    /// The number of the next line, from 1.
+    /// Returns the number of the next line, from 1.
     #[inline]
     pub(crate) fn next_line(&self) -> u64 {
-        self.before + 1
+        self.lines_before + 1
     }
 
-    /// Where the next line starts.
-    pub(crate) fn at(&self) -> usize {
-        self.at
+    /// Returns the offset of the next line.
+    pub(crate) fn offset(&self) -> usize {
+        self.offset
     }
 
-    /// Whether there are no more records because the next line does not end in the text.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.at < self.until
+    /// Returns whether iteration stopped because the next line does not end within the window.
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.offset < self.limit
     }
 
-    /// Passes over a line of [`Records::rest`], given its bytes with its line feed.
+    /// Skips the first line of [`Records::rest`]. `bytes` is its length including the line feed.
     #[inline]
-    pub(crate) fn pass(&mut self, bytes: usize) {
-        self.at += bytes;
-        self.before += 1;
+    pub(crate) fn skip_line(&mut self, bytes: usize) {
+        self.offset += bytes;
+        self.lines_before += 1;
     }
 
-    /// Passes over a line, blank or not, and says where it is, without its line end.
+    /// Consumes the next line, even if it is blank, and returns its range without the line ending.
     fn line(&mut self) -> Option<Range<usize>> {
-        let rest = &self.text[self.at..];
+        let rest = &self.text[self.offset..];
         if rest.is_empty() {
             return None;
         }
@@ -95,22 +99,22 @@ impl<'a> Records<'a> {
             [b'\r', b'\n', ..] => 2,
             _ => 1,
         };
-        let start = self.at;
-        self.pass(length + line_end);
+        let start = self.offset;
+        self.skip_line(length + line_end);
         Some(start..start + length)
     }
 
-    /// Where the record ends whose first line was passed over last. Passes over its other lines.
+    /// Returns the end offset of the record whose first line was just consumed, and consumes its remaining lines.
     fn end(&mut self, first: &Range<usize>) -> usize {
         let mut fields = 0;
-        if follow(&self.text[first.clone()], false, &mut fields) != Some(Quotes::Open) {
+        if scan_quotes(&self.text[first.clone()], false, &mut fields) != Some(Quotes::Open) {
             return first.end;
         }
         let mut ahead = self.clone();
         while let Some(line) = ahead.line() {
             let text = &self.text[line.clone()];
-            let quotes = follow(text, true, &mut fields);
-            let too_far = line.end - first.start > RECORD_BYTES_MAX || fields > FIELDS_FOLLOWED_MAX;
+            let quotes = scan_quotes(text, true, &mut fields);
+            let too_far = line.end - first.start > RECORD_BYTES_MAX || fields > LOOKAHEAD_FIELDS_MAX;
             if too_far || quotes.is_none() || is_row(text) {
                 break;
             }
@@ -124,38 +128,38 @@ impl<'a> Records<'a> {
 }
 
 impl<'a> Iterator for Records<'a> {
-    type Item = Found<'a>;
+    type Item = RawRecord<'a>;
 
-    fn next(&mut self) -> Option<Found<'a>> {
+    fn next(&mut self) -> Option<RawRecord<'a>> {
         let first = loop {
-            if self.at >= self.until {
+            if self.offset >= self.limit {
                 return None;
             }
-            let here = self.clone();
+            let checkpoint = self.clone();
             let line = self.line()?;
-            if line.end == self.text.len() && self.until < line.end {
-                *self = here;
+            if line.end == self.text.len() && self.limit < line.end {
+                *self = checkpoint;
                 return None;
             }
             if !line.is_empty() {
                 break line;
             }
         };
-        let (line, start) = (self.before, first.start);
+        let (line, start) = (self.lines_before, first.start);
         let plain = split_plain(&self.text[first.clone()]);
         let end = if plain.is_some() { first.end } else { self.end(&first) };
-        Some(Found { line, start, text: &self.text[start..end], plain })
+        Some(RawRecord { line, start, text: &self.text[start..end], plain })
     }
 }
 
-impl<'a> Found<'a> {
-    /// A record that was found before, with what was known of it.
-    pub(crate) fn again(text: &'a [u8], line: u64) -> Found<'a> {
-        Found { line, start: 0, text, plain: split_plain(text) }
+impl<'a> RawRecord<'a> {
+    /// Recreates a record that an earlier pass found at line `line`.
+    pub(crate) fn from_line(text: &'a [u8], line: u64) -> RawRecord<'a> {
+        RawRecord { line, start: 0, text, plain: split_plain(text) }
     }
 
-    /// Its 13 fields, valid UTF-8 and without NUL; or the first structural reason that applies. `unquoted` is where
-    /// they are kept if they do not stand in the text as they are.
+    /// Splits the record into 13 fields of valid UTF-8 without NUL, or fails with the first applicable syntax error.
+    /// Fields that cannot be borrowed from the input are copied into `unquoted`.
     pub(crate) fn split<'u>(&self, unquoted: &'u mut Vec<u8>) -> Result<Record<'u>, Reason>
     where
         'a: 'u,
@@ -173,12 +177,12 @@ enum Quotes {
     Closed,
 }
 
-/// Follows a record through a line that begins within quotes or not, and counts the fields that end in quotes. How the
-/// line ends; `None` if text follows a closing quote.
-fn follow(line: &[u8], mut within: bool, fields: &mut usize) -> Option<Quotes> {
+/// Scans one line of a record, which starts inside quotes if `in_quotes` is set, and adds the number of closed quoted
+/// fields to `fields`. Returns the quote state at the end of the line, or `None` if text follows a closing quote.
+fn scan_quotes(line: &[u8], mut in_quotes: bool, fields: &mut usize) -> Option<Quotes> {
     let mut rest = line;
     loop {
-        if !within {
+        if !in_quotes {
             match rest.strip_prefix(b"\"") {
                 Some(quoted) => rest = quoted,
                 None => {
@@ -189,8 +193,8 @@ fn follow(line: &[u8], mut within: bool, fields: &mut usize) -> Option<Quotes> {
             }
         }
         let Some(quote) = memchr(b'"', rest) else { return Some(Quotes::Open) };
-        within = rest.get(quote + 1) == Some(&b'"');
-        if !within {
+        in_quotes = rest.get(quote + 1) == Some(&b'"');
+        if !in_quotes {
             *fields += 1;
             match rest.get(quote + 1) {
                 Some(b',') => {}
@@ -202,10 +206,10 @@ fn follow(line: &[u8], mut within: bool, fields: &mut usize) -> Option<Quotes> {
     }
 }
 
-/// Whether a line is a row by itself, by its form: 13 fields without quotes in them, the third of which is a time.
+/// Returns whether a line looks like a complete row: 13 fields that contain no quotes, with a timestamp in the third.
 fn is_row(line: &[u8]) -> bool {
     let is_time = |text: &[u8]| text.len() == UTC_BYTES && text[4] == b'-' && text[10] == b'T';
-    // What is shorter is none, and there may be millions of it.
+    // Check the length first: shorter lines cannot be rows, and a file may have millions of them.
     line.len() > UTC_BYTES + COLUMN_COUNT
         && split_any(line, &mut Vec::new())
             .is_ok_and(|fields| is_time(fields[2]) && fields.iter().all(|field| memchr(b'"', field).is_none()))
@@ -217,17 +221,17 @@ mod tests {
 
     #[track_caller]
     fn check(file: &str, expected: &[(u64, &str)]) {
-        let found: Vec<_> = Records::of(file.as_bytes(), 0, true)
-            .map(|found| {
-                assert!(file.as_bytes()[found.start..].starts_with(found.text));
-                (found.line, std::str::from_utf8(found.text).unwrap())
+        let records: Vec<_> = Records::new(file.as_bytes(), 0, true)
+            .map(|record| {
+                assert!(file.as_bytes()[record.start..].starts_with(record.text));
+                (record.line, std::str::from_utf8(record.text).unwrap())
             })
             .collect();
-        assert_eq!(found, expected, "{file:?}");
+        assert_eq!(records, expected, "{file:?}");
     }
 
     #[test]
-    fn lines_are_numbered_and_blank_ones_are_not_records() {
+    fn numbers_lines_and_skips_blank_ones() {
         check("", &[]);
         check("\u{feff}", &[]);
         check("\n\r\n\r\r\n\r", &[]);
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_field_holds_line_ends() {
+    fn quoted_field_may_span_lines() {
         check("a,\"b\nc\"\nd", &[(1, "a,\"b\nc\""), (3, "d")]);
         check("\"\r\n\r\rb\",\"\n\"\rd", &[(1, "\"\r\n\r\rb\",\"\n\""), (6, "d")]);
         check("\"\"\"\n\"\"\"\nd", &[(1, "\"\"\"\n\"\"\""), (3, "d")]);
@@ -247,20 +251,20 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_that_does_not_close_costs_its_own_line() {
+    fn unclosed_quote_affects_only_its_line() {
         let row = "41.7,-124.2,2020-08-10T01:00,PM2.5,17.3,UG/M3,18,62,2,A,C,84,85";
         check("a,\"b\nc\nd", &[(1, "a,\"b"), (2, "c"), (3, "d")]);
         check("a,\"b\n\"c\"\nd", &[(1, "a,\"b"), (2, "\"c\""), (3, "d")]);
-        // A later quote would close it, but the lines between are rows.
+        // A later quote would close the field, but the line in between is a row.
         check(&format!("a,\"b\n{row}\nc\"\nd"), &[(1, "a,\"b"), (2, row), (3, "c\""), (4, "d")]);
     }
 
     #[test]
-    fn looking_ahead_is_bounded_where_every_line_leaves_a_quote_open() {
+    fn lookahead_is_bounded_when_every_line_opens_a_quote() {
         for line in ["a\",\"\n", ",\"\"\"\n", "\",\",\"\n"] {
             let file = line.repeat(200_000);
-            let lines: usize = Records::of(file.as_bytes(), 0, true)
-                .map(|found| found.text.split(|byte| *byte == b'\n').count())
+            let lines: usize = Records::new(file.as_bytes(), 0, true)
+                .map(|record| record.text.split(|byte| *byte == b'\n').count())
                 .sum();
             assert_eq!(lines, 200_000, "{line:?}");
         }

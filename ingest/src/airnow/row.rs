@@ -1,13 +1,16 @@
-//! Fields to typed values: the rejections that need meaning, and the rows of a day in the making.
+//! Converts fields to typed values, validates them, and collects the rows of one day.
 //!
-//! Two ways in. [`DayRows::push`] takes any row apart and says why it rejects one; [`DayRows::push_expected`] takes a
-//! row whose series is recognised by its text (see [`crate::airnow::series`]), and leaves everything else to the first.
-//! Invariant: a row that both would take, both take alike; a rejected row leaves no trace, not even in a dictionary.
+//! There are two entry points. [`DayRows::push`] is the slow path: it parses any row and returns the reason if it
+//! rejects one. [`DayRows::push_expected`] is the fast path: it accepts a row whose series is recognized by its text
+//! (see [`crate::airnow::series`]) and leaves all other rows to the slow path.
 //!
-//! `full_aqs_id`, `parameter` and `utc` are the key of a row, and a day has each key once. An hour may be in several
-//! files: served again under the next name, or corrected. The file that is named after the hour wins, whichever is read
-//! first. So a day's files are read for the rows of their own hours, and after all of them
-//! ([`DayRows::begin_other_hours`]) for the rest, of which the first row of a key is taken.
+//! Invariants: both paths produce the same values for a row that both accept, and a rejected row leaves no trace, not
+//! even in a dictionary.
+//!
+//! The key `(full_aqs_id, parameter, utc)` is unique within a day. An hour may appear in several files, because it was
+//! served again under the next name or was corrected. The file named after the hour wins, regardless of the reading
+//! order. The first pass therefore accepts only rows of each file's own hour. The second pass
+//! ([`DayRows::begin_other_hours`]) reads the remaining rows and accepts the first one for each key.
 
 use std::collections::hash_map::Entry;
 
@@ -15,78 +18,78 @@ use overlay_core::Date;
 
 use crate::airnow::csv::Record;
 use crate::airnow::key_hasher::KeyMap;
-use crate::airnow::number::{ShortDecimal, number, whole_number};
+use crate::airnow::number::{ShortDecimal, integer, number};
 use crate::airnow::series::{SeriesTable, UTC_BYTES};
 use crate::rejects::Reason;
 
-/// What stands for a missing value in the measured columns, and only there, in the text as in the columns below.
+/// The marker for a missing value, both in the CSV text and in [`Row`]. It applies only to the measured columns.
 pub(crate) const MISSING: i16 = -999;
 
 /// The accepted rows of one day, in the order of files and lines.
 pub(crate) struct DayRows {
     date: Date,
-    file: FileTurn,
+    file: FilePass,
     last_utc: LastUtc,
-    seen: Seen,
+    seen: SeenKeys,
     pub(crate) table: SeriesTable,
     pub(crate) rows: Vec<Row>,
 }
 
-/// A row: the number of its series, and what is not its series'. Measured values may be [`MISSING`].
+/// A parsed row: the ID of its series and the values that vary by row. Measured values may be [`MISSING`].
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Row {
     pub(crate) series: u32,
-    /// Where it stands in its file, from 1.
+    /// The line number in its file, from 1.
     line: u32,
-    /// Which file of the day that is.
+    /// The index of its file among the day's files.
     file: u8,
-    /// Of the day.
+    /// The minute of the day.
     pub(crate) minute: u16,
     pub(crate) aqi: i16,
-    /// Within 8 bits, or missing.
+    /// Fits in an `i8` unless it is [`MISSING`].
     pub(crate) category: i16,
     pub(crate) concentration: f64,
     pub(crate) raw_concentration: f64,
 }
 
-/// The file at hand, and which of its rows are taken.
+/// The file being read, and which of its rows to accept.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct FileTurn {
-    /// Its number among those of the day.
+pub(crate) struct FilePass {
+    /// The index of the file among the day's files.
     pub(crate) number: u8,
-    /// Only rows of this hour of the day; `None` takes all.
+    /// The hour of the day whose rows are accepted, or `None` for all hours.
     pub(crate) hour: Option<u16>,
 }
 
-/// Why a row is not taken.
+/// The reason why a row was not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum NotAccepted {
     Rejected(Reason),
-    /// There is a row of the same key: the number of its file, and its line.
+    /// A row with the same key was already accepted, at this file index and line.
     Duplicate {
         file: u8,
         line: u32,
     },
-    /// Not now: the row is of another hour than its file.
+    /// The row belongs to a different hour than its file and is deferred to the second pass.
     OtherHour,
 }
 
-impl From<Reason> for NotTaken {
-    fn from(reason: Reason) -> NotTaken {
-        NotTaken::Rejected(reason)
+impl From<Reason> for NotAccepted {
+    fn from(reason: Reason) -> NotAccepted {
+        NotAccepted::Rejected(reason)
     }
 }
 
 impl DayRows {
-    /// For a day with this many bytes of CSV.
+    /// Creates an empty collection, sized for a day with `day_bytes` bytes of CSV.
     pub(crate) fn new(date: Date, day_bytes: u64) -> DayRows {
         DayRows {
             date,
-            file: FileTurn::default(),
+            file: FilePass::default(),
             last_utc: LastUtc::default(),
-            seen: Seen::default(),
+            seen: SeenKeys::default(),
             table: SeriesTable::new(),
-            // Most rows are longer.
+            // Most rows are longer than 128 bytes, so this capacity is usually enough.
             rows: Vec::with_capacity((day_bytes / 128) as usize),
         }
     }
@@ -95,9 +98,9 @@ impl DayRows {
         self.date
     }
 
-    /// The rows that follow are of this file. Files have different hours, so rows of their own hours are duplicates
-    /// only of each other.
-    pub(crate) fn begin_file(&mut self, file: FileTurn) {
+    /// Starts a new file. Each file has a different hour, so in the first pass a row can only duplicate a row of the
+    /// same file.
+    pub(crate) fn begin_file(&mut self, file: FilePass) {
         self.file = file;
         self.last_utc = LastUtc::default();
         self.table.begin_file();
@@ -106,19 +109,19 @@ impl DayRows {
         }
     }
 
-    /// From here on rows of all hours are taken whose keys are still free.
+    /// Starts the second pass, which accepts rows of any hour whose keys are not yet present.
     pub(crate) fn begin_other_hours(&mut self) {
         let series = self.table.all();
         let key = |row: &Row| (series[row.series as usize].site_parameter, u32::from(row.minute));
         let others = self.rows.iter().map(key).zip(0..).collect();
-        self.seen = Seen { others, first_minute: Some(NO_MINUTE), ..Seen::default() };
+        self.seen = SeenKeys { others, first_minute: Some(NO_MINUTE), ..SeenKeys::default() };
     }
 
-    /// Takes the row that `text` starts with, which is this line of its file, and says how many bytes it has with its
-    /// line feed; or takes nothing, because there is something about it that [`DayRows::push`] must judge.
+    /// Tries to accept the row at the start of `text` on the fast path. `line` is its line number. Returns the row's
+    /// length including the line feed, or `None` if the row must go through [`DayRows::push`].
     #[inline]
     pub(crate) fn push_expected(&mut self, text: &[u8], line: u64) -> Option<usize> {
-        let row = self.table.recognise(text)?;
+        let row = self.table.recognize(text)?;
         let minute = self.last_utc.minute?;
         if *row.utc != self.last_utc.text {
             return None;
@@ -129,8 +132,8 @@ impl DayRows {
             line: line as u32,
             file: self.file.number,
             minute,
-            aqi: short_whole(row.aqi, i16::MIN..=i16::MAX)?,
-            category: short_whole(row.category, i8::MIN.into()..=i8::MAX.into())?,
+            aqi: short_integer(row.aqi, i16::MIN..=i16::MAX)?,
+            category: short_integer(row.category, i8::MIN.into()..=i8::MAX.into())?,
             concentration: row.concentration.value(),
             raw_concentration: row.raw_concentration.value(),
         };
@@ -138,12 +141,13 @@ impl DayRows {
         if self.seen.insert(site_parameter, row.minute, self.rows.len()).is_some() {
             return None;
         }
-        self.take(row);
+        self.accept(row);
         Some(bytes)
     }
 
-    /// Takes a row that starts in this line of its file, or says the first reason that applies anywhere in it.
-    pub(crate) fn push(&mut self, record: &Record, line: u64) -> Result<(), NotTaken> {
+    /// Validates and adds a row that starts at line `line`. Fails with the first reason that applies to any of its
+    /// fields.
+    pub(crate) fn push(&mut self, record: &Record, line: u64) -> Result<(), NotAccepted> {
         let [latitude, longitude, utc, parameter, concentration, _, raw, aqi, category, _, _, _, full_aqs_id] =
             record.fields;
         if latitude.eq_ignore_ascii_case(b"latitude") {
@@ -151,75 +155,75 @@ impl DayRows {
         }
         let minute = self.last_utc.decode(utc, self.date)?;
         if self.file.hour.is_some_and(|hour| hour != minute / 60) {
-            // Nor is a row taken by [`DayRows::push_expected`] that has the same time.
+            // Clear the cached time, so that `push_expected` does not accept other rows with this timestamp.
             self.last_utc = LastUtc::default();
-            return Err(NotTaken::OtherHour);
+            return Err(NotAccepted::OtherHour);
         }
 
         let numbers = [latitude, longitude, concentration, raw].map(number);
-        let wholes = [aqi, category].map(whole_number);
-        // Any bad number of the row comes before any that is not finite, whichever column comes first.
-        if let Some(reason) = numbers.iter().chain(&wholes).filter_map(|value| value.err()).min() {
+        let integers = [aqi, category].map(integer);
+        // `BadNumber` takes precedence over `NotFinite`, regardless of column order.
+        if let Some(reason) = numbers.iter().chain(&integers).filter_map(|value| value.err()).min() {
             return Err(reason.into());
         }
         let [latitude, longitude, concentration, raw_concentration] = numbers.map(|value| value.unwrap_or(f64::NAN));
-        let [aqi, category] = wholes.map(|value| value.unwrap_or(f64::NAN));
+        let [aqi, category] = integers.map(|value| value.unwrap_or(f64::NAN));
         let aqi = in_bounds(aqi, i16::MIN, i16::MAX)?;
         let category = in_bounds(category, i8::MIN.into(), i8::MAX.into())?;
         if latitude.abs() > 90.0 || longitude.abs() > 180.0 {
             return Err(Reason::OutOfRange.into());
         }
 
-        // A duplicate repeats texts that are there already, so numbering them first leaves no trace.
+        // The strings of a duplicate are already interned, so interning them before the check leaves no trace.
         let site_parameter = self.table.site_parameter(full_aqs_id, parameter);
         if let Some(row) = self.seen.insert(site_parameter.number, minute, self.rows.len()) {
             let Row { file, line, .. } = self.rows[row as usize];
-            return Err(NotTaken::Duplicate { file, line });
+            return Err(NotAccepted::Duplicate { file, line });
         }
-        let series = self.table.number_of(record, latitude, longitude, site_parameter);
-        // A day has less than 2^31 bytes, and so fewer lines and rows.
+        let series = self.table.get_or_insert(record, latitude, longitude, site_parameter);
+        // A day has fewer than 2^31 bytes, so line numbers and row indices fit in a `u32`.
         let (line, file) = (line as u32, self.file.number);
-        self.take(Row { series, line, file, minute, aqi, category, concentration, raw_concentration });
+        self.accept(Row { series, line, file, minute, aqi, category, concentration, raw_concentration });
         Ok(())
     }
 
     #[inline]
-    fn take(&mut self, row: Row) {
-        self.table.taken(row.series);
+    fn accept(&mut self, row: Row) {
+        self.table.mark_accepted(row.series);
         self.rows.push(row);
     }
 }
 
-/// Beyond those of a day.
+/// A sentinel that differs from every minute of a day.
 const NO_MINUTE: u16 = u16::MAX;
 
-/// Which row has which key, as far as the next row can have it too: by site and parameter, and minute of the day.
+/// Detects duplicate keys. It maps site, parameter and minute to a row, for the rows that the next row could duplicate.
 #[derive(Default)]
-struct Seen {
-    /// Rows that were taken before this hour.
-    before: u32,
-    /// The minute of the hour's first row, which all of its rows have if it is an hourly file.
+struct SeenKeys {
+    /// The number of rows accepted before the current hour.
+    rows_before: u32,
+    /// The minute of the hour's first row. In an hourly file, all rows have this minute.
     first_minute: Option<u16>,
-    /// The last row of such a minute by site and parameter, counted from 1; 0 for none.
+    /// For each site and parameter, the index plus one of the last row at `first_minute`, or 0 if there is none.
     last: Vec<u32>,
-    /// The rows of other minutes.
+    /// The rows at all other minutes.
     others: KeyMap<(u32, u32), u32>,
 }
 
-impl Seen {
-    /// Rows that were taken before have other keys than those that come.
+impl SeenKeys {
+    /// Starts a new hour. The `rows` rows accepted so far cannot have the same key as any row of this hour.
     fn begin_hour(&mut self, rows: usize) {
-        self.before = rows as u32;
+        self.rows_before = rows as u32;
         self.first_minute = None;
         self.others.clear();
     }
 
-    /// Notes that this key has this row, unless there is a row that has it already.
+    /// Records the key of row `row`. If the key is already present, returns the existing row instead.
     #[inline]
     fn insert(&mut self, site_parameter: u32, minute: u16, row: usize) -> Option<u32> {
         if *self.first_minute.get_or_insert(minute) != minute {
             return match self.others.entry((site_parameter, minute.into())) {
-                Entry::Occupied(taken) => Some(*taken.get()),
+                Entry::Occupied(existing) => Some(*existing.get()),
                 Entry::Vacant(free) => {
                     free.insert(row as u32);
                     None
@@ -231,7 +235,7 @@ impl Seen {
             self.last.resize(index + 1, 0);
         }
         let last = &mut self.last[index];
-        if *last > self.before {
+        if *last > self.rows_before {
             return Some(*last - 1);
         }
         *last = row as u32 + 1;
@@ -239,40 +243,41 @@ impl Seen {
     }
 }
 
-/// A measured whole number within its bounds, or [`MISSING`], also where the bounds would refuse that.
+/// Checks that a measured integer is within `min..=max` or equals [`MISSING`], which is always allowed.
 fn in_bounds(value: f64, min: i16, max: i16) -> Result<i16, Reason> {
     if value == f64::from(MISSING) || (f64::from(min)..=f64::from(max)).contains(&value) {
-        // A whole number, so nothing is cut off.
+        // The value is an integer, so the cast is exact.
         Ok(value as i16)
     } else {
         Err(Reason::OutOfRange)
     }
 }
 
-/// The same, of a number that has no point; `None` for any other.
+/// Like [`in_bounds`], for a short decimal. Returns `None` if it has a decimal point or is out of bounds.
 #[inline]
-fn short_whole(number: ShortDecimal, bounds: std::ops::RangeInclusive<i16>) -> Option<i16> {
-    let whole = i16::try_from(number.whole()?).ok()?;
-    (whole == MISSING || bounds.contains(&whole)).then_some(whole)
+fn short_integer(number: ShortDecimal, bounds: std::ops::RangeInclusive<i16>) -> Option<i16> {
+    let value = i16::try_from(number.as_integer()?).ok()?;
+    (value == MISSING || bounds.contains(&value)).then_some(value)
 }
 
-/// The time that was decoded last: all rows of a file have the same one.
+/// A cache of the last parsed timestamp. All rows of a file normally have the same one.
 #[derive(Default)]
 struct LastUtc {
     text: [u8; UTC_BYTES],
-    /// `None` if there was none.
+    /// `None` if the cache is empty.
     minute: Option<u16>,
 }
 
 impl LastUtc {
-    /// The minute of the day that `yyyy-MM-ddTHH:mm` names, if it is on that day.
+    /// Parses `yyyy-MM-ddTHH:mm` and returns the minute of the day. Fails if the timestamp is malformed or not on
+    /// `date`.
     fn decode(&mut self, text: &[u8], date: Date) -> Result<u16, Reason> {
         if let Some(minute) = self.minute.filter(|_| text == self.text) {
             return Ok(minute);
         }
         let text: &[u8; UTC_BYTES] = text.try_into().map_err(|_| Reason::BadTimestamp)?;
-        let (found, minute) = decode_utc(text).ok_or(Reason::BadTimestamp)?;
-        if found != date {
+        let (parsed_date, minute) = decode_utc(text).ok_or(Reason::BadTimestamp)?;
+        if parsed_date != date {
             return Err(Reason::WrongDay);
         }
         *self = LastUtc { text: *text, minute: Some(minute) };

@@ -1,4 +1,4 @@
-//! Every reason that needs meaning, its priority over the next, and every accepted form.
+//! Tests each semantic rejection reason, the precedence of reasons, and every accepted format.
 
 use arrow::array::Array;
 
@@ -16,7 +16,7 @@ fn fields(changes: &[(usize, &str)]) -> [String; 13] {
     fields
 }
 
-fn push(rows: &mut DayRows, changes: &[(usize, &str)]) -> Result<(), NotTaken> {
+fn push(rows: &mut DayRows, changes: &[(usize, &str)]) -> Result<(), NotAccepted> {
     let fields = fields(changes);
     let line = rows.rows.len() as u64 + 1;
     rows.push(&Record { fields: std::array::from_fn(|i| fields[i].as_bytes()), quoted: None }, line)
@@ -24,12 +24,12 @@ fn push(rows: &mut DayRows, changes: &[(usize, &str)]) -> Result<(), NotTaken> {
 
 fn check(changes: &[(usize, &str)], expected: Result<(), Reason>) {
     let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
-    assert_eq!(push(&mut rows, changes), expected.map_err(NotTaken::Rejected), "{changes:?}");
+    assert_eq!(push(&mut rows, changes), expected.map_err(NotAccepted::Rejected), "{changes:?}");
     assert_eq!(rows.rows.len(), usize::from(expected.is_ok()));
 }
 
 #[test]
-fn every_reason_comes_before_the_next() {
+fn reasons_apply_in_order_of_precedence() {
     // Columns: 0 latitude, 1 longitude, 2 utc, 4 concentration, 6 raw, 7 aqi, 8 category.
     check(&[(0, "LaTitude"), (2, "utc")], Err(Reason::Header));
     check(&[(0, "latitude ")], Err(Reason::BadNumber));
@@ -41,7 +41,7 @@ fn every_reason_comes_before_the_next() {
 }
 
 #[test]
-fn timestamps_are_exact_and_real() {
+fn rejects_malformed_and_impossible_timestamps() {
     for text in ["2020-08-10T00:00", "2020-08-10T23:59"] {
         check(&[(2, text)], Ok(()));
     }
@@ -55,7 +55,7 @@ fn timestamps_are_exact_and_real() {
 }
 
 #[test]
-fn numbers_are_numbers_to_the_last_character() {
+fn numeric_fields_must_parse_completely() {
     for column in [0, 1, 4, 6, 7, 8] {
         for text in ["", " ", " 5", "5 ", "x", "-", ".", "1,5", "1_000", "0x10", "--5", "1e", "5-", "1.2.3", "NULL"] {
             check(&[(column, text)], Err(Reason::BadNumber));
@@ -74,7 +74,7 @@ fn numbers_are_numbers_to_the_last_character() {
 }
 
 #[test]
-fn bounds_are_included() {
+fn bounds_are_inclusive() {
     for (column, inside, outside) in [
         (0, ["90", "-90.0"], ["90.0001", "-999"]),
         (1, ["180", "-180"], ["180.5", "-999.0"]),
@@ -98,11 +98,11 @@ fn missing_is_null_in_the_measured_columns_only() {
     let measured = |row: &Row| (row.concentration, row.raw_concentration, row.aqi, row.category);
     assert_eq!(measured(&rows.rows[0]), (-999.0, -999.0, MISSING, MISSING));
     assert_eq!(measured(&rows.rows[1]), (-998.9, -68.0, -99, -9));
-    assert_eq!(rows.table.texts.site_name.ranked().0.value(0), "-999");
+    assert_eq!(rows.table.interners.site_name.ranked().0.value(0), "-999");
 }
 
 #[test]
-fn there_is_one_zero() {
+fn negative_zero_is_normalized() {
     for text in ["-0", "-0.0", "-0.00", "-0e3", "-1e-999"] {
         let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
         push(&mut rows, &[(0, text), (1, text), (4, text), (6, text)]).unwrap();
@@ -113,45 +113,45 @@ fn there_is_one_zero() {
 }
 
 #[test]
-fn a_duplicate_is_one_of_an_accepted_row() {
+fn only_accepted_rows_cause_duplicates() {
     let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
-    let rejected = |reason| Err(NotTaken::Rejected(reason));
-    // A rejected row is nobody's original, and leaves no text behind.
+    let rejected = |reason| Err(NotAccepted::Rejected(reason));
+    // A rejected row does not make later rows duplicates, and its strings are not interned.
     assert_eq!(push(&mut rows, &[(4, "x"), (12, "ghost")]), rejected(Reason::BadNumber));
     assert_eq!(push(&mut rows, &[]), Ok(()));
-    let duplicate = Err(NotTaken::Duplicate { file: 0, line: 1 });
+    let duplicate = Err(NotAccepted::Duplicate { file: 0, line: 1 });
     assert_eq!(push(&mut rows, &[(4, "9.9"), (9, "Other"), (10, "Other")]), duplicate);
     assert_eq!(push(&mut rows, &[(7, "40000")]), rejected(Reason::OutOfRange));
     for change in [(2, "2020-08-10T01:01"), (3, "PM10"), (12, "86")] {
         assert_eq!(push(&mut rows, &[change]), Ok(()));
     }
-    assert_eq!(push(&mut rows, &[(2, "2020-08-10T01:01")]), Err(NotTaken::Duplicate { file: 0, line: 2 }));
+    assert_eq!(push(&mut rows, &[(2, "2020-08-10T01:01")]), Err(NotAccepted::Duplicate { file: 0, line: 2 }));
     assert_eq!(rows.rows.len(), 4);
-    assert_eq!(rows.table.texts.full_aqs_id.ranked().0.len(), 2);
-    assert_eq!(rows.table.texts.site_name.ranked().0.len(), 1);
+    assert_eq!(rows.table.interners.full_aqs_id.ranked().0.len(), 2);
+    assert_eq!(rows.table.interners.site_name.ranked().0.len(), 1);
 }
 
 #[test]
-fn rows_of_other_hours_wait_for_all_files() {
+fn defers_rows_of_other_hours() {
     let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
     let [early, late] = [(2, "2020-08-10T01:00"), (2, "2020-08-10T03:30")];
-    rows.begin_file(FileTurn { number: 0, hour: Some(1) });
+    rows.begin_file(FilePass { number: 0, hour: Some(1) });
     assert_eq!(push(&mut rows, &[early]), Ok(()));
-    assert_eq!(push(&mut rows, &[late]), Err(NotTaken::OtherHour));
-    rows.begin_file(FileTurn { number: 1, hour: Some(3) });
-    assert_eq!(push(&mut rows, &[early]), Err(NotTaken::OtherHour));
+    assert_eq!(push(&mut rows, &[late]), Err(NotAccepted::OtherHour));
+    rows.begin_file(FilePass { number: 1, hour: Some(3) });
+    assert_eq!(push(&mut rows, &[early]), Err(NotAccepted::OtherHour));
     assert_eq!(push(&mut rows, &[late]), Ok(()));
     rows.begin_other_hours();
-    rows.begin_file(FileTurn { number: 0, hour: None });
-    assert_eq!(push(&mut rows, &[late]), Err(NotTaken::Duplicate { file: 1, line: 2 }));
+    rows.begin_file(FilePass { number: 0, hour: None });
+    assert_eq!(push(&mut rows, &[late]), Err(NotAccepted::Duplicate { file: 1, line: 2 }));
     assert_eq!(push(&mut rows, &[late, (12, "86")]), Ok(()));
-    rows.begin_file(FileTurn { number: 1, hour: None });
-    assert_eq!(push(&mut rows, &[late, (12, "86")]), Err(NotTaken::Duplicate { file: 0, line: 3 }));
-    assert_eq!(push(&mut rows, &[early]), Err(NotTaken::Duplicate { file: 0, line: 1 }));
+    rows.begin_file(FilePass { number: 1, hour: None });
+    assert_eq!(push(&mut rows, &[late, (12, "86")]), Err(NotAccepted::Duplicate { file: 0, line: 3 }));
+    assert_eq!(push(&mut rows, &[early]), Err(NotAccepted::Duplicate { file: 0, line: 1 }));
 }
 
 #[test]
-fn structural_reasons_come_before_all_of_these() {
+fn syntax_errors_take_precedence() {
     let check = |line: &[u8], expected| assert_eq!(split_any(line, &mut Vec::new()).err(), Some(expected));
     let long = "x".repeat((1 << 20) + 1);
     check(format!("\"open,{}", long.repeat(27)).as_bytes(), Reason::RecordTooLong);

@@ -1,22 +1,22 @@
-//! What a site repeats hour after hour, and rows recognised by it.
+//! The parser's fast path, which recognizes rows by the text that a site repeats every hour.
 //!
-//! A *series* is all of a row but its time and its four measured values: where it was measured, what, and by whom. A
-//! day has as many series as its sites measure parameters, each with a row an hour, and every file lists them in nearly
-//! the same order. So here a row is the number of its series and five values. And its text is mostly known before it
-//! is read: [`SeriesTable::recognise`] compares it with that of the series that came next the last time, else of one
-//! with its coordinates and parameter, and takes apart only what is left.
+//! A *series* consists of all fields of a row except the timestamp and the four measured values: the location, the
+//! parameter and the site's identity. A day has one series per site and parameter, each with one row per hour, and
+//! every file lists them in nearly the same order. A row is therefore stored as a series ID and five values, and most
+//! of its text is predictable. [`SeriesTable::recognize`] compares a line with the template of the series that came
+//! next last time, or else of a series with the same coordinates and parameter, and parses only the variable fields.
 //!
-//! Why that is right: a text is learnt from the line of an accepted row in which each field is in quotes and none has a
-//! quote in it. A line of exactly these bytes and five fields of digits, point and minus would be split into these
-//! fields by [`crate::airnow::csv`] too, is valid UTF-8 without NUL as they are, and would decode to the same values. Whatever
-//! differs is left to the long way; a test holds both ways together.
+//! This is correct because a template is taken only from an accepted line in which every field is quoted and none
+//! contains a quote. Consider a line with exactly those bytes and five fields of digits, points and minus signs.
+//! [`crate::airnow::csv`] would split it into the same fields, it is valid UTF-8 without NUL, and it decodes to the
+//! same values. Any other line takes the slow path. A test compares the two paths.
 //!
-//! Whether a row is accepted is decided in [`crate::airnow::row`].
+//! [`crate::airnow::row`] decides whether a row is accepted.
 
 use std::ops::Range;
 
 use memchr::memchr_iter;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::airnow::csv::{Fields, Record};
@@ -24,17 +24,17 @@ use crate::airnow::dictionary::Interner;
 use crate::airnow::key_hasher::KeyMap;
 use crate::airnow::number::{ShortDecimal, short_decimal};
 
-/// Bytes of text that are learnt for one day. Series beyond are read the long way, so that a day in which nothing
-/// repeats is not held in memory twice.
-const LEARNT_BYTES_MAX: usize = 16 << 20;
+/// The maximum total size of one day's templates. Further series take the slow path, so that a day without repetition
+/// is not held in memory twice.
+const TEMPLATE_BYTES_MAX: usize = 16 << 20;
 
-/// Coordinates, time and parameter of a series that is looked up are found within so many bytes. A longer text is read
-/// the long way where it is not expected.
-const LOOKED_UP_BYTES_MAX: usize = 256;
+/// The number of bytes in which a hash lookup searches for the coordinates, timestamp and parameter. A row with a
+/// longer prefix takes the slow path unless its series was predicted.
+const LOOKUP_BYTES_MAX: usize = 256;
 
 pub(crate) const UTC_BYTES: usize = "yyyy-MM-ddTHH:mm".len();
 
-/// One series. Texts are ids of their column's interner.
+/// One series. Strings are stored as IDs of their column's interner.
 #[derive(Clone, Copy)]
 pub(crate) struct Series {
     pub(crate) latitude: f64,
@@ -45,12 +45,12 @@ pub(crate) struct Series {
     pub(crate) agency: u32,
     pub(crate) aqs_id: u32,
     pub(crate) full_aqs_id: u32,
-    /// The number of (full_aqs_id, parameter): two series share it where a site changes its name or moves.
+    /// The ID of the pair `(full_aqs_id, parameter)`. Several series share it if a site is renamed or moves.
     pub(crate) site_parameter: u32,
 }
 
-/// The texts of the series' columns, numbered.
-pub(crate) struct Texts {
+/// The interners of the string columns.
+pub(crate) struct ColumnInterners {
     pub(crate) parameter: Interner,
     pub(crate) unit: Interner,
     pub(crate) site_name: Interner,
@@ -62,78 +62,80 @@ pub(crate) struct Texts {
 /// A parameter at a site.
 #[derive(Clone, Copy)]
 pub(crate) struct SiteParameter {
-    /// Counted from 0.
+    /// The ID of the pair, assigned consecutively from 0.
     pub(crate) number: u32,
     full_aqs_id: u32,
     parameter: u32,
 }
 
-/// The series of a day, by number. Two may be alike, where their rows are not written in quotes throughout.
+/// The series of one day, indexed by ID. It may contain duplicates if rows are not fully quoted.
 pub(crate) struct SeriesTable {
-    pub(crate) texts: Texts,
+    pub(crate) interners: ColumnInterners,
     series: Vec<Series>,
     site_parameters: KeyMap<(u32, u32), u32>,
-    learnt: Vec<u8>,
-    /// One for each series.
+    templates: Vec<u8>,
+    /// One pattern per series.
     patterns: Vec<Pattern>,
-    /// The series learnt last of those with equal coordinates and parameter, by the hash of these texts.
+    /// Maps the hash of the coordinate and parameter text to the most recently added series with that text.
     by_text: KeyMap<u64, u32>,
-    /// The series of the row before, in this file.
-    before: Option<u32>,
-    /// The series that is next if this file goes on like the one before.
+    /// The series of the previous row in the current file.
+    previous: Option<u32>,
+    /// The predicted next series, assuming that this file has the same order as the previous one.
     expected: Option<u32>,
 }
 
-/// Where the text of a series is in `learnt`, up to the time, from there to the concentration, from there to the raw
-/// one, and from the category to past the line's end. All are empty if it was not learnt.
+/// The ranges of `templates` that hold a series' constant text. All are empty if the series has no template.
+///
+/// `head` precedes the timestamp, `parameter` precedes the concentration, `unit` precedes the raw concentration, and
+/// `tail` follows the category and includes the line feed.
 #[derive(Default)]
 struct Pattern {
     head: Range<u32>,
     parameter: Range<u32>,
     unit: Range<u32>,
     tail: Range<u32>,
-    /// The series that came next when this one came last.
+    /// The series that followed this one at its last occurrence.
     next: Option<u32>,
 }
 
 impl Pattern {
-    /// Of a line with these fields in quotes, which starts here.
-    fn of(fields: &Fields, start: usize) -> Pattern {
-        // Commas and quotes: one before the first field, three between two, one behind the last.
+    /// Computes the pattern of a fully quoted line with these fields that begins at offset `start`.
+    fn new(fields: &Fields, start: usize) -> Pattern {
+        // The separators take one byte before the first field, three between fields, and one after the last.
         let mut next = start as u32 + 1;
-        let places = fields.map(|field| {
-            let place = next..next + in_32_bits(field.len());
-            next = place.end + 3;
-            place
+        let ranges = fields.map(|field| {
+            let range = next..next + to_u32(field.len());
+            next = range.end + 3;
+            range
         });
-        let between = |from: usize, to: usize| places[from].end..places[to].start;
+        let between = |from: usize, to: usize| ranges[from].end..ranges[to].start;
         Pattern {
-            head: start as u32..places[2].start,
+            head: start as u32..ranges[2].start,
             parameter: between(2, 4),
             unit: between(4, 6),
-            // Past the quote and the line feed.
-            tail: places[8].end..places[12].end + 2,
+            // Include the closing quote and the line feed.
+            tail: ranges[8].end..ranges[12].end + 2,
             next: None,
         }
     }
 }
 
-/// A row whose series was recognised.
-pub(crate) struct Recognised<'a> {
+/// The variable fields of a row whose series was recognized.
+pub(crate) struct RecognizedRow<'a> {
     pub(crate) series: u32,
     pub(crate) utc: &'a [u8; UTC_BYTES],
     pub(crate) concentration: ShortDecimal,
     pub(crate) raw_concentration: ShortDecimal,
     pub(crate) aqi: ShortDecimal,
     pub(crate) category: ShortDecimal,
-    /// Bytes of the line, its line feed included.
+    /// The length of the line in bytes, including its line feed.
     pub(crate) bytes: usize,
 }
 
 impl SeriesTable {
     pub(crate) fn new() -> SeriesTable {
         SeriesTable {
-            texts: Texts {
+            interners: ColumnInterners {
                 parameter: Interner::new(),
                 unit: Interner::new(),
                 site_name: Interner::new(),
@@ -143,10 +145,10 @@ impl SeriesTable {
             },
             series: Vec::new(),
             site_parameters: KeyMap::default(),
-            learnt: Vec::new(),
+            templates: Vec::new(),
             patterns: Vec::new(),
             by_text: KeyMap::default(),
-            before: None,
+            previous: None,
             expected: None,
         }
     }
@@ -156,95 +158,99 @@ impl SeriesTable {
     }
 
     pub(crate) fn begin_file(&mut self) {
-        self.before = None;
-        // The first series of the day's first file; if a site before it has come since, one row is not expected.
+        self.previous = None;
+        // Predict the first series of the day's first file. If a new site precedes it, only one prediction fails.
         self.expected = Some(0);
     }
 
-    /// The row that `text` starts with, if its series is known and it has nothing unusual about it.
+    /// Parses the row at the start of `text`. Returns `None` unless it matches the template of a known series.
     #[inline]
-    pub(crate) fn recognise<'a>(&self, text: &'a [u8]) -> Option<Recognised<'a>> {
-        let expected = self.expected.and_then(|expected| self.recognise_as(expected, text));
-        expected.or_else(|| self.recognise_as(self.looked_up(text)?, text))
+    pub(crate) fn recognize<'a>(&self, text: &'a [u8]) -> Option<RecognizedRow<'a>> {
+        let expected = self.expected.and_then(|expected| self.match_series(expected, text));
+        expected.or_else(|| self.match_series(self.find_by_prefix(text)?, text))
     }
 
-    /// A series with the coordinates and the parameter that `text` starts with.
+    /// Finds a series with the coordinates and parameter that `text` starts with.
     #[inline(never)]
-    fn looked_up(&self, text: &[u8]) -> Option<u32> {
-        // Bounded, or every row of a file without quotes would be a search through the rest of it.
-        let mut quotes = memchr_iter(b'"', &text[..text.len().min(LOOKED_UP_BYTES_MAX)]);
-        // The fifth opens the time; the next four close it, enclose the parameter, and open the concentration.
+    fn find_by_prefix(&self, text: &[u8]) -> Option<u32> {
+        // Bound the search. Otherwise every row of an unquoted file would scan the rest of the file.
+        let mut quotes = memchr_iter(b'"', &text[..text.len().min(LOOKUP_BYTES_MAX)]);
+        // The fifth quote opens the timestamp. The next four close it, enclose the parameter and open the
+        // concentration.
         let head = quotes.nth(4)? + 1;
         let (parameter, value) = (quotes.next()?, quotes.nth(2)? + 1);
         self.by_text.get(&text_hash(&text[..head], &text[parameter..value])).copied()
     }
 
     #[inline]
-    fn recognise_as<'a>(&self, series: u32, text: &'a [u8]) -> Option<Recognised<'a>> {
+    fn match_series<'a>(&self, series: u32, text: &'a [u8]) -> Option<RecognizedRow<'a>> {
         let pattern = self.patterns.get(series as usize)?;
         if pattern.head.is_empty() {
             return None;
         }
-        let (utc, rest) = text.strip_prefix(self.learnt(&pattern.head))?.split_first_chunk()?;
-        let (concentration, rest) = short_decimal(rest.strip_prefix(self.learnt(&pattern.parameter))?)?;
-        let (raw_concentration, rest) = short_decimal(rest.strip_prefix(self.learnt(&pattern.unit))?)?;
+        let (utc, rest) = text.strip_prefix(self.template(&pattern.head))?.split_first_chunk()?;
+        let (concentration, rest) = short_decimal(rest.strip_prefix(self.template(&pattern.parameter))?)?;
+        let (raw_concentration, rest) = short_decimal(rest.strip_prefix(self.template(&pattern.unit))?)?;
         let (aqi, rest) = short_decimal(rest.strip_prefix(b"\",\"")?)?;
         let (category, rest) = short_decimal(rest.strip_prefix(b"\",\"")?)?;
-        let rest = rest.strip_prefix(self.learnt(&pattern.tail))?;
+        let rest = rest.strip_prefix(self.template(&pattern.tail))?;
         let bytes = text.len() - rest.len();
-        Some(Recognised { series, utc, concentration, raw_concentration, aqi, category, bytes })
+        Some(RecognizedRow { series, utc, concentration, raw_concentration, aqi, category, bytes })
     }
 
-    /// Says that a row of this series was taken, so that the next is expected in its place.
+    /// Records that a row of this series was accepted, and predicts the next series.
     #[inline]
-    pub(crate) fn taken(&mut self, series: u32) {
-        if let Some(before) = self.before {
-            self.patterns[before as usize].next = Some(series);
+    pub(crate) fn mark_accepted(&mut self, series: u32) {
+        if let Some(previous) = self.previous {
+            self.patterns[previous as usize].next = Some(series);
         }
-        self.before = Some(series);
+        self.previous = Some(series);
         self.expected = self.patterns[series as usize].next;
     }
 
-    fn learnt(&self, range: &Range<u32>) -> &[u8] {
-        &self.learnt[range.start as usize..range.end as usize]
+    fn template(&self, range: &Range<u32>) -> &[u8] {
+        &self.templates[range.start as usize..range.end as usize]
     }
 
     pub(crate) fn site_parameter(&mut self, full_aqs_id: &[u8], parameter: &[u8]) -> SiteParameter {
-        let pair = (self.texts.full_aqs_id.intern(full_aqs_id), self.texts.parameter.intern(parameter));
-        let next = in_32_bits(self.site_parameters.len());
+        let pair = (self.interners.full_aqs_id.intern(full_aqs_id), self.interners.parameter.intern(parameter));
+        let next = to_u32(self.site_parameters.len());
         let number = *self.site_parameters.entry(pair).or_insert(next);
         SiteParameter { number, full_aqs_id: pair.0, parameter: pair.1 }
     }
 
-    /// The series of a row that will be accepted; a new one is learnt.
-    pub(crate) fn number_of(&mut self, record: &Record, latitude: f64, longitude: f64, site: SiteParameter) -> u32 {
+    /// Returns the series ID of a row that is about to be accepted. Adds the series and its template if it is new.
+    pub(crate) fn get_or_insert(&mut self, record: &Record, latitude: f64, longitude: f64, site: SiteParameter) -> u32 {
         let [_, _, _, _, _, unit, _, _, _, site_name, agency, aqs_id, _] = record.fields;
-        let texts = &mut self.texts;
+        let interners = &mut self.interners;
         let series = Series {
             latitude,
             longitude,
             parameter: site.parameter,
-            unit: texts.unit.intern(unit),
-            site_name: texts.site_name.intern(site_name),
-            agency: texts.agency.intern(agency),
-            aqs_id: texts.aqs_id.intern(aqs_id),
+            unit: interners.unit.intern(unit),
+            site_name: interners.site_name.intern(site_name),
+            agency: interners.agency.intern(agency),
+            aqs_id: interners.aqs_id.intern(aqs_id),
             full_aqs_id: site.full_aqs_id,
             site_parameter: site.number,
         };
-        let number = in_32_bits(self.series.len());
-        let start = self.learnt.len();
+        let number = to_u32(self.series.len());
+        let start = self.templates.len();
         let mut pattern = Pattern::default();
-        if let Some(line) = record.quoted.filter(|line| start + line.len() < LEARNT_BYTES_MAX) {
-            let whole = Pattern::of(&record.fields, 0);
-            let piece = |range: Range<u32>| &line[range.start as usize..range.end as usize];
-            let known = self.by_text.entry(text_hash(piece(whole.head), piece(whole.parameter))).or_insert(number);
-            if *known != number && self.series[*known as usize].key() == series.key() {
-                return *known;
+        if let Some(line) = record.quoted.filter(|line| start + line.len() < TEMPLATE_BYTES_MAX) {
+            let line_pattern = Pattern::new(&record.fields, 0);
+            let slice = |range: Range<u32>| &line[range.start as usize..range.end as usize];
+            let existing = self
+                .by_text
+                .entry(text_hash(slice(line_pattern.head), slice(line_pattern.parameter)))
+                .or_insert(number);
+            if *existing != number && self.series[*existing as usize].key() == series.key() {
+                return *existing;
             }
-            *known = number;
-            self.learnt.extend_from_slice(line);
-            self.learnt.push(b'\n');
-            pattern = Pattern::of(&record.fields, start);
+            *existing = number;
+            self.templates.extend_from_slice(line);
+            self.templates.push(b'\n');
+            pattern = Pattern::new(&record.fields, start);
         }
         self.series.push(series);
         self.patterns.push(pattern);
@@ -257,7 +263,7 @@ fn text_hash(head: &[u8], parameter: &[u8]) -> u64 {
 }
 
 impl Series {
-    /// What makes it this series.
+    /// Returns the fields that identify the series.
     fn key(&self) -> [u64; 5] {
         let pair = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
         [

@@ -1,41 +1,41 @@
-//! The short way and the long way, held together on text that repeats itself, and on what mutations make of it.
+//! Checks that the fast and slow paths agree, on repetitive input and on mutations of it.
 
 use arrow::array::RecordBatch;
 use fastrand::Rng;
 
 use crate::airnow::day_files::{push, read_records};
-use crate::airnow::records::{Found, Records};
-use crate::airnow::row::{DayRows, FileTurn, NotTaken};
+use crate::airnow::records::{RawRecord, Records};
+use crate::airnow::row::{DayRows, FilePass, NotAccepted};
 use crate::airnow::sorted::sorted_batch;
 
-type Rejected = Vec<(u64, Vec<u8>, NotTaken)>;
+type Rejected = Vec<(u64, Vec<u8>, NotAccepted)>;
 
 fn rows() -> DayRows {
     DayRows::new("20200810".parse().unwrap(), 0)
 }
 
-/// Each with its hour, from 0.
-fn turns(files: &[Vec<u8>]) -> impl Iterator<Item = (&Vec<u8>, FileTurn)> {
-    files.iter().zip(0..).map(|(file, number)| (file, FileTurn { number, hour: Some(number.into()) }))
+/// Pairs each file with its hour, starting at 0.
+fn with_passes(files: &[Vec<u8>]) -> impl Iterator<Item = (&Vec<u8>, FilePass)> {
+    files.iter().zip(0..).map(|(file, number)| (file, FilePass { number, hour: Some(number.into()) }))
 }
 
-fn by_both(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
+fn parse_with_fast_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
     let (mut rows, mut rejected) = (rows(), Vec::new());
-    for (file, turn) in turns(files) {
-        rows.begin_file(turn);
-        let not_taken = |found: &Found, why| rejected.push((found.line, found.text.to_vec(), why));
-        read_records(&mut Records::of(file, 0, true), &mut rows, not_taken);
+    for (file, pass) in with_passes(files) {
+        rows.begin_file(pass);
+        let on_skipped = |record: &RawRecord, cause| rejected.push((record.line, record.text.to_vec(), cause));
+        read_records(&mut Records::new(file, 0, true), &mut rows, on_skipped);
     }
     (sorted_batch(&rows), rejected)
 }
 
-fn the_long_way(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
+fn parse_with_slow_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
     let (mut rows, mut rejected) = (rows(), Vec::new());
-    for (file, turn) in turns(files) {
-        rows.begin_file(turn);
-        for found in Records::of(file, 0, true) {
-            if let Err(why) = push(&mut rows, &found, &mut Vec::new()) {
-                rejected.push((found.line, found.text.to_vec(), why));
+    for (file, pass) in with_passes(files) {
+        rows.begin_file(pass);
+        for record in Records::new(file, 0, true) {
+            if let Err(cause) = push(&mut rows, &record, &mut Vec::new()) {
+                rejected.push((record.line, record.text.to_vec(), cause));
             }
         }
     }
@@ -44,30 +44,30 @@ fn the_long_way(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
 
 fn check(files: &[Vec<u8>], note: &str) {
     assert_eq!(
-        by_both(files),
-        the_long_way(files),
+        parse_with_fast_path(files),
+        parse_with_slow_path(files),
         "{note}: {:?}",
         files.iter().map(|file| String::from_utf8_lossy(file))
     );
 }
 
-/// Rows that go the short way, of all.
-fn recognised(files: &[Vec<u8>]) -> (usize, usize) {
-    let (mut rows, mut short, mut all) = (rows(), 0, 0);
-    for (file, turn) in turns(files) {
-        rows.begin_file(turn);
-        let mut records = Records::of(file, 0, true);
+/// Returns the number of rows that take the fast path, and the total number of rows.
+fn count_fast_path_rows(files: &[Vec<u8>]) -> (usize, usize) {
+    let (mut rows, mut fast, mut total) = (rows(), 0, 0);
+    for (file, pass) in with_passes(files) {
+        rows.begin_file(pass);
+        let mut records = Records::new(file, 0, true);
         while !records.rest().is_empty() {
-            all += 1;
+            total += 1;
             if let Some(bytes) = rows.push_expected(records.rest(), records.next_line()) {
-                short += 1;
-                records.pass(bytes);
-            } else if let Some(found) = records.next() {
-                let _ = push(&mut rows, &found, &mut Vec::new());
+                fast += 1;
+                records.skip_line(bytes);
+            } else if let Some(record) = records.next() {
+                let _ = push(&mut rows, &record, &mut Vec::new());
             }
         }
     }
-    (short, all)
+    (fast, total)
 }
 
 fn number(random: &mut Rng) -> String {
@@ -80,7 +80,7 @@ fn number(random: &mut Rng) -> String {
     }
 }
 
-/// A few hours of a few sites, most of them in every hour.
+/// Generates a few hourly files for a few sites, most of which appear in every file.
 fn files(random: &mut Rng) -> Vec<Vec<u8>> {
     let parameters = [("PM2.5", "UG/M3"), ("OZONE", "PPB"), ("PM2.5\"", "UG/M3"), ("CO", "")];
     let names = ["Fort Bragg", "A, B", "Ä-Straße", "N/A", "\"x\"", ""];
@@ -103,7 +103,7 @@ fn files(random: &mut Rng) -> Vec<Vec<u8>> {
                     continue;
                 }
                 let [head, parameter, unit]: [&str; 3] =
-                    front.split('|').collect::<Vec<_>>().try_into().expect("three pieces");
+                    front.split('|').collect::<Vec<_>>().try_into().expect("three parts");
                 let minute = if random.u8(0..16) == 0 { 30 } else { 0 };
                 let rare = random.u8(0..16) == 0;
                 let aqi = random.choice(if rare { ["40000", "-40000", "3.0"] } else { ["12", "-999", "62"] }).unwrap();
@@ -128,21 +128,21 @@ fn seed() -> u64 {
 }
 
 #[test]
-fn the_short_way_takes_what_the_long_way_takes() {
+fn fast_path_matches_slow_path() {
     let mut sum = (0, 0);
     for case in 0..3000 {
         let random = &mut Rng::with_seed(seed() + case);
         let files = files(random);
         check(&files, &format!("seed {}, case {case}", seed()));
-        let (short, all) = recognised(&files);
-        sum = (sum.0 + short, sum.1 + all);
+        let (fast, total) = count_fast_path_rows(&files);
+        sum = (sum.0 + fast, sum.1 + total);
     }
-    assert!(sum.0 * 6 > sum.1, "{} of {} rows went the short way", sum.0, sum.1);
+    assert!(sum.0 * 6 > sum.1, "only {} of {} rows took the fast path", sum.0, sum.1);
 }
 
 #[test]
-fn mutated_text_is_judged_alike_both_ways() {
-    let pieces: [&[u8]; 22] = [
+fn both_paths_agree_on_mutated_input() {
+    let fragments: [&[u8]; 22] = [
         b"\"",
         b"\"\"",
         b",",
@@ -173,14 +173,14 @@ fn mutated_text_is_judged_alike_both_ways() {
             let file = random.choice(&mut files).unwrap();
             let at = random.usize(0..=file.len());
             let end = (at + random.usize(0..3)).min(file.len());
-            file.splice(at..end, random.choice(&pieces).unwrap().iter().copied());
+            file.splice(at..end, random.choice(&fragments).unwrap().iter().copied());
         }
         check(&files, &format!("seed {}, case {case}", seed()));
     }
 }
 
 #[test]
-fn an_hourly_file_is_recognised_but_for_what_is_new() {
+fn recognizes_rows_of_known_series() {
     let line = |hour: u8, site: u8| {
         format!(
             "\"4{site}.1\",\"-124.2\",\"2020-08-10T0{hour}:00\",\"PM2.5\",\"17.3\",\"UG/M3\",\"18.0\",\"62\",\"2\",\
@@ -190,19 +190,19 @@ fn an_hourly_file_is_recognised_but_for_what_is_new() {
     let file = |hour: u8, sites: &[u8]| sites.iter().map(|&site| line(hour, site)).collect::<String>().into_bytes();
     let check = |files: &[&[u8]], expected: usize| {
         let files: Vec<_> = files.iter().zip(0..).map(|(sites, hour)| file(hour, sites)).collect();
-        assert_eq!(recognised(&files).0, expected, "{files:?}");
+        assert_eq!(count_fast_path_rows(&files).0, expected, "{files:?}");
     };
     check(&[&[1, 2, 3]], 0);
-    // The first row of a file shows the new hour.
+    // The first row of a file takes the slow path, because it has a new timestamp.
     check(&[&[1, 2, 3], &[1, 2, 3]], 2);
-    // A site is missing, is new, or stands elsewhere.
+    // A site is missing, new or in a different position.
     check(&[&[1, 2, 3], &[1, 3]], 1);
     check(&[&[1, 2, 3], &[1, 9, 2, 3]], 2);
     check(&[&[1, 2, 3], &[3, 2, 1]], 2);
 }
 
 #[test]
-fn a_text_with_a_quote_in_it_is_not_learnt() {
+fn field_with_quote_is_not_used_as_template() {
     let line = |hour: u8, site: u8, name: &str| {
         format!(
             "\"4{site}.7\",\"-124.2\",\"2020-08-10T0{hour}:00\",\"PM2.5\",\"17.3\",\"UG/M3\",\"18.0\",\"62\",\"2\",\
@@ -210,9 +210,9 @@ fn a_text_with_a_quote_in_it_is_not_learnt() {
         )
     };
     let first = line(0, 1, "y") + &line(0, 2, "the \"\"x\"\"");
-    // Now the name as it is, not as it must be written.
+    // The same name, but with unescaped quotes.
     let second = line(1, 1, "y") + &line(1, 2, "the \"x\"");
     let files = [first, second].map(String::into_bytes);
     check(&files, "quotes");
-    assert_eq!(by_both(&files).1.len(), 1, "text after a closing quote");
+    assert_eq!(parse_with_fast_path(&files).1.len(), 1, "text after a closing quote");
 }

@@ -1,12 +1,12 @@
-//! The rows of a day in their one total order, as Arrow.
+//! Sorts the rows of a day and converts them to Arrow.
 //!
-//! The order is (parameter, full_aqs_id, utc), texts by their bytes; no two rows have the same. It depends on the rows
-//! alone. A parameter is one run of rows, a site one run within it, and the hours ascend inside: so most columns
-//! consist of runs, which makes files small, and a predicate on parameter or site is a range of rows.
+//! The sort key is `(parameter, full_aqs_id, utc)`, with strings compared bytewise. It is unique, so the order depends
+//! only on the rows. Each parameter is one run of rows, each site is one run within it, and hours ascend within a site.
+//! Most columns therefore consist of runs, which keeps files small, and a predicate on parameter or site selects a
+//! range of rows.
 //!
-//! Rows are not compared. They come in the order in which they were read; one pass brings them into the order of time,
-//! and one into that of site and parameter without disturbing rows that are equal in these: linear both, since there
-//! are few distinct times, sites and parameters, which are numbered in their order.
+//! The algorithm is an LSD radix sort with two stable counting-sort passes: first by time, then by parameter and site.
+//! Both passes are linear, because there are few distinct keys and they are numbered in sorted order.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,18 +26,18 @@ use crate::schema::observations;
 const DAY_MINUTES: usize = 24 * 60;
 
 pub(crate) fn sorted_batch(day: &DayRows) -> RecordBatch {
-    let texts = &day.table.texts;
-    let parameter = Column::of(day, &texts.parameter, |series| series.parameter);
-    let full_aqs_id = Column::of(day, &texts.full_aqs_id, |series| series.full_aqs_id);
+    let interners = &day.table.interners;
+    let parameter = Column::new(day, &interners.parameter, |series| series.parameter);
+    let full_aqs_id = Column::new(day, &interners.full_aqs_id, |series| series.full_aqs_id);
 
     let by_time = match day.rows.is_sorted_by_key(|row| row.minute) {
         true => Cow::Borrowed(&day.rows),
-        false => Cow::Owned(pass(&day.rows, DAY_MINUTES, |row| row.minute.into())),
+        false => Cow::Owned(counting_sort(&day.rows, DAY_MINUTES, |row| row.minute.into())),
     };
-    let (places, places_count) = places(day, &parameter, &full_aqs_id);
-    let rows = pass(&by_time, places_count, |row| places[row.series as usize] as usize);
+    let (ranks, rank_count) = series_ranks(day, &parameter, &full_aqs_id);
+    let rows = counting_sort(&by_time, rank_count, |row| ranks[row.series as usize] as usize);
 
-    let place = |coordinate: fn(&Series) -> f64| -> ArrayRef {
+    let coordinate_column = |coordinate: fn(&Series) -> f64| -> ArrayRef {
         let values: Vec<f64> = day.table.all().iter().map(coordinate).collect();
         Arc::new(Float64Array::from_iter_values(rows.iter().map(|row| values[row.series as usize])))
     };
@@ -49,62 +49,65 @@ pub(crate) fn sorted_batch(day: &DayRows) -> RecordBatch {
     };
     let (aqi, no_aqi) = measured(&rows, |row| row.aqi, MISSING);
     let (category, no_category) = measured(&rows, |row| row.category, MISSING);
-    let category = category.into_iter().map(|value| i8::try_from(value).expect("a category has 8 bits")).collect();
+    let category = category
+        .into_iter()
+        .map(|value| i8::try_from(value).expect("categories are validated to fit in an i8"))
+        .collect();
     let columns: Vec<ArrayRef> = vec![
-        place(|series| series.latitude),
-        place(|series| series.longitude),
+        coordinate_column(|series| series.latitude),
+        coordinate_column(|series| series.longitude),
         Arc::new(TimestampSecondArray::from_iter_values(utc).with_timezone("UTC")),
         parameter.array(&rows),
         concentration(|row| row.concentration),
-        Column::of(day, &texts.unit, |series| series.unit).array(&rows),
+        Column::new(day, &interners.unit, |series| series.unit).array(&rows),
         concentration(|row| row.raw_concentration),
         Arc::new(Int16Array::new(aqi.into(), no_aqi)),
         Arc::new(Int8Array::new(category, no_category)),
-        Column::of(day, &texts.site_name, |series| series.site_name).array(&rows),
-        Column::of(day, &texts.agency, |series| series.agency).array(&rows),
-        Column::of(day, &texts.aqs_id, |series| series.aqs_id).array(&rows),
+        Column::new(day, &interners.site_name, |series| series.site_name).array(&rows),
+        Column::new(day, &interners.agency, |series| series.agency).array(&rows),
+        Column::new(day, &interners.aqs_id, |series| series.aqs_id).array(&rows),
         full_aqs_id.array(&rows),
     ];
-    RecordBatch::try_new(observations(), columns).expect("columns of equal length in the order of the schema")
+    RecordBatch::try_new(observations(), columns).expect("the columns match the schema and have equal lengths")
 }
 
-/// For each series the place of its (parameter, full_aqs_id) among all of these, and how many there are.
-fn places(day: &DayRows, parameter: &Column, full_aqs_id: &Column) -> (Vec<u32>, usize) {
+/// Returns the rank of each series' `(parameter, full_aqs_id)`, and the number of distinct ranks.
+fn series_ranks(day: &DayRows, parameter: &Column, full_aqs_id: &Column) -> (Vec<u32>, usize) {
     let all = day.table.all();
     let key = |series: usize| (parameter.keys[series], full_aqs_id.keys[series]);
     let mut sorted: Vec<usize> = (0..all.len()).collect();
     sorted.sort_unstable_by_key(|&series| key(series));
-    let mut places = vec![0; all.len()];
+    let mut ranks = vec![0; all.len()];
     let mut count = 0;
-    for same in sorted.chunk_by(|&a, &b| key(a) == key(b)) {
-        same.iter().for_each(|&series| places[series] = count);
+    for group in sorted.chunk_by(|&a, &b| key(a) == key(b)) {
+        group.iter().for_each(|&series| ranks[series] = count);
         count += 1;
     }
-    (places, count as usize)
+    (ranks, count as usize)
 }
 
-/// The rows in the order of a key, which is below `keys`; rows with equal keys stay in the order they have.
-fn pass(rows: &[Row], keys: usize, key: impl Fn(&Row) -> usize) -> Vec<Row> {
+/// Sorts rows by `key` with a stable counting sort. Every key must be less than `keys`.
+fn counting_sort(rows: &[Row], keys: usize, key: impl Fn(&Row) -> usize) -> Vec<Row> {
     let mut next = vec![0u32; keys + 1];
     for row in rows {
         next[key(row) + 1] += 1;
     }
-    // From here on: where the next row with this key belongs.
-    let mut before = 0;
-    for place in &mut next {
-        before += *place;
-        *place = before;
+    // Convert the counts to prefix sums, so that `next[key]` is the output position of the next row with that key.
+    let mut total = 0;
+    for position in &mut next {
+        total += *position;
+        *position = total;
     }
     let mut sorted = vec![Row::default(); rows.len()];
     for row in rows {
-        let place = &mut next[key(row)];
-        sorted[*place as usize] = *row;
-        *place += 1;
+        let position = &mut next[key(row)];
+        sorted[*position as usize] = *row;
+        *position += 1;
     }
     sorted
 }
 
-/// A measured column's values, 0 where they are missing, and where that is.
+/// Returns the values of a measured column, with 0 for missing ones, and its null buffer.
 fn measured<T: Copy + Default + PartialEq>(
     rows: &[Row],
     value: impl Fn(&Row) -> T,
@@ -118,14 +121,14 @@ fn measured<T: Copy + Default + PartialEq>(
     (values, Some(NullBuffer::new(valid)).filter(|nulls| nulls.null_count() > 0))
 }
 
-/// A text column: its distinct texts in order, and the place of each series' text among them.
+/// A string column: its sorted distinct values, and the dictionary key of each series.
 struct Column {
     values: StringArray,
     keys: Vec<i32>,
 }
 
 impl Column {
-    fn of(day: &DayRows, interner: &Interner, id: impl Fn(&Series) -> u32) -> Column {
+    fn new(day: &DayRows, interner: &Interner, id: impl Fn(&Series) -> u32) -> Column {
         let (values, ranks) = interner.ranked();
         let keys = day.table.all().iter().map(|series| ranks[id(series) as usize]).collect();
         Column { values, keys }
@@ -134,6 +137,6 @@ impl Column {
     fn array(self, rows: &[Row]) -> ArrayRef {
         let keys = Int32Array::from_iter_values(rows.iter().map(|row| self.keys[row.series as usize]));
         let array = DictionaryArray::<Int32Type>::try_new(keys, Arc::new(self.values));
-        Arc::new(array.expect("a key is a place among the values"))
+        Arc::new(array.expect("every key is an index into the values"))
     }
 }

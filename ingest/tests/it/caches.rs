@@ -1,4 +1,4 @@
-//! What a second run does, what a killed run leaves, and what a reader refuses.
+//! Tests incremental runs, recovery after a crash, and the rejection of invalid caches.
 
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
@@ -47,7 +47,7 @@ fn loads_cache_with_obsolete_count_index_and_removes_the_index() {
 }
 
 #[test]
-fn a_second_run_does_only_what_changed() {
+fn second_run_rebuilds_only_changed_days() {
     let tree = Tree::generated(3, 10);
     let data = tree.root().join("data");
     let first = tree.run();
@@ -55,23 +55,23 @@ fn a_second_run_does_only_what_changed() {
     assert_eq!(tree.cache_files().len(), 4);
     let manifest_file = tree.cache().join("_manifest.json");
     let written = fs::metadata(&manifest_file).unwrap().modified().unwrap();
-    let check = |what: &str, redone: &[&str], committed: bool| {
+    let check = |case: &str, redone: &[&str], committed: bool| {
         let before = tree.dataset();
         let stale = Cache::open(tree.cache()).unwrap().manifest().check_fresh(&before, DateRange::ALL);
-        assert_eq!(stale.is_err(), committed, "{what}: {stale:?}");
+        assert_eq!(stale.is_err(), committed, "{case}: {stale:?}");
         let outcome = tree.run();
         let redone: Vec<_> = redone.iter().map(|text| date(text)).collect();
-        assert_eq!((outcome.redone, outcome.committed), (redone, committed), "{what}");
-        assert!(outcome.manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok(), "{what}");
-        assert_eq!(tree.cache_files().len(), outcome.manifest.partitions.len() + 1, "{what}: swept");
-        assert_eq!(*Cache::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{what}: reads back");
+        assert_eq!((outcome.redone, outcome.committed), (redone, committed), "{case}");
+        assert!(outcome.manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok(), "{case}");
+        assert_eq!(tree.cache_files().len(), outcome.manifest.partitions.len() + 1, "{case}: swept");
+        assert_eq!(*Cache::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{case}: reads back");
         outcome.manifest
     };
     check("nothing", &[], false);
     assert_eq!(fs::metadata(&manifest_file).unwrap().modified().unwrap(), written);
     touch(&data.join("20200811/20200811-01.csv"), 1_600_000_000);
     assert_eq!(
-        check("only a time", &[], true).partition(date("20200811")).unwrap().id,
+        check("only the modification time", &[], true).partition(date("20200811")).unwrap().id,
         first.manifest.partitions[1].id
     );
     let file = data.join("20200811/20200811-03.csv");
@@ -90,7 +90,7 @@ fn a_second_run_does_only_what_changed() {
 }
 
 #[test]
-fn a_lost_partition_file_is_made_again() {
+fn rebuilds_missing_partition_file() {
     let tree = Tree::generated(2, 5);
     let first = tree.run();
     fs::remove_file(tree.cache().join(&first.manifest.partitions[1].file)).unwrap();
@@ -100,7 +100,7 @@ fn a_lost_partition_file_is_made_again() {
 }
 
 #[test]
-fn a_limited_run_leaves_other_days_alone() {
+fn partial_run_leaves_other_days_unchanged() {
     let tree = Tree::generated(4, 5);
     let limited = |from: &str, to: &str, force| RunOptions { range: range(from, to), force, ..tree.options() };
     let outcome = tree.try_run(&limited("20200811", "20200812", false)).unwrap();
@@ -109,24 +109,30 @@ fn a_limited_run_leaves_other_days_alone() {
     let outcome = tree.try_run(&limited("20200812", "20200813", true)).unwrap();
     assert_eq!(outcome.redone, [date("20200812"), date("20200813")], "--force redoes the range");
     let dates: Vec<String> = outcome.manifest.partitions.iter().map(|entry| entry.id.date.to_string()).collect();
-    assert_eq!(dates, ["20200811", "20200812", "20200813"], "a day outside the range stays, though its folder is gone");
+    assert_eq!(
+        dates,
+        ["20200811", "20200812", "20200813"],
+        "a day outside the range is retained even if its directory is gone"
+    );
     let stale = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());
     assert_eq!(stale(range("20200812", "20200813")), Ok(()));
     assert!(stale(range("20200810", "20200810")).unwrap_err().contains("data/20200810/20200810-01.csv is new"));
     assert!(stale(range("20200811", "20200811")).unwrap_err().contains("data/20200811/20200811-01.csv is gone"));
     assert_eq!(tree.try_run(&limited("19990101", "19990102", false)).unwrap().redone, []);
-    // Another layout cannot share a manifest with days that keep theirs; a whole run simply starts over.
+    // One manifest cannot mix layouts, so a partial run fails and a full run rebuilds the cache.
     let layout = Layout { zone_rows: 32 };
     let other = RunOptions { layout, ..limited("20200812", "20200812", false) };
-    assert!(matches!(tree.try_run(&other), Err(Error::OtherLayout { .. })));
-    let whole = tree.try_run(&RunOptions { layout, ..tree.options() }).unwrap();
-    assert_eq!((whole.redone.len(), whole.manifest.partitions.len()), (3, 3));
-    assert!(whole.started_over.unwrap().ends_with("was made for zones of 64 rows; this run is for zones of 32 rows"));
-    assert_ne!(whole.manifest.partitions[1].id, outcome.manifest.partitions[1].id);
+    assert!(matches!(tree.try_run(&other), Err(Error::LayoutMismatch { .. })));
+    let full_run = tree.try_run(&RunOptions { layout, ..tree.options() }).unwrap();
+    assert_eq!((full_run.redone.len(), full_run.manifest.partitions.len()), (3, 3));
+    assert!(
+        full_run.started_over.unwrap().ends_with("was made for zones of 64 rows; this run is for zones of 32 rows")
+    );
+    assert_ne!(full_run.manifest.partitions[1].id, outcome.manifest.partitions[1].id);
 }
 
 #[test]
-fn what_a_killed_run_left_behind_is_nobodys_loss() {
+fn ignores_and_removes_leftovers_of_killed_run() {
     let tree = Tree::generated(1, 5);
     let first = tree.run();
     let leftovers = [
@@ -139,7 +145,7 @@ fn what_a_killed_run_left_behind_is_nobodys_loss() {
         fs::write(tree.cache().join(name), "half").unwrap();
     }
     fs::write(tree.cache().join("mine.txt"), "the user's").unwrap();
-    // Killed before the rename: the old cache is whole.
+    // A run that was killed before the rename leaves the old cache intact.
     let cache = Cache::open(tree.cache()).unwrap();
     assert_eq!(*cache.manifest(), first.manifest);
     assert!(cache.load(&first.manifest.partitions[0]).is_ok());
@@ -148,7 +154,7 @@ fn what_a_killed_run_left_behind_is_nobodys_loss() {
 }
 
 #[test]
-fn one_run_at_a_time() {
+fn rejects_concurrent_run() {
     let tree = Tree::generated(1, 5);
     tree.run();
     let lock = File::create(tree.cache().join("_lock")).unwrap();
@@ -180,7 +186,7 @@ fn a_corrupt_partition_is_never_decoded() {
     }
     check(&good[..good.len() - 1], "bytes");
     check(b"", "bytes");
-    // Even bytes that have the digest of the manifest may be no Parquet, or not these rows.
+    // A file that matches the manifest's digest may still have the wrong rows or not be Parquet.
     let mut forged = entry.clone();
     forged.rows += 1;
     fs::write(&path, &good).unwrap();
@@ -192,13 +198,13 @@ fn a_corrupt_partition_is_never_decoded() {
 }
 
 #[test]
-fn a_manifest_that_cannot_be_used_is_refused_by_name() {
+fn invalid_manifest_fails_until_forced() {
     let tree = Tree::generated(1, 5);
     assert!(matches!(Cache::open(tree.cache()), Err(Error::NoCache(_))));
     tree.write("20200810/20200810-02.csv", "bad\n");
     let good = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
-    // Without its digest, as older caches are: what it says is looked at all the same.
+    // Remove the digest, as in older caches. The content must still be validated.
     let is_digest = |line: &&str| line.trim_start().starts_with("\"digest\": \"") && line.contains(",");
     let text = fs::read_to_string(&path).unwrap();
     let digest = text.lines().find(is_digest).unwrap();
@@ -222,41 +228,41 @@ fn a_manifest_that_cannot_be_used_is_refused_by_name() {
 }
 
 #[test]
-fn no_bit_of_a_manifest_can_be_another() {
+fn detects_bit_flips_in_manifest() {
     let tree = Tree::generated(2, 5);
     let good = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
     let bytes = fs::read(&path).unwrap();
     let mut random = fastrand::Rng::with_seed(12);
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..2000 {
-        let mut damaged = bytes.clone();
-        damaged[random.usize(0..bytes.len())] ^= 1 << random.u8(0..8);
-        fs::write(&path, damaged).unwrap();
+        let mut corrupt = bytes.clone();
+        corrupt[random.usize(0..bytes.len())] ^= 1 << random.u8(0..8);
+        fs::write(&path, corrupt).unwrap();
         match Cache::open(tree.cache()) {
-            // The name of the digest itself is another, and nothing else.
+            // The flip changed only the name of the digest field.
             Ok(cache) => assert_eq!(*cache.manifest(), good),
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
         }
     }
-    assert!(refused > 1980, "{refused} of 2000");
+    assert!(rejected > 1980, "{rejected} of 2000");
 }
 
 #[test]
-fn a_cache_of_an_older_version_is_made_anew_without_force() {
+fn rebuilds_older_layout_without_force() {
     let tree = Tree::generated(2, 5);
     let good = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
     let current = format!("\"layout_version\": {LAYOUT_VERSION}");
     let older = fs::read_to_string(&path).unwrap().replace(&current, "\"layout_version\": 2");
-    // An older manifest may have another form besides.
+    // An older manifest may also have a different structure.
     for text in [older.clone(), older.replace("\"stats\"", "\"statistics\"")] {
         fs::write(&path, text).unwrap();
-        let refused = Cache::open(tree.cache()).unwrap_err();
-        assert!(refused.to_string().contains("made for layout version 2; this run is for layout version"), "{refused}");
-        assert!(!refused.hint().unwrap().contains("--force"));
+        let error = Cache::open(tree.cache()).unwrap_err();
+        assert!(error.to_string().contains("made for layout version 2; this run is for layout version"), "{error}");
+        assert!(!error.hint().unwrap().contains("--force"));
         let some_days = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
-        assert!(matches!(tree.try_run(&some_days), Err(Error::OtherLayout { .. })), "the other days would be lost");
+        assert!(matches!(tree.try_run(&some_days), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
         let outcome = tree.run();
         assert_eq!((outcome.redone.len(), outcome.manifest == good), (2, true));
         assert!(outcome.started_over.unwrap().contains("layout version 2"));
@@ -264,8 +270,8 @@ fn a_cache_of_an_older_version_is_made_anew_without_force() {
     }
 }
 
-/// Makes the cache what builds before had: other names, times in seconds.
-fn make_older(tree: &Tree) {
+/// Converts the cache to format version 1, with names without underscores and timestamps in seconds.
+fn downgrade_cache(tree: &Tree) {
     let cache = Cache::open(tree.cache()).unwrap();
     let mut manifest = cache.manifest().clone();
     let path = |name: &str| tree.cache().join(name);
@@ -284,12 +290,12 @@ fn make_older(tree: &Tree) {
         entry.file_bytes = file.len() as u64;
         fs::write(path(&entry.file), file).unwrap();
     }
-    let without = |name: &mut String| {
+    let strip_underscore = |name: &mut String| {
         let before = std::mem::replace(name, name.trim_start_matches('_').to_owned());
         fs::rename(path(&before), path(name)).unwrap();
     };
-    without(&mut manifest.rejects.as_mut().unwrap().file);
-    without(&mut "_lock".to_owned());
+    strip_underscore(&mut manifest.rejects.as_mut().unwrap().file);
+    strip_underscore(&mut "_lock".to_owned());
     manifest.format_version = 1;
     let text = serde_json::to_string_pretty(&manifest).unwrap().replace("\"digest\": \"0000000000000000\",", "");
     fs::write(path("manifest.json"), text).unwrap();
@@ -297,33 +303,33 @@ fn make_older(tree: &Tree) {
 }
 
 #[test]
-fn a_cache_of_the_form_before_is_read_and_made_anew() {
+fn reads_and_rebuilds_previous_format() {
     let tree = Tree::generated(2, 400);
     tree.write("20200811/20200811-22.csv", "bad\n");
     let good = tree.run().manifest;
     let names = tree.cache_files();
     let rows = |entry: &PartitionEntry| Cache::open(tree.cache()).unwrap().load(entry).unwrap().batch;
     let expected: Vec<_> = good.partitions.iter().map(rows).collect();
-    make_older(&tree);
+    downgrade_cache(&tree);
     let older = Cache::open(tree.cache()).unwrap();
-    let found: Vec<_> = older.manifest().partitions.iter().map(rows).collect();
-    assert_eq!((found, older.manifest().format_version), (expected, 1));
+    let actual: Vec<_> = older.manifest().partitions.iter().map(rows).collect();
+    assert_eq!((actual, older.manifest().format_version), (expected, 1));
     let some_days = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
-    assert!(matches!(tree.try_run(&some_days), Err(Error::OtherLayout { .. })), "the other days would be lost");
+    assert!(matches!(tree.try_run(&some_days), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
     let outcome = tree.run();
     assert_eq!((outcome.redone.len(), outcome.manifest == good), (2, true));
     assert!(outcome.started_over.unwrap().contains("format version 1"));
-    assert_eq!(tree.cache_files(), names, "nothing is left of the older one");
-    // A file of that name may be anybody's.
+    assert_eq!(tree.cache_files(), names, "no files of the older cache remain");
+    // An unrelated file with that name must not be removed.
     fs::write(tree.cache().join("manifest.json"), "{\"name\": \"a page\"}").unwrap();
     fs::remove_file(tree.root().join("data/20200811/20200811-22.csv")).unwrap();
     tree.run();
     assert!(tree.cache_files().contains(&"manifest.json".to_owned()));
 }
 
-/// What a reader sees that knows Parquet and not Arrow's own schema beside it.
+/// Reads the files as a Parquet reader that ignores the embedded Arrow schema would.
 #[test]
-fn others_read_the_files_too() {
+fn files_are_readable_without_arrow_metadata() {
     let tree = Tree::generated(1, 15);
     tree.write("20200810/20200810-22.csv", "bad\n");
     let entry = tree.run().manifest.partitions.remove(0);
@@ -335,27 +341,27 @@ fn others_read_the_files_too() {
     let sorted = reader.metadata().row_group(0).sorting_columns().unwrap();
     let names = sorted.iter().map(|column| reader.schema().field(column.column_idx as usize).name().as_str());
     assert_eq!(names.collect::<Vec<_>>(), ["parameter", "full_aqs_id", "utc"]);
-    // Those who are given the folder pass over names that begin so.
+    // Tools that read the whole directory skip names that start with an underscore.
     let others = tree.cache_files().into_iter().filter(|name| !name.starts_with('_'));
     assert_eq!(others.collect::<Vec<_>>(), [entry.file]);
 }
 
 #[test]
-fn the_cache_of_another_data_set_is_replaced_only_by_force() {
+fn replacing_another_datasets_cache_requires_force() {
     let tree = Tree::generated(2, 5);
-    let theirs = tree.folder.path().join("shared-cache");
-    let options = RunOptions { cache: theirs.clone(), ..tree.options() };
-    let of_theirs = run(&tree.dataset().named("theirs"), &options, &Silent).unwrap().manifest;
+    let shared_cache = tree.dir.path().join("shared-cache");
+    let options = RunOptions { cache: shared_cache.clone(), ..tree.options() };
+    let their_manifest = run(&tree.dataset().with_name("theirs"), &options, &Silent).unwrap().manifest;
     for range in [DateRange::ALL, range("20200810", "20200810")] {
-        let refused = tree.try_run(&RunOptions { range, ..options.clone() }).unwrap_err();
-        assert!(matches!(refused, Error::OtherDataset { .. }), "{refused}");
-        assert_eq!(*Cache::open(&theirs).unwrap().manifest(), of_theirs);
+        let error = tree.try_run(&RunOptions { range, ..options.clone() }).unwrap_err();
+        assert!(matches!(error, Error::DatasetMismatch { .. }), "{error}");
+        assert_eq!(*Cache::open(&shared_cache).unwrap().manifest(), their_manifest);
     }
     assert_eq!(tree.try_run(&RunOptions { force: true, ..options }).unwrap().manifest.dataset, "set");
 }
 
 #[test]
-fn a_day_depends_on_its_files_and_on_nothing_else() {
+fn partition_ignores_file_order_and_timestamps() {
     let one = Tree::empty();
     let two = Tree::empty();
     for (tree, order) in [(&one, ["01", "03"]), (&two, ["03", "01"])] {
@@ -369,19 +375,19 @@ fn a_day_depends_on_its_files_and_on_nothing_else() {
 }
 
 #[test]
-fn a_day_is_named_without_reading_its_rows() {
+fn identify_date_matches_parse_date() {
     let tree = Tree::generated(2, 8);
     tree.write("20200811/20200811-22.csv", b"\x1f\x8b not text");
     tree.write("20200812/20200812-01.csv", "");
     #[cfg(unix)]
     std::os::unix::fs::symlink("/etc/hostname", tree.root().join("data/20200812/20200812-03.csv")).unwrap();
     for name in ["set", "other"] {
-        let dataset = tree.dataset().named(name);
+        let dataset = tree.dataset().with_name(name);
         for day in dataset.dates(DateRange::ALL) {
             let parsed = parse_date(&dataset, day, LAYOUT).unwrap().partition;
             assert_eq!(identify_date(&dataset, day, LAYOUT).unwrap(), (parsed.id, parsed.csv_bytes), "{name} {day}");
         }
     }
-    let (day, other) = (date("20200810"), tree.dataset().named("other"));
+    let (day, other) = (date("20200810"), tree.dataset().with_name("other"));
     assert_ne!(identify_date(&other, day, LAYOUT).unwrap(), identify_date(&tree.dataset(), day, LAYOUT).unwrap());
 }

@@ -1,5 +1,5 @@
-//! Power that is lost between any two changes to files, and disks that are full: what was there is there, or what was to
-//! come is, and nothing between.
+//! Simulates a power loss between any two file changes, and a full disk. Either the old or the new state must survive,
+//! never a mixture.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -11,39 +11,39 @@ use overlay_core::PartitionId;
 use overlay_ingest::disk::FileChange;
 use overlay_ingest::progress::Silent;
 use overlay_ingest::run::run_on;
-use overlay_ingest::{Cache, Copies, Disk, Error, Manifest, PartitionCopy};
+use overlay_ingest::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStore};
 
 use crate::tree::{Tree, row};
 
-/// A disk that lets so many changes through and then none, and whether it came to that.
-fn dying_after(changes: usize) -> (Disk, Arc<AtomicUsize>) {
-    let refused = Arc::new(AtomicUsize::new(0));
-    let (left, count) = (AtomicUsize::new(changes), Arc::clone(&refused));
+/// Returns a disk that fails after `changes` changes, and a counter of the changes that it has failed.
+fn disk_failing_after(changes: usize) -> (Disk, Arc<AtomicUsize>) {
+    let failures = Arc::new(AtomicUsize::new(0));
+    let (remaining, count) = (AtomicUsize::new(changes), Arc::clone(&failures));
     let disk = Disk::gated(move |_, _| {
-        let lives = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
-        lives.map(drop).map_err(|_| {
+        let allowed = remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1));
+        allowed.map(drop).map_err(|_| {
             count.fetch_add(1, Ordering::SeqCst);
-            io::Error::other("the power is gone")
+            io::Error::other("simulated power loss")
         })
     });
-    (disk, refused)
+    (disk, failures)
 }
 
-/// Does it again and again, each time with one change more before the power is lost, until it is done. Gives how often
-/// that was.
-fn at_every_change(mut attempt: impl FnMut(&Disk, &str)) -> usize {
+/// Runs `attempt` repeatedly, allowing one more change before the power loss each time, until it completes. Returns the
+/// number of crash points.
+fn crash_at_every_change(mut attempt: impl FnMut(&Disk, &str)) -> usize {
     for changes in 0.. {
-        let (disk, refused) = dying_after(changes);
+        let (disk, failures) = disk_failing_after(changes);
         attempt(&disk, &format!("after {changes} changes"));
-        if refused.load(Ordering::SeqCst) == 0 {
+        if failures.load(Ordering::SeqCst) == 0 {
             return changes;
         }
     }
-    unreachable!("it ends when nothing is refused")
+    unreachable!("the loop returns once no change fails")
 }
 
-/// The cache's manifest, if there is one; every partition of it is whole.
-fn whole(cache: &Path, when: &str) -> Option<Manifest> {
+/// Asserts that every partition of the cache loads, and returns its manifest. Returns `None` if there is no cache.
+fn verified_manifest(cache: &Path, when: &str) -> Option<Manifest> {
     match Cache::open(cache) {
         Ok(cache) => {
             for entry in &cache.manifest().partitions {
@@ -57,28 +57,28 @@ fn whole(cache: &Path, when: &str) -> Option<Manifest> {
 }
 
 #[test]
-fn a_cache_is_the_old_or_the_new_one() {
+fn crash_leaves_old_or_new_cache() {
     let tree = Tree::generated(3, 15);
     let first = tree.root().join("data/20200810/20200810-01.csv");
     let text = fs::read(&first).unwrap();
     let ingest = |disk: &Disk| run_on(disk, &tree.dataset(), &tree.options(), &Silent);
-    // From nothing; one day changed, and gone; back again, with rejected rows.
+    // Three runs: the first ingest, a file replaced, and the file restored with a rejected row.
     let mut points = 0;
     for text in [text.clone(), row("a").into(), [b"bad\n".as_slice(), &text].concat()] {
-        let old = whole(&tree.cache(), "before");
+        let old = verified_manifest(&tree.cache(), "before");
         fs::write(&first, text).unwrap();
         let mut new = Vec::new();
-        points += at_every_change(|disk, when| {
-            let done = ingest(disk);
-            let found = whole(&tree.cache(), when);
-            match done {
-                Ok(outcome) => assert_eq!(found, Some(outcome.manifest), "{when}"),
-                Err(_) if found == old => {}
-                Err(_) => new.extend(found),
+        points += crash_at_every_change(|disk, when| {
+            let result = ingest(disk);
+            let current = verified_manifest(&tree.cache(), when);
+            match result {
+                Ok(outcome) => assert_eq!(current, Some(outcome.manifest), "{when}"),
+                Err(_) if current == old => {}
+                Err(_) => new.extend(current),
             }
         });
         let now = tree.run();
-        assert!(!now.committed && new.iter().all(|found| *found == now.manifest));
+        assert!(!now.committed && new.iter().all(|manifest| *manifest == now.manifest));
         assert!(!tree.cache_files().iter().any(|name| name.contains(".tmp")), "{:?}", tree.cache_files());
     }
     println!("{points} points");
@@ -86,55 +86,61 @@ fn a_cache_is_the_old_or_the_new_one() {
 }
 
 #[test]
-fn a_copy_is_there_or_not() {
+fn crash_leaves_replica_complete_or_absent() {
     let tree = Tree::generated(1, 15);
     tree.run();
     let cache = Cache::open(tree.cache()).unwrap();
-    let copy = PartitionCopy::of_cache(&cache, &cache.manifest().partitions[0]).unwrap();
-    let (id, folder) = (copy.id(), tree.folder.path().join("copies"));
+    let replica = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
+    let (id, dir) = (replica.id(), tree.dir.path().join("copies"));
     let open = |disk: &Disk| {
-        Copies::open(&folder, disk).map(|(copies, unusable)| {
+        ReplicaStore::open(&dir, disk).map(|(replicas, unusable)| {
             assert!(unusable.is_empty(), "{unusable:?}");
-            copies
+            replicas
         })
     };
     let healthy = || open(&Disk::default()).unwrap();
-    let damage = || {
-        let entry = copy.head().entry().clone();
-        fs::write(folder.join(id.to_string()).join(entry.file), "damaged").unwrap();
+    let corrupt_file = || {
+        let entry = replica.header().entry().clone();
+        fs::write(dir.join(id.to_string()).join(entry.file), "damaged").unwrap();
     };
-    type Work<'a> = &'a dyn Fn(&Copies) -> Result<(), Error>;
-    let keep: Work = &|copies| copies.keep(&copy);
-    let set_aside: Work = &|copies| copies.set_aside(&id);
-    let give_up: Work = &|copies| copies.remove(&id);
+    type Work<'a> = &'a dyn Fn(&ReplicaStore) -> Result<(), Error>;
+    let store: Work = &|replicas| replicas.store(&replica);
+    let quarantine: Work = &|replicas| replicas.quarantine(&id);
+    let remove: Work = &|replicas| replicas.remove(&id);
     let mut points = 0;
-    // What was there, what is done, and whether a whole copy is there then.
-    for (name, before, work, is_kept) in [
-        ("kept", None, keep, true),
-        ("kept in the place of a damaged one", Some(true), keep, true),
-        ("set aside", Some(true), set_aside, false),
-        ("given up", Some(false), give_up, false),
+    // Each case has a name, the initial replica (`Some(true)` if corrupt), the operation, and whether a replica exists
+    // afterwards.
+    for (name, before, work, exists_afterwards) in [
+        ("store", None, store, true),
+        ("store over a corrupt replica", Some(true), store, true),
+        ("quarantine", Some(true), quarantine, false),
+        ("remove", Some(false), remove, false),
     ] {
-        points += at_every_change(|disk, when| {
-            let _ = fs::remove_dir_all(&folder);
-            if let Some(is_damaged) = before {
-                healthy().keep(&copy).unwrap();
-                if is_damaged {
-                    damage();
+        points += crash_at_every_change(|disk, when| {
+            let _ = fs::remove_dir_all(&dir);
+            if let Some(is_corrupt) = before {
+                healthy().store(&replica).unwrap();
+                if is_corrupt {
+                    corrupt_file();
                 }
             }
-            let done = open(disk).and_then(|copies| work(&copies));
-            let (copies, is_there) = (healthy(), |copies: &Copies, id: &PartitionId| copies.ids().contains(id));
-            match copies.verify(&id) {
-                Ok(bytes) => assert_eq!(bytes > 0, is_there(&copies, &id), "{name}, {when}"),
-                Err(_) => assert_eq!(before, Some(true), "{name}, {when}: only what was damaged may be"),
+            let result = open(disk).and_then(|replicas| work(&replicas));
+            let (replicas, is_listed) =
+                (healthy(), |replicas: &ReplicaStore, id: &PartitionId| replicas.ids().contains(id));
+            match replicas.verify(&id) {
+                Ok(bytes) => assert_eq!(bytes > 0, is_listed(&replicas, &id), "{name}, {when}"),
+                Err(_) => assert_eq!(
+                    before,
+                    Some(true),
+                    "{name}, {when}: only a replica that was already corrupt may fail verification"
+                ),
             }
-            if done.is_ok() {
-                assert_eq!(is_there(&copies, &id), is_kept, "{name}, {when}");
+            if result.is_ok() {
+                assert_eq!(is_listed(&replicas, &id), exists_afterwards, "{name}, {when}");
             }
-            // Whatever was left is in nobody's way.
-            copies.keep(&copy).unwrap();
-            assert!(copies.verify(&id).unwrap() > 0 && !copies.is_damaged(&id), "{name}, {when}");
+            // Leftovers must not prevent storing the replica again.
+            replicas.store(&replica).unwrap();
+            assert!(replicas.verify(&id).unwrap() > 0 && !replicas.is_quarantined(&id), "{name}, {when}");
         });
     }
     println!("{points} points");
@@ -142,16 +148,16 @@ fn a_copy_is_there_or_not() {
 }
 
 #[test]
-fn a_full_disk_is_said_and_costs_nothing() {
+fn full_disk_is_reported_and_keeps_old_cache() {
     let tree = Tree::generated(2, 15);
     let old = tree.run().manifest;
     fs::write(tree.root().join("data/20200810/20200810-01.csv"), row("a")).unwrap();
     let full = Disk::gated(|change, _| match change {
-        FileChange::Write | FileChange::CreateFolder => Err(ErrorKind::StorageFull.into()),
+        FileChange::Write | FileChange::CreateDir => Err(ErrorKind::StorageFull.into()),
         _ => Ok(()),
     });
     let error = run_on(&full, &tree.dataset(), &tree.options(), &Silent).unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.contains("no storage space"), "{error}: {cause}");
-    assert_eq!(whole(&tree.cache(), "afterwards"), Some(old));
+    assert_eq!(verified_manifest(&tree.cache(), "afterwards"), Some(old));
 }

@@ -1,38 +1,39 @@
-//! What is written as CSV is read as the same rows.
+//! Tests that exported CSV files parse back to the same rows.
 
 use overlay_core::{Date, DateRange};
-use overlay_ingest::{CsvTree, Dataset, Error, Layout, PartitionCopy, parse_date};
+use overlay_ingest::{CsvTree, Dataset, Error, Layout, PartitionReplica, parse_date};
 
 use crate::tree::Tree;
 
 #[test]
-fn rows_written_as_csv_are_the_same_when_they_are_read() {
+fn csv_export_round_trips() {
     let tree = Tree::generated(2, 30);
-    let odd = [
+    let edge_cases = [
         r#""0.1","-179.99999999999997","2020-08-12T05:30","CO","1e-7","PPM","-999","-999","-999","the ""Hill"", west","a,b","1","é""#,
         r#""-0.30000000000000004","7","2020-08-12T05:00","SO2","-0.4","PPB","123456789.125","-3","2"," ","","","840""#,
     ];
-    tree.write("20200812/20200812-05.csv", odd.join("\n") + "\n");
+    tree.write("20200812/20200812-05.csv", edge_cases.join("\n") + "\n");
     let dataset = tree.dataset();
-    let folder = tree.folder.path().join("out");
-    let out = CsvTree::create(&folder).unwrap();
+    let dir = tree.dir.path().join("out");
+    let out = CsvTree::create(&dir).unwrap();
     let dates: Vec<Date> = dataset.dates(DateRange::ALL).collect();
-    let copies: Vec<PartitionCopy> = dates.iter().map(|date| PartitionCopy::of_csv(&dataset, *date).unwrap()).collect();
-    for copy in &copies {
-        out.add(copy).unwrap();
+    let replicas: Vec<PartitionReplica> =
+        dates.iter().map(|date| PartitionReplica::from_csv(&dataset, *date).unwrap()).collect();
+    for replica in &replicas {
+        out.add(replica).unwrap();
     }
-    assert!(Dataset::open(&folder).is_err(), "nothing is there before all of it is");
+    assert!(Dataset::open(&dir).is_err(), "the dataset must not be visible before the commit");
     out.commit().unwrap();
-    let read = Dataset::open(&folder).unwrap();
+    let read = Dataset::open(&dir).unwrap();
     assert_eq!(read.dates(DateRange::ALL).collect::<Vec<_>>(), dates);
     assert_eq!(read.files(dates[0]).len(), dataset.files(dates[0]).len());
-    for (date, copy) in dates.iter().zip(&copies) {
+    for (date, replica) in dates.iter().zip(&replicas) {
         let parsed = parse_date(&read, *date, Layout::default()).unwrap();
         assert!(parsed.rejects.is_empty(), "{:?}", parsed.rejects);
-        assert_eq!(parsed.partition.batch, copy.rows().unwrap(), "{date}");
+        assert_eq!(parsed.partition.batch, replica.rows().unwrap(), "{date}");
     }
-    assert_eq!(copies[2].rows().unwrap().num_rows(), 2);
-    assert!(matches!(CsvTree::create(&folder), Err(Error::NotEmpty(_))));
-    drop(CsvTree::create(&tree.folder.path().join("other")).unwrap());
-    assert!(!tree.folder.path().join("other").exists());
+    assert_eq!(replicas[2].rows().unwrap().num_rows(), 2);
+    assert!(matches!(CsvTree::create(&dir), Err(Error::NotEmpty(_))));
+    drop(CsvTree::create(&tree.dir.path().join("other")).unwrap());
+    assert!(!tree.dir.path().join("other").exists());
 }

@@ -1,4 +1,4 @@
-//! Ingest seen from outside: as a library, as a program, and on the real data.
+//! Integration tests of ingest as a library, as a program, and on the real data.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,4 +1,4 @@
-//! Generated text, ingested, against sums taken from the text with string operations alone.
+//! Compares ingested rows and statistics with an oracle that uses only string operations on the generated CSV files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,14 +11,14 @@ use overlay_ingest::{Cache, observations, parse_date};
 
 use crate::tree::{LAYOUT, Tree, date};
 
-/// Every row as 13 texts in one spelling, so that rows can be compared as a multiset.
+/// Returns every row as 13 normalized strings, sorted so that rows can be compared as a multiset.
 fn rows_of_text(tree: &Tree, day: &str) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for entry in fs::read_dir(tree.root().join("data").join(day)).unwrap() {
         for line in fs::read_to_string(entry.unwrap().path()).unwrap().lines() {
             let mut row: Vec<String> = line.trim_matches('"').split("\",\"").map(str::to_owned).collect();
             for index in [0, 1, 4, 6, 7, 8] {
-                // There is one zero.
+                // Adding 0.0 normalizes -0.0.
                 let number = row[index].parse::<f64>().unwrap() + 0.0;
                 row[index] = if index > 1 && number == -999.0 { "null".into() } else { number.to_string() };
             }
@@ -47,7 +47,7 @@ fn rows_of_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
     };
     let utc = |row: usize| {
         let seconds = batch.column(2).as_primitive::<TimestampSecondType>().value(row);
-        let (year, month, day) = overlay_core::Date::of_unix_seconds(seconds).unwrap().ymd();
+        let (year, month, day) = overlay_core::Date::from_unix_seconds(seconds).unwrap().ymd();
         let of_day = seconds.rem_euclid(86_400);
         format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}", of_day / 3600, of_day / 60 % 60)
     };
@@ -65,7 +65,7 @@ fn rows_of_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn every_generated_row_comes_back_from_the_text_and_from_the_cache() {
+fn parsed_and_cached_rows_match_csv_text() {
     let tree = Tree::generated(3, 60);
     let outcome = tree.run();
     let cache = Cache::open(tree.cache()).unwrap();
@@ -75,7 +75,7 @@ fn every_generated_row_comes_back_from_the_text_and_from_the_cache() {
     for entry in &outcome.manifest.partitions {
         let parsed = parse_date(&dataset, entry.id.date, LAYOUT).unwrap();
         let loaded = cache.load(entry).unwrap();
-        // The same id, rows, order and dictionaries, with and without a cache.
+        // The ID, rows, order and dictionaries must be the same with and without a cache.
         assert_eq!(parsed.partition.id, loaded.id);
         assert_eq!(parsed.partition.batch, loaded.batch);
         assert_eq!(parsed.partition.stats, loaded.stats);
@@ -84,19 +84,19 @@ fn every_generated_row_comes_back_from_the_text_and_from_the_cache() {
             *nulls += loaded.batch.column(column).null_count();
         }
 
-        let mut found = rows_of_batch(&loaded.batch);
+        let mut actual = rows_of_batch(&loaded.batch);
         let key = |row: &Vec<String>| (row[3].clone(), row[12].clone(), row[2].clone());
-        assert!(found.is_sorted_by_key(key), "rows are sorted by parameter, full_aqs_id, utc");
-        found.sort();
-        assert_eq!(found, rows_of_text(&tree, &entry.id.date.to_string()));
+        assert!(actual.is_sorted_by_key(key), "rows are sorted by parameter, full_aqs_id, utc");
+        actual.sort();
+        assert_eq!(actual, rows_of_text(&tree, &entry.id.date.to_string()));
 
-        // Zones are slices that together are the day.
-        assert_eq!(loaded.zone_count(), found.len().div_ceil(64));
+        // The zones must cover the partition exactly.
+        assert_eq!(loaded.zone_count(), actual.len().div_ceil(64));
         let zones: Vec<RecordBatch> = (0..loaded.zone_count()).map(|index| loaded.zone(index)).collect();
-        assert_eq!(zones.iter().map(RecordBatch::num_rows).sum::<usize>(), found.len());
+        assert_eq!(zones.iter().map(RecordBatch::num_rows).sum::<usize>(), actual.len());
         assert!(zones[..zones.len() - 1].iter().all(|zone| zone.num_rows() == 64));
 
-        // Statistics, from the text.
+        // Compare the statistics with values computed from the CSV text.
         let rows = rows_of_text(&tree, &entry.id.date.to_string());
         let values: Vec<f64> = rows.iter().filter(|row| row[4] != "null").map(|row| row[4].parse().unwrap()).collect();
         let stats = loaded.stats;
@@ -107,24 +107,24 @@ fn every_generated_row_comes_back_from_the_text_and_from_the_cache() {
         assert_eq!(stats.parameters().unwrap().to_vec(), parameters.into_keys().cloned().collect::<Vec<_>>());
     }
     for column in [4, 6, 7, 8] {
-        assert!(nulls[column] > 0, "the generator makes nulls in column {column}");
+        assert!(nulls[column] > 0, "the generator must produce nulls in column {column}");
     }
     assert_eq!(nulls.iter().sum::<usize>(), nulls[4] + nulls[6] + nulls[7] + nulls[8]);
 }
 
 #[test]
-fn the_generator_is_deterministic_and_covers_what_it_promises() {
+fn generator_is_deterministic_and_includes_edge_cases() {
     let trees = [Tree::generated(1, 80), Tree::generated(1, 80)];
-    let texts = trees.each_ref().map(|tree| {
-        let folder = tree.root().join("data/20200810");
-        let mut names: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let contents = trees.each_ref().map(|tree| {
+        let dir = tree.root().join("data/20200810");
+        let mut names: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         names.sort();
         assert_eq!(names.len(), 12);
         names.iter().map(|path| fs::read_to_string(path).unwrap()).collect::<String>()
     });
-    assert_eq!(texts[0], texts[1]);
-    for piece in ["\"-999.0\"", "\"-999\"", "\"N/A\"", " \",\"", ", ", "\"OZONE\"", "\"CO\"", "T23:00", "\"-0."] {
-        assert!(texts[0].contains(piece), "{piece}");
+    assert_eq!(contents[0], contents[1]);
+    for fragment in ["\"-999.0\"", "\"-999\"", "\"N/A\"", " \",\"", ", ", "\"OZONE\"", "\"CO\"", "T23:00", "\"-0."] {
+        assert!(contents[0].contains(fragment), "{fragment}");
     }
     assert!(overlay_ingest::airnow::generate::generate(&trees[0].root(), &Default::default()).is_err());
     assert_eq!(trees[0].dataset().dates(DateRange::ALL).collect::<Vec<_>>(), [date("20200810")]);

@@ -1,4 +1,4 @@
-//! The program: arguments, exit codes, what is printed where.
+//! Tests the `overlay-ingest` program: its arguments, exit codes, and output on stdout and stderr.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::tree::{Tree, row};
 
 fn overlay_ingest(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_overlay-ingest"));
-    // Not the developer's configuration, and not the repository's.
+    // Avoid picking up the developer's or the repository's configuration.
     command.env_remove("OVERLAY_CONFIG").current_dir(std::env::temp_dir());
     command.args(arguments).output().unwrap()
 }
@@ -36,12 +36,12 @@ const CONFIG: &str = r#"{"teams": {"green": {"from": "20200810", "to": "20200811
 
 #[test]
 fn generate_ingest_and_count() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("made");
-    let config = folder.path().join("c.json");
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("made");
+    let config = dir.path().join("c.json");
     fs::write(&config, CONFIG).unwrap();
-    let made = check(&["generate", text(&root), "--days", "3", "--sites", "20", "--seed", "5"], 0, &[]);
-    assert!(made.starts_with("36 files, "), "{made}");
+    let output = check(&["generate", text(&root), "--days", "3", "--sites", "20", "--seed", "5"], 0, &[]);
+    assert!(output.starts_with("36 files, "), "{output}");
     check(&["generate", text(&root)], 1, &["error: ", "is not empty", "hint: "]);
     let lines = |day: &str| -> u64 {
         let files = fs::read_dir(root.join("data").join(day)).unwrap();
@@ -49,9 +49,9 @@ fn generate_ingest_and_count() {
     };
     let days = ["20200810", "20200811", "20200812"].map(lines);
 
-    let receipt = check(&[text(&root), "--config", text(&config), "--threads", "2"], 0, &[]);
-    for piece in ["36   ", " ok + 0 rejected", "rows/s", "green", "pink", "20200812 to 20200924", "3 written"] {
-        assert!(receipt.contains(piece), "{piece}: {receipt}");
+    let report = check(&[text(&root), "--config", text(&config), "--threads", "2"], 0, &[]);
+    for fragment in ["36   ", " ok + 0 rejected", "rows/s", "green", "pink", "20200812 to 20200924", "3 written"] {
+        assert!(report.contains(fragment), "{fragment}: {report}");
     }
     assert!(root.join(".overlay/_manifest.json").exists());
 
@@ -66,7 +66,7 @@ fn generate_ingest_and_count() {
     assert_eq!((&totals["files"], &totals["partitions"]), (&36.into(), &3.into()));
     assert_eq!(totals["teams"]["green"], days[0] + days[1]);
     assert_eq!(totals["teams"]["pink"], days[2]);
-    assert_eq!(all["files"].as_object().unwrap().len(), 36, "files of days that were up to date too");
+    assert_eq!(all["files"].as_object().unwrap().len(), 36, "files of up-to-date days are listed too");
     let pink = json(&["--team", "pink", "--force"]);
     assert_eq!((&pink["totals"]["rows_in"], &pink["totals"]["redone"]), (&days[2].into(), &1.into()));
     let first = json(&["--to", "20200810"]);
@@ -77,34 +77,34 @@ fn generate_ingest_and_count() {
     fs::write(&config, r#"{"teams": {"green": {"from": "20200810", "to": "20200811"}, "billed": {"weight": 2}}}"#)
         .unwrap();
     assert_eq!(json(&[])["totals"]["no_team"], serde_json::json!({ "20200812": days[2] }));
-    let receipt = check(&[text(&root), "--config", text(&config)], 0, &[]);
-    assert!(receipt.lines().any(|line| line.contains("no team") && line.ends_with(" rows   20200812")), "{receipt}");
+    let report = check(&[text(&root), "--config", text(&config)], 0, &[]);
+    assert!(report.lines().any(|line| line.contains("no team") && line.ends_with(" rows   20200812")), "{report}");
 }
 
 #[test]
-fn rejects_are_counted_in_json_and_end_with_3() {
+fn rejects_are_reported_and_exit_with_3() {
     let tree = Tree::empty();
     tree.write("20200810/20200810-01.csv", format!("{}bad\n", row("a")));
     tree.write("20200810/20200810-03.csv", b"\x1f\x8b");
     tree.write("20200810/notes.md", "");
     let root = tree.root();
     for _ in 0..2 {
-        let answer: Value = serde_json::from_str(&check(&[text(&root), "--json"], 3, &[])).unwrap();
-        let file = &answer["files"]["data/20200810/20200810-01.csv"];
+        let report: Value = serde_json::from_str(&check(&[text(&root), "--json"], 3, &[])).unwrap();
+        let file = &report["files"]["data/20200810/20200810-01.csv"];
         let expected = serde_json::json!(
             {"rows_in": 2, "ok": 1, "rejected": 1, "reasons": {"missing_fields": 1}, "refused": null});
         assert_eq!(*file, expected);
-        assert_eq!(answer["files"]["data/20200810/20200810-03.csv"]["refused"], "gzip");
-        assert_eq!(answer["ignored"], serde_json::json!(["data/20200810/notes.md"]));
-        let totals = &answer["totals"];
+        assert_eq!(report["files"]["data/20200810/20200810-03.csv"]["refused"], "gzip");
+        assert_eq!(report["ignored"], serde_json::json!(["data/20200810/notes.md"]));
+        let totals = &report["totals"];
         assert_eq!((&totals["refused"], &totals["ignored"], &totals["rejected"]), (&1.into(), &1.into(), &1.into()));
         assert_eq!(crate::tree::read_json_lines(Path::new(totals["rejects_file"].as_str().unwrap()))[0]["raw"], "bad");
     }
-    let receipt = check(&[text(&root)], 3, &[]);
-    for piece in ["missing_fields", "_rejects-", "gzip", "data/20200810/notes.md", "1 ok + 1 rejected"] {
-        assert!(receipt.contains(piece), "{piece}: {receipt}");
+    let report = check(&[text(&root)], 3, &[]);
+    for fragment in ["missing_fields", "_rejects-", "gzip", "data/20200810/notes.md", "1 ok + 1 rejected"] {
+        assert!(report.contains(fragment), "{fragment}: {report}");
     }
-    // A run of other days still says that the cache holds rejects.
+    // A run over other days still reports that the cache has rejects.
     check(&[text(&root), "--from", "20210101"], 3, &[]);
     tree.write("20200810/20200810-01.csv", row("a"));
     fs::remove_file(root.join("data/20200810/20200810-03.csv")).unwrap();
@@ -112,9 +112,9 @@ fn rejects_are_counted_in_json_and_end_with_3() {
 }
 
 #[test]
-fn refused_runs_end_with_1() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+fn failed_runs_exit_with_1() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
     check(&[text(&path("none"))], 1, &["error: the data set folder", "does not exist", "hint: "]);
     fs::write(path("file"), "").unwrap();
     check(&[text(&path("file"))], 1, &["is not a folder"]);
@@ -123,7 +123,7 @@ fn refused_runs_end_with_1() {
     fs::create_dir_all(path("bare/data/20200810")).unwrap();
     fs::write(path("bare/data/20200810/x.csv"), "").unwrap();
     check(&[text(&path("bare"))], 1, &["holds no CSV"]);
-    assert!(!path("bare/.overlay").exists(), "a refused run leaves nothing behind");
+    assert!(!path("bare/.overlay").exists(), "a failed run must not create a cache directory");
     fs::create_dir_all(path("bare/.overlay")).unwrap();
     fs::write(path("bare/.overlay/_manifest.json"), "{").unwrap();
     fs::write(path("bare/data/20200810/20200810-01.csv"), row("a")).unwrap();
@@ -132,11 +132,11 @@ fn refused_runs_end_with_1() {
 }
 
 #[test]
-fn usage_and_configuration_errors_end_with_2() {
+fn usage_and_configuration_errors_exit_with_2() {
     let tree = Tree::empty();
     tree.write("20200810/20200810-01.csv", row("a"));
     let root = tree.root();
-    let config = tree.folder.path().join("c.json");
+    let config = tree.dir.path().join("c.json");
     fs::write(&config, CONFIG).unwrap();
     let with = |more: &[&str], expected: &str| {
         let mut arguments = vec![text(&root)];
@@ -155,29 +155,29 @@ fn usage_and_configuration_errors_end_with_2() {
 }
 
 #[test]
-fn the_configured_cache_is_used_for_its_own_data_set_only() {
+fn configured_cache_applies_only_to_its_dataset() {
     let tree = Tree::empty();
     tree.write("20200810/20200810-01.csv", row("a"));
-    let (root, config) = (tree.root(), tree.folder.path().join("c.json"));
+    let (root, config) = (tree.root(), tree.dir.path().join("c.json"));
     let write = |dataset: &Path| {
-        let cache = tree.folder.path().join("elsewhere");
+        let cache = tree.dir.path().join("elsewhere");
         let json = serde_json::json!({"dataset": {"root": dataset, "cache": cache}});
         fs::write(&config, json.to_string()).unwrap();
     };
-    write(tree.folder.path());
+    write(tree.dir.path());
     check(&[text(&root), "--config", text(&config)], 0, &[]);
-    assert!(root.join(".overlay").exists() && !tree.folder.path().join("elsewhere").exists());
+    assert!(root.join(".overlay").exists() && !tree.dir.path().join("elsewhere").exists());
     write(&root);
     check(&[text(&root), "--config", text(&config)], 0, &[]);
-    assert!(tree.folder.path().join("elsewhere/_manifest.json").exists());
-    check(&[text(&root), "--cache", text(&tree.folder.path().join("third"))], 0, &[]);
-    assert!(tree.folder.path().join("third/_manifest.json").exists());
+    assert!(tree.dir.path().join("elsewhere/_manifest.json").exists());
+    check(&[text(&root), "--cache", text(&tree.dir.path().join("third"))], 0, &[]);
+    assert!(tree.dir.path().join("third/_manifest.json").exists());
 }
 
 #[test]
-fn the_configuration_names_its_data_set_whatever_the_folder_is_called() {
-    let folder = tempfile::tempdir().unwrap();
-    let (root, config) = (folder.path().join("some-folder"), folder.path().join("c.json"));
+fn configured_name_overrides_directory_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, config) = (dir.path().join("some-folder"), dir.path().join("c.json"));
     check(&["generate", text(&root), "--days", "1", "--sites", "3"], 0, &[]);
     let name = |dataset: Value| {
         fs::write(&config, serde_json::json!({ "dataset": dataset }).to_string()).unwrap();
@@ -185,9 +185,9 @@ fn the_configuration_names_its_data_set_whatever_the_folder_is_called() {
         overlay_ingest::Cache::open(root.join(".overlay")).unwrap().manifest().dataset.clone()
     };
     assert_eq!(
-        name(serde_json::json!({ "name": "fire", "root": folder.path() })),
+        name(serde_json::json!({ "name": "fire", "root": dir.path() })),
         "some-folder",
-        "it is about another"
+        "the configuration describes another dataset"
     );
     assert_eq!(name(serde_json::json!({ "name": "fire", "root": root })), "fire");
 }

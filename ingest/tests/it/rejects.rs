@@ -1,11 +1,11 @@
-//! Files with bad rows, strange files, and files that are refused.
+//! Tests for invalid rows, unexpected files and rejected files.
 
 use std::fs;
 
 use overlay_core::DateRange;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::rejects::RAW_BYTES_MAX;
-use overlay_ingest::{Cache, Refusal, parse_date};
+use overlay_ingest::{Cache, FileRejection, parse_date};
 
 use crate::tree::{LAYOUT, Tree, date, row};
 
@@ -24,8 +24,8 @@ fn check(text: impl AsRef<[u8]>, ok: u64, expected: &[(u64, &str)]) -> Vec<serde
     assert_eq!((source.ok, source.rejected, source.rows_in), (ok, found.len() as u64, ok + found.len() as u64));
     assert_eq!(source.reasons.values().sum::<u64>(), source.rejected);
     assert!(rejects.iter().all(|reject| reject["file"] == format!("data/{FILE}")));
-    assert_eq!(outcome.manifest.holds_rejects(), !expected.is_empty());
-    // An empty day too can be loaded again.
+    assert_eq!(outcome.manifest.has_rejects(), !expected.is_empty());
+    // A partition must be loadable even if it is empty.
     let loaded = Cache::open(tree.cache()).unwrap().load(&outcome.manifest.partitions[0]).unwrap();
     assert_eq!(loaded.batch, parse_date(&tree.dataset(), date("20200810"), LAYOUT).unwrap().partition.batch);
     assert_eq!(loaded.stats.rows, ok);
@@ -33,7 +33,7 @@ fn check(text: impl AsRef<[u8]>, ok: u64, expected: &[(u64, &str)]) -> Vec<serde
 }
 
 #[test]
-fn accepted_forms() {
+fn accepts_csv_variants() {
     let good = row("a");
     check(&good, 1, &[]);
     check(good.trim_end(), 1, &[]);
@@ -43,19 +43,22 @@ fn accepted_forms() {
 }
 
 #[test]
-fn a_file_without_a_row_is_named() {
+fn reports_file_without_rows() {
     for text in ["", "\u{feff}", "\n\r\n\n"] {
         let tree = Tree::empty();
         tree.write(FILE, text);
         let manifest = tree.run().manifest;
-        assert_eq!((manifest.partitions[0].rows, manifest.partitions[0].sources[0].refused), (0, Some(Refusal::Empty)));
-        // An empty day too can be loaded again.
+        assert_eq!(
+            (manifest.partitions[0].rows, manifest.partitions[0].sources[0].refused),
+            (0, Some(FileRejection::Empty))
+        );
+        // A partition must be loadable even if it is empty.
         Cache::open(tree.cache()).unwrap().load(&manifest.partitions[0]).unwrap();
     }
 }
 
 #[test]
-fn a_bad_row_costs_no_other_row() {
+fn invalid_row_does_not_affect_other_rows() {
     let good = row("a");
     let lines = [
         row("a"),
@@ -91,7 +94,7 @@ fn a_bad_row_costs_no_other_row() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_kept_and_long_rows_in_part() {
+fn rejects_file_preserves_invalid_bytes_and_truncates_long_rows() {
     let mut text = row("a").into_bytes();
     text.extend_from_slice(row("b\0").as_bytes());
     text.extend_from_slice(b"caf\xe9,1\r\n");
@@ -104,9 +107,9 @@ fn bytes_that_are_no_text_are_kept_and_long_rows_in_part() {
 }
 
 #[test]
-fn a_day_has_each_key_once_and_the_file_of_its_hour_wins() {
+fn duplicate_key_prefers_file_of_matching_hour() {
     let tree = Tree::empty();
-    // All rows are of 01:00.
+    // Every row has the time 01:00.
     let hour = |name: &str, rows: &[(&str, &str)]| {
         let rows: String = rows.iter().map(|(site, value)| row(site).replace("17.3", value)).collect();
         tree.write(&format!("20200810/20200810-{name}.csv"), rows);
@@ -121,13 +124,13 @@ fn a_day_has_each_key_once_and_the_file_of_its_hour_wins() {
     let counts = outcome.manifest.partitions[0].sources.iter();
     let counts: Vec<_> = counts.map(|source| (source.rows_in, source.ok, source.other_hour, source.rejected)).collect();
     assert_eq!(counts, [(3, 1, 1, 2), (2, 1, 0, 1), (3, 1, 1, 2)]);
-    let place = |value: &serde_json::Value| {
+    let location = |value: &serde_json::Value| {
         let file = value["file"].as_str().unwrap().strip_prefix("data/20200810/20200810-").unwrap();
         format!("{file}:{}", value["line"])
     };
     let rejects = tree.rejects();
     assert!(rejects.iter().all(|reject| reject["reason"] == "duplicate"));
-    let places: Vec<_> = rejects.iter().map(|reject| (place(reject), place(&reject["taken"]))).collect();
+    let locations: Vec<_> = rejects.iter().map(|reject| (location(reject), location(&reject["taken"]))).collect();
     let expected = [
         ("00.csv:1", "01.csv:1"),
         ("00.csv:3", "00.csv:2"),
@@ -135,11 +138,11 @@ fn a_day_has_each_key_once_and_the_file_of_its_hour_wins() {
         ("02.csv:2", "00.csv:2"),
         ("02.csv:3", "01.csv:1"),
     ];
-    assert_eq!(places, expected.map(|(lost, won)| (lost.to_owned(), won.to_owned())));
+    assert_eq!(locations, expected.map(|(lost, won)| (lost.to_owned(), won.to_owned())));
 }
 
 #[test]
-fn a_field_in_quotes_holds_line_ends_and_an_open_quote_costs_its_line() {
+fn quoted_field_may_span_lines_and_unterminated_quote_rejects_one_line() {
     let good = row("a");
     check(good.replace("Agency ", "The\r\n\nAgency") + &row("b"), 2, &[]);
     check((row("a") + &row("b") + &row("c")).replace('\n', "\r"), 3, &[]);
@@ -151,7 +154,7 @@ fn a_field_in_quotes_holds_line_ends_and_an_open_quote_costs_its_line() {
 }
 
 #[test]
-fn minutes_of_one_file_are_brought_into_order() {
+fn sorts_rows_within_an_hour() {
     let tree = Tree::empty();
     let at = |minute: &str, site: &str| row(site).replace("T01:00", &format!("T01:{minute}")).replace("17.3", minute);
     tree.write(FILE, [at("30", "b"), at("15", "b"), at("59", "a"), at("00", "b"), at("15", "a")].concat());
@@ -161,7 +164,7 @@ fn minutes_of_one_file_are_brought_into_order() {
 }
 
 #[test]
-fn a_reject_of_a_day_that_is_left_alone_is_kept() {
+fn retains_rejects_of_unchanged_partitions() {
     let tree = Tree::empty();
     tree.write(FILE, "bad\n");
     tree.write("20200811/20200811-01.csv", "worse\n");
@@ -171,19 +174,19 @@ fn a_reject_of_a_day_that_is_left_alone_is_kept() {
     assert_eq!(outcome.redone, [date("20200810")]);
     let raws: Vec<_> = tree.rejects().iter().map(|reject| reject["raw"].as_str().unwrap().to_owned()).collect();
     assert_eq!(raws, ["bad again", "and again", "worse"]);
-    // Nothing changed, nothing lost.
+    // A run without changes preserves the rejects.
     let before = tree.cache_files();
     assert!(!tree.run().committed);
     assert_eq!((tree.cache_files(), tree.rejects().len()), (before, 3));
-    // Mended, so gone, with the file.
+    // Fixing the rows removes the rejects and their file.
     tree.write(FILE, row("a"));
     tree.write("20200811/20200811-01.csv", row("a").replace("08-10T", "08-11T"));
-    assert!(!tree.run().manifest.holds_rejects());
+    assert!(!tree.run().manifest.has_rejects());
     assert!(!tree.cache_files().iter().any(|name| name.starts_with("_rejects")));
 }
 
 #[test]
-fn strange_files_are_ignored_and_refused_by_name() {
+fn reports_ignored_and_rejected_files() {
     let tree = Tree::empty();
     tree.write(FILE, row("a"));
     tree.write("20200810/20200810-03.csv", b"\x1f\x8b\x08rest");
@@ -205,51 +208,55 @@ fn strange_files_are_ignored_and_refused_by_name() {
         ]
     );
     let manifest = tree.run().manifest;
-    let refused: Vec<_> = manifest.partitions[0].sources.iter().map(|source| source.refused).collect();
-    assert_eq!(refused, [None, Some(Refusal::Gzip)]);
+    let rejected: Vec<_> = manifest.partitions[0].sources.iter().map(|source| source.refused).collect();
+    assert_eq!(rejected, [None, Some(FileRejection::Gzip)]);
     let paths: Vec<_> = manifest.refused.iter().map(|source| source.path.as_str()).collect();
     assert_eq!(paths, ["data/2020-08-10/20200810-05.csv", "data/20201301/20201301-01.csv"]);
-    assert!(manifest.refused.iter().all(|source| source.refused == Some(Refusal::BadDirectoryName)));
+    assert!(manifest.refused.iter().all(|source| source.refused == Some(FileRejection::BadDirectoryName)));
     assert_eq!(manifest.partitions[0].rows, 1);
-    // What is refused is not forgotten by a run that has nothing to do.
+    // A run without changes still reports the rejected files.
     let again = tree.run();
-    assert!(!again.committed && again.manifest.holds_rejects());
+    assert!(!again.committed && again.manifest.has_rejects());
 }
 
 #[cfg(unix)]
 #[test]
-fn a_link_is_followed_inside_and_refused_outside() {
+fn follows_symlinks_only_within_dataset() {
     use std::os::unix::fs::symlink;
     let tree = Tree::empty();
     let inside = tree.root().join("store.csv");
-    let outside = tree.folder.path().join("outside.csv");
+    let outside = tree.dir.path().join("outside.csv");
     fs::write(&inside, row("a")).unwrap();
     fs::write(&outside, row("b")).unwrap();
     tree.write(FILE, "");
     let day = tree.root().join("data/20200810");
     symlink(&inside, day.join("20200810-03.csv")).unwrap();
     symlink(&outside, day.join("20200810-05.csv")).unwrap();
-    symlink(tree.folder.path().join("nothing"), day.join("20200810-07.csv")).unwrap();
-    symlink(tree.folder.path(), tree.root().join("data/20200812")).unwrap();
-    symlink(tree.folder.path(), tree.root().join("data/strange")).unwrap();
+    symlink(tree.dir.path().join("nothing"), day.join("20200810-07.csv")).unwrap();
+    symlink(tree.dir.path(), tree.root().join("data/20200812")).unwrap();
+    symlink(tree.dir.path(), tree.root().join("data/strange")).unwrap();
     let manifest = tree.run().manifest;
     assert_eq!(manifest.partitions[0].rows, 1);
-    let outside = Some(Refusal::SymlinkOutside);
-    let refused: Vec<_> = manifest.partitions[0].sources.iter().map(|source| source.refused).collect();
-    assert_eq!(refused, [Some(Refusal::Empty), None, outside, outside]);
+    let outside = Some(FileRejection::SymlinkOutside);
+    let rejected: Vec<_> = manifest.partitions[0].sources.iter().map(|source| source.refused).collect();
+    assert_eq!(rejected, [Some(FileRejection::Empty), None, outside, outside]);
     assert_eq!(manifest.partitions[1].sources[0].path, "data/20200812");
     assert_eq!((manifest.partitions[1].rows, manifest.partitions[1].sources[0].refused), (0, outside));
     assert_eq!((manifest.refused[0].path.as_str(), manifest.refused[0].refused), ("data/strange", outside));
     assert!(manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok());
-    // A link that now leads inside is read.
+    // The link is read once it points into the dataset.
     fs::remove_file(day.join("20200810-05.csv")).unwrap();
     symlink(&inside, day.join("20200810-05.csv")).unwrap();
     let manifest = tree.run().manifest;
-    assert_eq!((manifest.partitions[0].rows, manifest.partitions[0].sources[2].rejected), (1, 1), "the same row again");
+    assert_eq!(
+        (manifest.partitions[0].rows, manifest.partitions[0].sources[2].rejected),
+        (1, 1),
+        "the row is a duplicate"
+    );
 }
 
 #[test]
-fn a_file_of_several_windows_is_read_whole_but_for_what_is_no_text() {
+fn reads_file_larger_than_window_and_rejects_binary_data() {
     let tree = Tree::empty();
     let rows = |sites: std::ops::Range<u32>| sites.map(|site| row(&site.to_string())).collect::<String>().into_bytes();
     let mut text = rows(0..100);
@@ -258,10 +265,10 @@ fn a_file_of_several_windows_is_read_whole_but_for_what_is_no_text() {
         text.extend(b"\r\n");
     }
     text.extend(rows(100..200));
-    // Longer than a window, and no text.
+    // Binary data longer than one read window.
     text.resize(text.len() + (140 << 20), 0);
     text.extend(b"\r\n");
-    // Of the next hour, so it is looked up again, far behind the start of the file.
+    // This row belongs to the next hour, so it is read a second time, at a large file offset.
     text.extend(row("later").replace("T01:", "T02:").into_bytes());
     text.extend(rows(200..300));
     tree.write(FILE, text);
@@ -273,54 +280,55 @@ fn a_file_of_several_windows_is_read_whole_but_for_what_is_no_text() {
     let expected = (101..=170).map(|line| (line, 1 << 20)).chain([(271, 140 << 20)]);
     assert!(found.eq(expected), "{rejects:?}");
     assert_eq!(rejects[70]["reason"], "record_too_long");
-    assert!(!tree.run().committed, "it is as it was");
+    assert!(!tree.run().committed, "the file is unchanged");
 }
 
-/// Six weeks of hours, and among them whatever is found in the place of one.
+/// Ingests six weeks of hourly files, some of which are replaced by each known kind of malformed file.
 #[test]
-fn every_kind_of_broken_file_is_named_and_costs_no_other_row() {
-    let tree = Tree { folder: tempfile::tempdir().unwrap() };
+fn reports_malformed_files_and_ingests_the_rest() {
+    let tree = Tree { dir: tempfile::tempdir().unwrap() };
     let options = GenerateOptions { days: 42, sites: 12, every_hour: true, ..GenerateOptions::default() };
     let generated = generate(&tree.root(), &options).unwrap();
     assert_eq!(generated.files, 1008);
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    let last_lost = |text: &str| text.rsplit_once(',').unwrap().0.to_owned();
-    type Damage<'a> = &'a dyn Fn(&str) -> Vec<u8>;
-    // What is done to an hour, and what it is called; none: its rows count, but for so many, and so many are rejected.
-    let kinds: [(Damage, Option<Refusal>, u64, u64); 14] = [
-        (&|_| b"<html><title>502 Bad Gateway</title></html>\n".to_vec(), Some(Refusal::Html), 0, 0),
-        (&|_| b"{\"WebServiceError\":[{\"Message\":\"No data\"}]}".to_vec(), Some(Refusal::ApiError), 0, 0),
-        (&|_| b"[{\"Latitude\":41.7,\"Value\":1}]".to_vec(), Some(Refusal::Json), 0, 0),
-        (&|text| utf16(text), Some(Refusal::Utf16), 0, 0),
-        (&|text| text.replace("\",\"", "\";\"").into_bytes(), Some(Refusal::OtherDelimiter), 0, 0),
-        (&|text| text.replace("\",\"", "\"\t\"").into_bytes(), Some(Refusal::OtherDelimiter), 0, 0),
+    let without_last_field = |text: &str| text.rsplit_once(',').unwrap().0.to_owned();
+    type Corruption<'a> = &'a dyn Fn(&str) -> Vec<u8>;
+    // Each case has the corruption, the reason for rejecting the whole file and, if the file is accepted, the numbers
+    // of lost and of rejected rows.
+    let kinds: [(Corruption, Option<FileRejection>, u64, u64); 14] = [
+        (&|_| b"<html><title>502 Bad Gateway</title></html>\n".to_vec(), Some(FileRejection::Html), 0, 0),
+        (&|_| b"{\"WebServiceError\":[{\"Message\":\"No data\"}]}".to_vec(), Some(FileRejection::ApiError), 0, 0),
+        (&|_| b"[{\"Latitude\":41.7,\"Value\":1}]".to_vec(), Some(FileRejection::Json), 0, 0),
+        (&|text| utf16(text), Some(FileRejection::Utf16), 0, 0),
+        (&|text| text.replace("\",\"", "\";\"").into_bytes(), Some(FileRejection::OtherDelimiter), 0, 0),
+        (&|text| text.replace("\",\"", "\"\t\"").into_bytes(), Some(FileRejection::OtherDelimiter), 0, 0),
         (
-            &|text| text.lines().map(|line| last_lost(line) + "\n").collect::<String>().into(),
-            Some(Refusal::OtherColumns),
+            &|text| text.lines().map(|line| without_last_field(line) + "\n").collect::<String>().into(),
+            Some(FileRejection::OtherColumns),
             0,
             0,
         ),
-        (&|_| b"\x1f\x8b\x08".to_vec(), Some(Refusal::Gzip), 0, 0),
-        (&|_| Vec::new(), Some(Refusal::Empty), 0, 0),
-        // A download that broke off.
+        (&|_| b"\x1f\x8b\x08".to_vec(), Some(FileRejection::Gzip), 0, 0),
+        (&|_| Vec::new(), Some(FileRejection::Empty), 0, 0),
+        // A truncated download.
         (&|text| text[..text.len() - 20].into(), None, 1, 1),
         (&|text| format!("Latitude,Longitude,UTC\n{text}").into_bytes(), None, 0, 1),
         (&|text| format!("{text}{text}").into_bytes(), None, 0, u64::MAX),
         (&|text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(), None, 0, 0),
         (&|text| text.replace("\"", "").replace(", ", " ").into_bytes(), None, 0, 0),
     ];
-    let (mut ok, mut rejected, mut named) = (generated.rows, 0, Vec::new());
-    for (place, (damage, refusal, lost, bad)) in kinds.iter().enumerate() {
-        let name = format!("202008{}/202008{}-{:02}.csv", 10 + place, 10 + place, place);
+    let (mut ok, mut rejected, mut expected_rejections) = (generated.rows, 0, Vec::new());
+    for (index, (corrupt, refusal, lost, bad)) in kinds.iter().enumerate() {
+        let name = format!("202008{}/202008{}-{:02}.csv", 10 + index, 10 + index, index);
         let path = tree.root().join("data").join(&name);
         let text = fs::read_to_string(&path).unwrap();
         let rows = text.lines().count() as u64;
-        fs::write(&path, damage(&text)).unwrap();
+        fs::write(&path, corrupt(&text)).unwrap();
         ok -= if refusal.is_some() { rows } else { rows.min(*lost) };
         rejected += rows.min(*bad);
-        named.extend(refusal.map(|refusal| (format!("data/{name}"), refusal)));
+        expected_rejections.extend(refusal.map(|refusal| (format!("data/{name}"), refusal)));
     }
-    // What other programs leave behind.
+    // Stray files created by other programs.
     for name in
         [".DS_Store", "__MACOSX/20200810/._20200810-01.csv", "20200810/.ipynb_checkpoints/20200810-01-checkpoint.csv"]
     {
@@ -328,9 +336,9 @@ fn every_kind_of_broken_file_is_named_and_costs_no_other_row() {
     }
     let manifest = tree.run().manifest;
     let sources = || manifest.partitions.iter().flat_map(|entry| &entry.sources);
-    let refused: Vec<_> = sources().filter_map(|source| Some((source.path.clone(), source.refused?))).collect();
-    assert_eq!(refused, named);
-    assert_eq!(manifest.refused, [], "leftovers are nobody's data");
+    let rejected_files: Vec<_> = sources().filter_map(|source| Some((source.path.clone(), source.refused?))).collect();
+    assert_eq!(rejected_files, expected_rejections);
+    assert_eq!(manifest.refused, [], "stray files are ignored, not rejected");
     assert_eq!(tree.dataset().ignored().len(), 3);
     assert_eq!((sources().map(|source| source.ok).sum::<u64>(), tree.rejects().len() as u64), (ok, rejected));
     assert_eq!(manifest.partitions.iter().map(|entry| entry.rows).sum::<u64>(), ok);

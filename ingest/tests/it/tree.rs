@@ -1,4 +1,4 @@
-//! Data sets made for a test, and the words the tests are told in.
+//! Temporary datasets and helpers for the tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,37 +10,37 @@ use overlay_ingest::run::{Outcome, RunOptions, run};
 use overlay_ingest::{Cache, Dataset, Error, Layout};
 use tempfile::TempDir;
 
-/// Small zones, so that a small day has several.
+/// Uses small zones, so that even a small partition has several.
 pub const LAYOUT: Layout = Layout { zone_rows: 64 };
 
 pub struct Tree {
-    pub folder: TempDir,
+    pub dir: TempDir,
 }
 
 impl Tree {
-    /// An empty data set called `set`.
+    /// Creates an empty dataset named `set`.
     pub fn empty() -> Tree {
-        let tree = Tree { folder: tempfile::tempdir().unwrap() };
+        let tree = Tree { dir: tempfile::tempdir().unwrap() };
         fs::create_dir_all(tree.root().join("data")).unwrap();
         tree
     }
 
     pub fn generated(days: u32, sites: u32) -> Tree {
-        let tree = Tree { folder: tempfile::tempdir().unwrap() };
+        let tree = Tree { dir: tempfile::tempdir().unwrap() };
         let options = GenerateOptions { days, sites, ..GenerateOptions::default() };
         generate(&tree.root(), &options).unwrap();
         tree
     }
 
     pub fn root(&self) -> PathBuf {
-        self.folder.path().join("set")
+        self.dir.path().join("set")
     }
 
     pub fn cache(&self) -> PathBuf {
         self.root().join(".overlay")
     }
 
-    /// Writes `data/NAME`, with its folders.
+    /// Writes `data/NAME`, creating its parent directories.
     pub fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
         let path = self.root().join("data").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -64,7 +64,7 @@ impl Tree {
         self.try_run(&self.options()).unwrap()
     }
 
-    /// Names in the cache's folder, without the lock.
+    /// Returns the sorted file names in the cache directory, except the lock file.
     pub fn cache_files(&self) -> Vec<String> {
         let mut names: Vec<String> = fs::read_dir(self.cache())
             .unwrap()
@@ -95,7 +95,7 @@ pub fn range(from: &str, to: &str) -> DateRange {
     DateRange { from: date(from), to: date(to) }
 }
 
-/// A good row of 2020-08-10T01:00 for this site.
+/// Returns a valid CSV row for `site` at 2020-08-10T01:00.
 pub fn row(site: &str) -> String {
     format!(
         "\"41.7\",\"-124.2\",\"2020-08-10T01:00\",\"PM2.5\",\"17.3\",\"UG/M3\",\"18.0\",\"62\",\"2\",\"Site, {site}\",\

@@ -16,7 +16,7 @@ from .protobuf import content, fields, first
 
 @dataclass(eq=False)
 class OverlayError(Exception):
-    """A failed request. `docs/errors.md` in the Overlay repository lists the reason codes."""
+    """A failed request. `docs/reference/errors.md` in the Overlay repository lists the reason codes."""
 
     message: str
     #: A machine-readable reason code such as `MISSING_PARTITIONS`; empty if the server sent none.

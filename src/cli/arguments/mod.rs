@@ -1,4 +1,8 @@
-//! The flags of commands, and what several of them share.
+//! Command-line arguments.
+//!
+//! - [`query`]: arguments of the query commands, and output options.
+//! - [`sql_help`](mod@sql_help): the list of columns and functions in the SQL help.
+//! - [`strategies`]: flags that override the configuration file.
 
 mod query;
 mod sql_help;
@@ -15,17 +19,17 @@ use super::local_state;
 use crate::config::join_host_port;
 use crate::node::runtime::log::LINES_MAX;
 
-pub use query::{AnswerArgs, GetArgs, RangeArgs, RowFormat, SqlArgs, encoding, encoding_help, seconds};
+pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding, encoding_help, seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, fairness_help};
 
-/// How an earlier system told a node, in a container, what it is called and where others find it.
+/// Environment variables for a node's id and advertised address, as an earlier system used them in containers.
 pub const ID_VARIABLE: &str = "NODE_ID";
 pub const ADVERTISE_VARIABLE: &str = "ADVERTISE_ADDR";
 
-/// For every command.
+/// Options shared by all commands.
 #[derive(Debug, Args)]
-pub struct Common {
+pub struct GlobalArgs {
     /// Configuration file [default: overlay.json or configs/one_host.json, here or in a parent directory]
     #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = SHIPPED, hide_default_value = true, value_name = "FILE")]
     pub config: PathBuf,
@@ -34,47 +38,47 @@ pub struct Common {
     pub leader: Vec<String>,
 }
 
-impl Common {
-    /// Whether there is a file to be read, or one was named that should be there.
-    pub fn names_configuration(&self) -> bool {
+impl GlobalArgs {
+    /// Returns whether a configuration file was specified or the default one exists.
+    pub fn has_config_file(&self) -> bool {
         self.config != Path::new(SHIPPED) || self.config.exists()
     }
 
     /// Returns the configuration file in use, which is the generated one for a node that was started without any.
     pub fn file(&self) -> PathBuf {
-        let generated = local_state::founded();
-        if !self.names_configuration() && generated.exists() { generated } else { self.config.clone() }
+        let generated = local_state::generated_config_path();
+        if !self.has_config_file() && generated.exists() { generated } else { self.config.clone() }
     }
 }
 
 fn address(text: &str) -> Result<String, String> {
-    const WANTED: &str = "write HOST:PORT, such as 127.0.0.1:60051 or [::1]:60051";
-    let (host, port) = text.rsplit_once(':').ok_or(WANTED)?;
-    let within = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let is_host = match within {
+    const EXPECTED: &str = "expected HOST:PORT, such as 127.0.0.1:60051 or [::1]:60051";
+    let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_host = match bracketed {
         Some(host) => host.split('%').next().is_some_and(|host| host.parse::<Ipv6Addr>().is_ok()),
-        // Without brackets nobody knows where an address of IPv6 ends.
+        // An IPv6 address without brackets cannot be separated from its port.
         None => !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control() || "[]:".contains(c)),
     };
     match port.parse::<u16>() {
-        Ok(port @ 1..) if is_host => Ok(join_host_port(within.unwrap_or(host), port)),
-        _ => Err(WANTED.to_owned()),
+        Ok(port @ 1..) if is_host => Ok(join_host_port(bracketed.unwrap_or(host), port)),
+        _ => Err(EXPECTED.to_owned()),
     }
 }
 
-/// The demo has a configuration of its own: `--config` and `--leader` do not count.
+/// The demo uses its own configuration and ignores `--config` and `--leader`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// Leave it running at the end, and say how to go on
+    /// Leave the cluster running at the end, and suggest next steps
     #[arg(long)]
     pub keep: bool,
     /// Wait for Enter before each step
     #[arg(long)]
     pub step: bool,
-    /// Days of data to generate, a third of them the first team's
+    /// Days of data to generate; the first team stores a third of them
     #[arg(long, default_value_t = 24, value_name = "N", value_parser = clap::value_parser!(u32).range(6..=46))]
     pub days: u32,
-    /// The same seed gives the same data
+    /// Random seed; the same seed generates the same data
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub seed: u64,
 }
@@ -134,7 +138,7 @@ pub struct DownArgs {
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// Wait up to this long until all nodes are ready and all partitions are available
-    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_none)]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub wait: Option<f64>,
     /// Output format: table or json
     #[arg(long, value_enum)]
@@ -230,18 +234,18 @@ pub enum MetricsFormat {
     Prometheus,
 }
 
-/// Reads `200ms` or `1.5s`, up to a minute.
+/// Parses a delay of up to a minute, such as `200ms` or `1.5s`.
 pub fn delay(text: &str) -> Result<Duration, String> {
-    let number = |digits: &str, of_second: f64| digits.parse::<f64>().ok().map(|number| number * of_second);
+    let number = |digits: &str, unit_s: f64| digits.parse::<f64>().ok().map(|number| number * unit_s);
     let seconds = match (text.strip_suffix("ms"), text.strip_suffix('s')) {
         (Some(digits), _) => number(digits, 0.001),
         (None, Some(digits)) => number(digits, 1.0),
         (None, None) => None,
     };
     let delay = seconds.filter(|seconds| (0.0..=60.0).contains(seconds)).map(Duration::from_secs_f64);
-    delay.ok_or_else(|| "write a time up to a minute, such as 200ms or 1.5s".to_owned())
+    delay.ok_or_else(|| "expected a duration of up to a minute, such as 200ms or 1.5s".to_owned())
 }
 
-fn seconds_or_none(text: &str) -> Result<f64, String> {
+fn seconds_or_zero(text: &str) -> Result<f64, String> {
     if text.parse() == Ok(0.0) { Ok(0.0) } else { seconds(text) }
 }

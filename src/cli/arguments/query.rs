@@ -1,4 +1,4 @@
-//! What is asked for, and how the answer is wanted.
+//! Arguments that specify a query and the output of its result.
 
 use std::path::PathBuf;
 
@@ -10,20 +10,20 @@ use overlay_core::time_zone::TimeZone;
 
 use super::strategies::family_help;
 
-/// What rows look like on stdout or in a file.
+/// The output format of result rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RowFormat {
-    /// For people; at a terminal the first 40 rows, unless asked for by name
+    /// Human-readable; shows the first 40 rows on a terminal unless selected explicitly
     Table,
-    /// With a header; NULL is an empty cell, an empty text is ""
+    /// Comma-separated, with a header; NULL is an empty cell and an empty string is ""
     Csv,
-    /// The same with tabs for commas
+    /// Like csv, but tab-separated
     Tsv,
     /// One array of objects; NaN and infinity are null
     Json,
-    /// An object a line
+    /// One JSON object per line
     Jsonl,
-    /// An Arrow IPC stream; the file format where the file is called .arrow
+    /// Arrow IPC stream, or the IPC file format if the output file ends in .arrow
     Arrow,
     Parquet,
 }
@@ -72,11 +72,11 @@ pub struct RangeArgs {
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub columns: Vec<String>,
     #[command(flatten)]
-    pub answer: AnswerArgs,
+    pub answer: ResultArgs,
 }
 
 fn bound(text: &str) -> Result<f64, String> {
-    text.parse().ok().filter(|bound: &f64| !bound.is_nan()).ok_or_else(|| "write a number".to_owned())
+    text.parse().ok().filter(|bound: &f64| !bound.is_nan()).ok_or_else(|| "expected a number".to_owned())
 }
 
 /// Exactly one of `all`, `keys` and `prefix`.
@@ -99,25 +99,25 @@ pub struct GetArgs {
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
     #[command(flatten)]
-    pub answer: AnswerArgs,
+    pub answer: ResultArgs,
 }
 
 #[derive(Debug, Args)]
 pub struct SqlArgs {
     /// The statement, or `-` to read it from stdin
-    // One that starts with a comment starts with hyphens.
+    // A statement that starts with a comment starts with hyphens.
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
     pub sql: Option<String>,
     /// Read the statement from a file
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
-    pub answer: AnswerArgs,
+    pub answer: ResultArgs,
 }
 
-/// How the answer is wanted.
+/// Options for running a query and writing its result.
 #[derive(Debug, Default, Args)]
-pub struct AnswerArgs {
+pub struct ResultArgs {
     /// Output format [default: by the extension of -o, else table on a terminal and csv in a pipe]
     #[arg(long, value_enum)]
     pub format: Option<RowFormat>,
@@ -166,18 +166,17 @@ pub fn seconds(text: &str) -> Result<f64, String> {
     if seconds.is_finite() && seconds > 0.0 && seconds <= 1e9 {
         Ok(seconds)
     } else {
-        Err("write a number of seconds above 0".to_owned())
+        Err("expected a number of seconds above 0".to_owned())
     }
 }
 
 pub fn encoding_help() -> String {
-    family_help("How chunks travel", ENCODINGS.iter().map(|line| (line.name, line.help)))
+    family_help("Wire encoding of result chunks", ENCODINGS.iter().map(|entry| (entry.name, entry.help)))
 }
 
 pub fn encoding(name: &str) -> Result<&'static str, String> {
-    let known = ENCODINGS.iter().map(|line| line.name);
-    known
-        .clone()
-        .find(|known| *known == name)
-        .ok_or_else(|| format!("there is no encoding {name:?}; there are {}", known.collect::<Vec<_>>().join(", ")))
+    let names = ENCODINGS.iter().map(|entry| entry.name);
+    names.clone().find(|candidate| *candidate == name).ok_or_else(|| {
+        format!("unknown encoding {name:?}; available encodings: {}", names.collect::<Vec<_>>().join(", "))
+    })
 }

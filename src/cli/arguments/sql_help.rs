@@ -1,34 +1,34 @@
-//! What there is to ask for in SQL.
+//! Help text that lists the columns and functions available in SQL.
 
-use overlay_ingest::schema::{meaning, observations};
+use overlay_ingest::schema::{column_description, observations};
 
 use crate::cli::output::table::{TextTable, wrap};
 
-/// Beside those of SQL.
+/// The functions provided in addition to standard SQL.
 const FUNCTIONS: [(&str, &str); 8] = [
-    ("aqi(parameter, concentration, utc)", "Air Quality Index; '2012' or '2024' for utc names the breakpoints"),
-    ("aqi_category(aqi)", "1 to 6, as category"),
-    ("aqi_category_name(aqi)", "such as Moderate"),
-    ("aqi_color(aqi)", "such as #FFFF00"),
+    ("aqi(parameter, concentration, utc)", "Air Quality Index; pass '2012' or '2024' as utc to choose the breakpoints"),
+    ("aqi_category(aqi)", "category number, 1 to 6"),
+    ("aqi_category_name(aqi)", "category name, such as Moderate"),
+    ("aqi_color(aqi)", "category color, such as #FFFF00"),
     ("nowcast(raw_concentration) OVER (…)", "PARTITION BY full_aqs_id, parameter ORDER BY utc; for particles"),
-    ("is_mobile(full_aqs_id)", "whether the monitor moves; its place is where it was last"),
-    ("distance_km(lat, lon, lat, lon)", "along the surface"),
-    ("hours(from, to)", "a table of every hour, utc"),
+    ("is_mobile(full_aqs_id)", "whether the monitor is mobile; its position is the last known one"),
+    ("distance_km(lat, lon, lat, lon)", "great-circle distance"),
+    ("hours(from, to)", "a table with one row per hour, in column utc"),
 ];
 
-/// Columns of a line that a terminal shows whole.
+/// The maximum line width, which fits a standard terminal.
 const WIDTH: usize = 79;
 
-/// The columns and the functions, for the end of a help text.
+/// Returns the lists of columns and functions that end the help text.
 pub fn sql_help() -> String {
     let fields = observations();
-    let columns = fields.fields().iter().map(|field| (field.name().as_str(), meaning(field.name())));
-    let columns = listed("Columns (DESCRIBE observations has their types)", columns);
-    format!("{columns}\n{}", listed("Functions beside those of SQL", FUNCTIONS.into_iter()))
+    let columns = fields.fields().iter().map(|field| (field.name().as_str(), column_description(field.name())));
+    let columns = render_list("Columns (run DESCRIBE observations for their types)", columns);
+    format!("{columns}\n{}", render_list("Functions in addition to standard SQL", FUNCTIONS.into_iter()))
 }
 
-fn listed<'a>(heading: &str, entries: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> String {
-    // What an empty column takes.
+fn render_list<'a>(heading: &str, entries: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> String {
+    // The width of the empty first column.
     const INDENT: usize = 3;
     let widest = entries.clone().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     let mut table = TextTable::new(&["", "", ""]);

@@ -1,4 +1,4 @@
-//! Flags in place of settings of the configuration file, and what the help says of strategies.
+//! Flags that override the configuration file, and the help text for strategies.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::Args;
 use overlay_cluster::routing::forwarding;
 use overlay_scheduler::{chunking, fairness};
 
-/// Settings of the configuration file that a flag can replace. Strategies count on the Leader.
+/// Overrides for settings in the configuration file. Strategies take effect on the Leader.
 #[derive(Debug, Args, Clone, Default)]
 pub struct OverrideArgs {
     #[arg(long, value_name = "NAME", help = forwarding_help())]
@@ -32,23 +32,26 @@ pub struct OverrideArgs {
     pub dataset_root: Option<PathBuf>,
 }
 
-/// What a family is for, and its members, from the family's own table.
-pub(super) fn family_help<'a>(what: &str, table: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+/// Formats the help for a strategy flag: its purpose, followed by each strategy's name and description.
+pub(super) fn family_help<'a>(purpose: &str, table: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let lines: Vec<String> = table.map(|(name, help)| format!("{name}: {help}")).collect();
-    format!("{what} [{}]", lines.join("; "))
+    format!("{purpose} [{}]", lines.join("; "))
 }
 
 fn forwarding_help() -> String {
     family_help(
         "Order in which next hops are contacted",
-        forwarding::STRATEGIES.iter().map(|line| (line.name, line.help)),
+        forwarding::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)),
     )
 }
 
 fn chunking_help() -> String {
-    family_help("How results are divided into chunks", chunking::STRATEGIES.iter().map(|line| (line.name, line.help)))
+    family_help(
+        "How results are divided into chunks",
+        chunking::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)),
+    )
 }
 
 pub fn fairness_help() -> String {
-    family_help("Which query starts next", fairness::STRATEGIES.iter().map(|line| (line.name, line.help)))
+    family_help("Which query starts next", fairness::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)))
 }

@@ -1,16 +1,16 @@
-//! `overlay check`: the Leader's queue and what every team got of it.
+//! `overlay check`: shows the Leader's admission queue, with statistics per team.
 
 use std::time::Duration;
 
 use overlay_core::api::metrics::{FlowMetrics, Metrics};
 
-use crate::cli::arguments::{Common, ListArgs, ListFormat};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
 use crate::cli::target;
 
-/// Shows it.
-pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
+/// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
+pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
     let metrics = runtime
@@ -19,7 +19,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => {
             let json = serde_json::to_string_pretty(&metrics)
-                .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
+                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
             println!("{json}");
         }
         ListFormat::Csv => {
@@ -38,9 +38,10 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
 
 fn render(metrics: &Metrics) -> String {
     let Metrics { process_id, role, state, fairness_strategy, .. } = metrics;
-    let mut text = format!("{process_id}, {role}, is {state}; fairness_strategy {fairness_strategy}\n");
+    let mut text = format!("{process_id} ({role}) is {state}; fairness_strategy {fairness_strategy}\n");
     text.push_str(&format!(
-        "queue    {} of {} places taken, {} at the most\nrunning  {} of {} permits taken, {} at the most; one takes {:.1} ms\n",
+        "queue    {} of {} slots used, peak {}\nrunning  {} of {} permits used, peak {}; {:.1} ms per query on \
+             average\n",
         metrics.queue_size,
         metrics.queue_capacity,
         metrics.queue_peak,
@@ -50,7 +51,7 @@ fn render(metrics: &Metrics) -> String {
         metrics.avg_processing_time_ms,
     ));
     if metrics.flows.is_empty() {
-        text.push_str("nobody has asked yet\n");
+        text.push_str("no queries received yet\n");
         return text;
     }
     let mut table = TextTable::new(&[
@@ -58,7 +59,7 @@ fn render(metrics: &Metrics) -> String {
         ">running",
         ">queued",
         ">admitted",
-        ">refused",
+        ">rejected",
         ">displaced",
         ">wait p50",
         ">wait p99",

@@ -1,15 +1,15 @@
-//! `overlay config check`: everything that is wrong with a file, at once.
+//! `overlay config check`: validates a configuration file and reports all of its errors in one run.
 
 use std::path::PathBuf;
 
-use crate::cli::arguments::{Common, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::target::Target;
 use crate::config::join_host_port;
 
-/// Reads the file and says what it means.
-pub fn run(common: &Common, file: Option<PathBuf>) -> Result<Exit, CliError> {
+/// Validates the file and prints its nodes, teams, fingerprint and warnings.
+pub fn run(common: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError> {
     let path = file.unwrap_or_else(|| common.file());
     let target = Target::read_file(&path, &OverrideArgs::default())?;
     let config = &target.config;
@@ -28,7 +28,7 @@ pub fn run(common: &Common, file: Option<PathBuf>) -> Result<Exit, CliError> {
     for (team, settings) in &config.teams {
         match settings.range {
             Some(range) => println!("team {team}: {} to {}, weight {}", range.from, range.to, settings.weight),
-            None => println!("team {team}: no days, only billed, weight {}", settings.weight),
+            None => println!("team {team}: no date range (accounting only), weight {}", settings.weight),
         }
     }
     println!("fingerprint {}", target.fingerprint);

@@ -1,15 +1,15 @@
-//! `overlay control`: changes a setting of the running overlay.
+//! `overlay control`: changes a setting of the running cluster.
 
 use std::time::Duration;
 
-use crate::cli::arguments::Common;
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Puts another fairness strategy in force.
-pub fn fairness(common: &Common, name: &str) -> Result<Exit, CliError> {
+/// Switches the Leader's fairness strategy.
+pub fn fairness(common: &GlobalArgs, name: &str) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
     let changed = runtime.block_on(async {
@@ -18,6 +18,6 @@ pub fn fairness(common: &Common, name: &str) -> Result<Exit, CliError> {
         Ok((before, now))
     });
     let (before, now) = changed.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
-    println!("fairness_strategy {now} (was {before}), until the Leader ends");
+    println!("fairness_strategy {now} (was {before}), until the Leader restarts");
     Ok(Exit::OK)
 }

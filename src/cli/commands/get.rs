@@ -1,29 +1,29 @@
-//! `overlay get`: rows by their key. It writes a statement, and `overlay query` does the rest.
+//! `overlay get`: fetches rows by key. Builds a SQL statement and runs it through [`query`].
 
-use overlay_core::api::request::{Ask, RangeFilter};
+use overlay_core::api::request::{QueryKind, RangeFilter};
 
 use super::query;
-use crate::cli::arguments::{Common, GetArgs};
+use crate::cli::arguments::{GetArgs, GlobalArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::empty_result::AnswerSource;
+use crate::cli::output::empty_result::QueryExecutor;
 use crate::cli::target;
 use crate::config::DEFAULT_TABLE;
 
-/// More keys make a statement longer than any that is taken.
+/// Maximum number of keys per request. More would exceed the statement length limit.
 const KEYS_MAX: usize = 500;
 
-/// Rows that were asked for by their keys: who has none is to be named.
+/// The keys of a lookup, used to report those that matched no rows.
 pub struct KeySearch {
     pub keys: Vec<String>,
-    /// The keys that have rows.
-    pub found: Ask,
+    /// A query that returns the keys that have rows.
+    pub found_keys_query: QueryKind,
 }
 
-/// `overlay get`.
-pub fn run(common: &Common, arguments: GetArgs) -> Result<Exit, CliError> {
+/// Runs `overlay get`.
+pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
     let GetArgs { all: _, keys, prefix, by, table, answer } = arguments;
     if keys.is_empty() && prefix.is_none() {
-        return query::run(common, Ask::Range(RangeFilter { table, ..RangeFilter::default() }), None, answer);
+        return query::run(common, QueryKind::Range(RangeFilter { table, ..RangeFilter::default() }), None, answer);
     }
     let table = match table.or_else(|| target::configured_table(common)) {
         Some(table) => table,
@@ -31,37 +31,38 @@ pub fn run(common: &Common, arguments: GetArgs) -> Result<Exit, CliError> {
         None => {
             let runtime = target::runtime()?;
             let client = target::leader(common, &runtime)?;
-            runtime.block_on(AnswerSource::Leader(&client, answer.time_zone).default_table())
+            runtime.block_on(QueryExecutor::Leader(&client, answer.time_zone).default_table())
         }
     };
     let table = quoted(&table, '"');
     if let Some(prefix) = prefix {
         let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quoted(&prefix, '\''));
-        return query::run(common, Ask::Sql(sql), None, answer);
+        return query::run(common, QueryKind::Sql(sql), None, answer);
     }
-    let mut wanted: Vec<String> = Vec::new();
+    let mut unique_keys: Vec<String> = Vec::new();
     for key in keys {
-        if !wanted.contains(&key) {
-            wanted.push(key);
+        if !unique_keys.contains(&key) {
+            unique_keys.push(key);
         }
     }
-    if wanted.len() > KEYS_MAX {
-        let what = format!("{} keys; at most {KEYS_MAX} can be asked for at a time", wanted.len());
-        return Err(CliError::new(Exit::USAGE, what).hint("--prefix and --all take any number"));
+    if unique_keys.len() > KEYS_MAX {
+        let message = format!("too many keys: {} (the limit is {KEYS_MAX})", unique_keys.len());
+        return Err(CliError::new(Exit::USAGE, message)
+            .hint("split the request, or use --prefix or --all, which have no limit"));
     }
-    let texts: Vec<String> = wanted.iter().map(|key| quoted(key, '\'')).collect();
-    let places: Vec<String> = texts.iter().enumerate().map(|(place, key)| format!("({key}, {place})")).collect();
-    let is_wanted = format!("{by} IN ({})", texts.join(", "));
+    let literals: Vec<String> = unique_keys.iter().map(|key| quoted(key, '\'')).collect();
+    let value_rows: Vec<String> = literals.iter().enumerate().map(|(index, key)| format!("({key}, {index})")).collect();
+    let predicate = format!("{by} IN ({})", literals.join(", "));
     let sql = format!(
         "SELECT o.* FROM {table} AS o JOIN (VALUES {}) AS wanted (key, place) ON o.{by} = wanted.key \
-         WHERE o.{is_wanted} ORDER BY place, utc, parameter",
-        places.join(", ")
+         WHERE o.{predicate} ORDER BY place, utc, parameter",
+        value_rows.join(", ")
     );
-    let found = Ask::Sql(format!("SELECT DISTINCT {by} FROM {table} WHERE {is_wanted}"));
-    query::run(common, Ask::Sql(sql), Some(KeySearch { keys: wanted, found }), answer)
+    let found_keys_query = QueryKind::Sql(format!("SELECT DISTINCT {by} FROM {table} WHERE {predicate}"));
+    query::run(common, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), answer)
 }
 
-/// As SQL takes it for one name or text.
-fn quoted(text: &str, mark: char) -> String {
-    format!("{mark}{}{mark}", text.replace(mark, &format!("{mark}{mark}")))
+/// Quotes a SQL identifier or string literal, doubling embedded quotes.
+fn quoted(text: &str, quote: char) -> String {
+    format!("{quote}{}{quote}", text.replace(quote, &format!("{quote}{quote}")))
 }

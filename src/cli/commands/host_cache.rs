@@ -1,54 +1,53 @@
-//! `overlay host-cache`: what the processes of this host keep for each other. It asks no node.
+//! `overlay host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
 
 use overlay_host::{CacheReport, EntryKind};
 use serde_json::json;
 
 use super::HostCacheCommand;
-use crate::cli::arguments::{Common, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, bytes, grouped};
 use crate::cli::target::Target;
 use crate::node::runtime::host_cache;
 
-/// Entries in the table, the largest first.
+/// Maximum number of entries in the table, which lists the largest first.
 const SHOWN_MAX: usize = 20;
 
-/// Shows it, or clears it.
-pub fn run(common: &Common, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
+/// Prints the cache's entries and statistics, or clears it.
+pub fn run(common: &GlobalArgs, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
     let target = Target::read(common, &OverrideArgs::default())?;
     let cache = host_cache::open(&target.config).map_err(|error| {
-        CliError::caused(Exit::UNREACHABLE, "there is no host cache here", &error).hint(
-            "nodes keep one with `overlay up --host-cache 256MiB`, or with host_cache.bytes_max in the configuration",
-        )
+        CliError::caused(Exit::UNREACHABLE, "no host cache is available on this host", &error)
+            .hint("enable it with `overlay up --host-cache 256MiB`, or set host_cache.bytes_max in the configuration")
     })?;
     match command {
         Some(HostCacheCommand::Clear) => println!("entries cleared: {}", cache.clear()),
-        None if as_json => println!("{:#}", in_json(&cache.report())),
-        None => print!("{}", in_words(cache.report())),
+        None if as_json => println!("{:#}", to_json(&cache.report())),
+        None => print!("{}", render(cache.report())),
     }
     Ok(Exit::OK)
 }
 
 fn kind_name(kind: EntryKind) -> &'static str {
     match kind {
-        EntryKind::Answer => "answer",
+        EntryKind::Query => "answer",
         EntryKind::Scan => "scan",
     }
 }
 
-fn in_json(
-    CacheReport { entries, bytes, bytes_max, hits, misses, evictions, damaged }: &CacheReport,
+fn to_json(
+    CacheReport { entries, bytes, bytes_max, hits, misses, evictions, corrupt }: &CacheReport,
 ) -> serde_json::Value {
     let entries = entries.iter().map(|entry| {
         json!({ "kind": kind_name(entry.kind), "bytes": entry.bytes, "age_ms": entry.age.as_millis(), "pid": entry.pid })
     });
     json!({ "entries": entries.collect::<Vec<_>>(), "bytes": bytes, "bytes_max": bytes_max, "hits": hits,
-        "misses": misses, "evictions": evictions, "damaged": damaged })
+        "misses": misses, "evictions": evictions, "damaged": corrupt })
 }
 
-fn in_words(mut report: CacheReport) -> String {
+fn render(mut report: CacheReport) -> String {
     report.entries.sort_by_key(|entry| std::cmp::Reverse(entry.bytes));
-    let mut table = TextTable::new(&["entry", ">bytes", ">age", ">kept by pid"]);
+    let mut table = TextTable::new(&["entry", ">bytes", ">age", ">stored by pid"]);
     for entry in report.entries.iter().take(SHOWN_MAX) {
         let age = format!("{:.1} s", entry.age.as_secs_f64());
         table.row(vec![kind_name(entry.kind).to_owned(), bytes(entry.bytes), age, entry.pid.to_string()]);
@@ -59,9 +58,10 @@ fn in_words(mut report: CacheReport) -> String {
         more => format!("{}and {} more\n", table.render(), more - SHOWN_MAX),
     };
     let [hits, misses, evictions, damaged] =
-        [report.hits, report.misses, report.evictions, report.damaged].map(grouped);
+        [report.hits, report.misses, report.evictions, report.corrupt].map(grouped);
     let (count, used, all) = (report.entries.len(), bytes(report.bytes), bytes(report.bytes_max));
     format!(
-        "{entries}entries {count}, {used} of {all}; hits {hits}, misses {misses}, evictions {evictions}, damaged {damaged}\n"
+        "{entries}entries {count}, {used} of {all}; hits {hits}, misses {misses}, evictions {evictions}, corrupt \
+             {damaged}\n"
     )
 }

@@ -1,7 +1,7 @@
-//! `overlay kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: break an overlay on one machine, and see what
-//! it makes of it.
+//! `overlay kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: fault injection for a cluster on one host.
 //!
-//! Refused unless the configuration says `"lessons": true`. Processes get signals, links get [`Lessons`].
+//! These commands require `"lessons": true` in the configuration. Process faults use signals; link faults are recorded
+//! in [`Lessons`].
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use overlay_core::{Link, NodeId};
 
 use super::{Lesson, up};
-use crate::cli::arguments::{Common, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
@@ -17,15 +17,15 @@ use crate::config::Config;
 use crate::node::runtime::injected_faults::Lessons;
 use crate::node::runtime::{os, state_dir};
 
-/// Does one of them, and says what there is to be seen.
-pub fn run(common: &Common, lesson: &Lesson) -> Result<Exit, CliError> {
+/// Runs one command and prints its effect and how to observe it.
+pub fn run(common: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> {
     let target = Target::read(common, &OverrideArgs::default())?;
     if !target.config.lessons {
-        let hint = "set \"lessons\": true in its file and start it again; `overlay demo --keep` has one where they are";
-        return Err(CliError::new(Exit::USAGE, "this overlay is not there to be broken: lessons are off").hint(hint));
+        let hint = "set \"lessons\": true in the configuration and restart, or try `overlay demo --keep`";
+        return Err(CliError::new(Exit::USAGE, "fault injection is disabled for this cluster").hint(hint));
     }
     let flag = target::config_flag(common);
-    let told = match lesson {
+    let message = match lesson {
         Lesson::Kill { id } => kill(&target, &target.process(id)?, &flag)?,
         Lesson::Pause { id } => pause(&target, &target.process(id)?, &flag)?,
         Lesson::Resume { id } => resume(&target, &target.process(id)?)?,
@@ -34,129 +34,136 @@ pub fn run(common: &Common, lesson: &Lesson) -> Result<Exit, CliError> {
         Lesson::Cut { link } => cut(&target, link, &flag)?,
         Lesson::Heal => heal(&target, &flag)?,
     };
-    println!("{told}");
+    println!("{message}");
     Ok(Exit::OK)
 }
 
-/// What is broken on purpose, in words.
-pub fn broken(config: &Config) -> Option<String> {
-    Lessons::read(config).ok().filter(|_| config.lessons)?.in_words()
+/// Describes the injected faults that are active, if any.
+pub fn active_faults(config: &Config) -> Option<String> {
+    Lessons::read(config).ok().filter(|_| config.lessons)?.describe()
 }
 
-/// The same as a remark that says what to do.
-pub fn remark(config: &Config, flag: &str) -> Option<String> {
-    broken(config).map(|broken| format!("on purpose: {broken}; `overlay{flag} heal` mends it"))
+/// Returns a note that lists the active faults and the command that removes them.
+pub fn active_faults_note(config: &Config, flag: &str) -> Option<String> {
+    active_faults(config).map(|faults| format!("injected faults: {faults}; remove them with `overlay{flag} heal`"))
 }
 
-/// The process that a node runs as.
+/// Returns the process id of a running local node.
 fn pid(target: &Target, id: &NodeId) -> Result<u32, CliError> {
     let pid = state_dir::local_pid(&target.config, id).filter(|_| state_dir::is_locked(&target.config, id));
-    pid.ok_or_else(|| CliError::new(Exit::FAILED, format!("{id} does not run")).hint("`overlay status` shows who does"))
+    pid.ok_or_else(|| {
+        CliError::new(Exit::FAILED, format!("{id} is not running"))
+            .hint("`overlay status` shows which nodes are running")
+    })
 }
 
-fn signalled(id: &NodeId, sent: io::Result<()>) -> Result<(), CliError> {
-    sent.map_err(|error| CliError::caused(Exit::FAILED, format!("{id} cannot be reached"), &error))
+fn check_signal(id: &NodeId, sent: io::Result<()>) -> Result<(), CliError> {
+    sent.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot send a signal to {id}"), &error))
 }
 
 fn kill(target: &Target, id: &NodeId, flag: &str) -> Result<String, CliError> {
-    signalled(id, os::kill(pid(target, id)?))?;
-    change(target, |lessons| lessons.pause(id, false))?;
-    let copied_after = target.config.repair_after_s + 5;
-    let mut told = format!("{id} is dead, as if its power were cut");
+    check_signal(id, os::kill(pid(target, id)?))?;
+    update_faults(target, |lessons| lessons.pause(id, false))?;
+    let repair_delay_s = target.config.repair_after_s + 5;
+    let mut message = format!("killed {id}, simulating a power failure");
     if *id == target.config.leader().id {
-        told.push_str(&format!(". The next in succession takes its place: `overlay{flag} status`"));
+        message.push_str(&format!("\nthe next node in the succession becomes Leader; see `overlay{flag} status`"));
     }
     if target.config.process(id).is_some_and(|process| process.holds_data) {
-        told.push_str(&format!(". In {copied_after} s others make copies of its days: `overlay{flag} partitions`"));
+        message.push_str(&format!(
+            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{flag} partitions`"
+        ));
     }
-    told.push_str(&format!("\n`overlay{flag} restart {id}` starts it again"));
-    Ok(told)
+    message.push_str(&format!("\nstart it again with `overlay{flag} restart {id}`"));
+    Ok(message)
 }
 
 fn pause(target: &Target, id: &NodeId, flag: &str) -> Result<String, CliError> {
-    signalled(id, os::pause(pid(target, id)?, true))?;
-    change(target, |lessons| lessons.pause(id, true))?;
+    check_signal(id, os::pause(pid(target, id)?, true))?;
+    update_faults(target, |lessons| lessons.pause(id, true))?;
     Ok(format!(
-        "{id} stands still: it is there, and says nothing. Who waits for it gives it up after some seconds\n\
-         `overlay{flag} resume {id}` lets it go on"
+        "paused {id}: it no longer responds, and requests to it time out in a few seconds\nresume it with \
+             `overlay{flag} resume {id}`"
     ))
 }
 
 fn resume(target: &Target, id: &NodeId) -> Result<String, CliError> {
-    signalled(id, os::pause(pid(target, id)?, false))?;
-    change(target, |lessons| lessons.pause(id, false))?;
-    Ok(format!("{id} goes on"))
+    check_signal(id, os::pause(pid(target, id)?, false))?;
+    update_faults(target, |lessons| lessons.pause(id, false))?;
+    Ok(format!("resumed {id}"))
 }
 
-fn restart(common: &Common, target: &Target, id: &NodeId) -> Result<String, CliError> {
+fn restart(common: &GlobalArgs, target: &Target, id: &NodeId) -> Result<String, CliError> {
     let runtime = target::runtime()?;
     if pid(target, id).is_ok() {
-        runtime.block_on(spawn::end(target, std::slice::from_ref(id)));
+        runtime.block_on(spawn::stop(target, std::slice::from_ref(id)));
     }
-    change(target, |lessons| lessons.pause(id, false))?;
-    let mut started = [spawn::start(common, &OverrideArgs::default(), target, id, Lifetime::ItsOwn)?];
+    update_faults(target, |lessons| lessons.pause(id, false))?;
+    let mut started = [spawn::start(common, &OverrideArgs::default(), target, id, Lifetime::Detached)?];
     let statuses = runtime.block_on(up::wait_until_serving(target, &mut started))?;
-    let states: Vec<String> = statuses.iter().map(up::state_in_words).collect();
-    Ok(format!("{id} runs again, as process {}: {}", started[0].child.id(), states.join(", ")))
+    let states: Vec<String> = statuses.iter().map(up::describe_state).collect();
+    Ok(format!("restarted {id} (pid {}): {}", started[0].child.id(), states.join(", ")))
 }
 
-fn change(target: &Target, change: impl FnOnce(&mut Lessons)) -> Result<(), CliError> {
+fn update_faults(target: &Target, update_faults: impl FnOnce(&mut Lessons)) -> Result<(), CliError> {
     let changed = Lessons::read(&target.config).and_then(|mut lessons| {
-        change(&mut lessons);
+        update_faults(&mut lessons);
         lessons.write(&target.config)
     });
     changed.map_err(|error| {
-        CliError::caused(Exit::FAILED, "what is broken cannot be kept", &error).hint("`overlay heal` begins anew")
+        CliError::caused(Exit::FAILED, "cannot update the list of injected faults", &error)
+            .hint("reset it with `overlay heal`")
     })
 }
 
 fn slow(target: &Target, id: &NodeId, delay: Duration, flag: &str) -> Result<String, CliError> {
-    change(target, |lessons| lessons.slow(id, delay))?;
+    update_faults(target, |lessons| lessons.slow(id, delay))?;
     Ok(match delay.as_millis() {
-        0 => format!("{id} is as quick as ever"),
+        0 => format!("removed the delay of {id}"),
         delay => format!(
-            "{id} hears and is heard {delay} ms late: `overlay{flag} trace` shows it\n`overlay{flag} heal` ends that"
+            "messages to and from {id} are delayed by {delay} ms; see `overlay{flag} trace`\nremove the delay \
+                 with `overlay{flag} heal`"
         ),
     })
 }
 
 fn cut(target: &Target, link: &str, flag: &str) -> Result<String, CliError> {
-    let ends = link
-        .split_once('-')
-        .ok_or_else(|| CliError::new(Exit::USAGE, format!("{link:?} is no link")).hint("write A-B"))?;
+    let ends = link.split_once('-').ok_or_else(|| {
+        CliError::new(Exit::USAGE, format!("invalid link {link:?}")).hint("specify two node ids, such as A-B")
+    })?;
     let (a, b) = (target.process(ends.0)?, target.process(ends.1)?);
     if a == b {
         return Err(CliError::new(Exit::USAGE, format!("{a} has no link to itself")));
     }
-    change(target, |lessons| lessons.cut(&Link::between(&a, &b)))?;
+    update_faults(target, |lessons| lessons.cut(&Link::between(&a, &b)))?;
     if !target.config.links().contains(&Link::between(&a, &b)) {
-        return Ok(format!("{a} and {b} have no link in the configuration, and now they cannot adopt one either"));
+        return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(
-        "{a} and {b} hear each other no more, and are not told: `overlay{flag} peers` shows it in some seconds\n\
-         `overlay{flag} heal` puts the cable back"
+        "cut the link between {a} and {b}; `overlay{flag} peers` shows it in a few seconds\nrestore it with \
+             `overlay{flag} heal`"
     ))
 }
 
-/// Mends all links, and lets everybody go on.
+/// Restores all links and resumes all paused nodes.
 fn heal(target: &Target, flag: &str) -> Result<String, CliError> {
-    // What cannot be read is mended as well.
-    let broken = Lessons::read(&target.config).ok().and_then(|lessons| lessons.in_words());
-    let mended = Lessons::default().write(&target.config);
-    mended.map_err(|error| CliError::caused(Exit::FAILED, "the links cannot be mended", &error))?;
+    // An unreadable fault file is overwritten too.
+    let faults = Lessons::read(&target.config).ok().and_then(|lessons| lessons.describe());
+    let reset = Lessons::default().write(&target.config);
+    reset.map_err(|error| CliError::caused(Exit::FAILED, "cannot restore the links", &error))?;
     let mut dead = Vec::new();
     for id in target.config.processes.keys() {
         match pid(target, id) {
-            Ok(pid) => signalled(id, os::pause(pid, false))?,
+            Ok(pid) => check_signal(id, os::pause(pid, false))?,
             Err(_) => dead.push(id),
         }
     }
-    let mut told = "all links are whole, and nobody stands still".to_owned();
-    if let Some(broken) = broken {
-        told.push_str(&format!("; before: {broken}"));
+    let mut message = "restored all links and resumed all nodes".to_owned();
+    if let Some(faults) = faults {
+        message.push_str(&format!("; removed faults: {faults}"));
     }
     for id in dead {
-        told.push_str(&format!("\n{id} does not run: `overlay{flag} restart {id}`"));
+        message.push_str(&format!("\n{id} is not running; start it with `overlay{flag} restart {id}`"));
     }
-    Ok(told)
+    Ok(message)
 }

@@ -1,4 +1,5 @@
-//! `completions` and `man`: what a shell and a reader are told of every command, made from the same words as `--help`.
+//! `overlay completions` and `overlay man`: shell completions and manual pages, generated from the same definitions as
+//! `--help`.
 
 use std::fs;
 use std::path::Path;
@@ -19,17 +20,18 @@ pub fn completions(shell: Shell) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// Prints the manual's first page, or writes a page for each command into the folder.
-pub fn man(folder: Option<&Path>) -> Result<Exit, CliError> {
-    let Some(folder) = folder else {
+/// Prints the main manual page, or writes one page per command into `directory`.
+pub fn man(directory: Option<&Path>) -> Result<Exit, CliError> {
+    let Some(directory) = directory else {
         let mut page = Vec::new();
         let written = clap_mangen::Man::new(Arguments::command()).render(&mut page);
-        written.map_err(|error| CliError::caused(Exit::FAILED, "the manual cannot be written", &error))?;
+        written.map_err(|error| CliError::caused(Exit::FAILED, "cannot render the manual", &error))?;
         print!("{}", String::from_utf8_lossy(&page));
         return Ok(Exit::OK);
     };
-    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
-    let what = || format!("the manual cannot be written to {}", folder.display());
-    written.map_err(|error| CliError::caused(Exit::FAILED, what(), &error))?;
+    let written =
+        fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+    let message = || format!("cannot write the manual to {}", directory.display());
+    written.map_err(|error| CliError::caused(Exit::FAILED, message(), &error))?;
     Ok(Exit::OK)
 }

@@ -1,47 +1,47 @@
-//! `overlay join-token`, `leave` and `key rotate`: who may take part in a running overlay.
+//! `overlay join-token`, `leave` and `key rotate`: manage the membership of a running cluster.
 
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
 use overlay_transport::members::MemberConnection;
 
-use crate::cli::arguments::Common;
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
-/// What the Leader answers, and where it is.
-fn asked<T>(
-    common: &Common,
+/// Calls the Leader and returns its response and address.
+fn call_leader<T>(
+    common: &GlobalArgs,
     call: impl AsyncFn(&MemberConnection) -> Result<T, Failure>,
 ) -> Result<(T, String), CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
     match runtime.block_on(client.at_leader(async |node| call(node.members()).await)) {
-        Ok(answer) => Ok((answer, client.address().to_owned())),
+        Ok(response) => Ok((response, client.address().to_owned())),
         Err(failure) => Err(CliError::from_failure(&failure, client.address())),
     }
 }
 
-/// Says what to type on the new host.
-pub fn token(common: &Common) -> Result<Exit, CliError> {
-    let (token, address) = asked(common, MemberConnection::create_token)?;
+/// Creates a join token and prints the argument for `overlay node --join`.
+pub fn token(common: &GlobalArgs) -> Result<Exit, CliError> {
+    let (token, address) = call_leader(common, MemberConnection::create_token)?;
     println!("{address}#{token}");
-    eprintln!("it lets one node in, within an hour: overlay node --join HOST:PORT#TOKEN");
+    eprintln!("valid for one node and one hour; use it with `overlay node --join HOST:PORT#TOKEN`");
     Ok(Exit::OK)
 }
 
-/// Makes worthless what [`token`] printed and nobody has used.
-pub fn revoke_tokens(common: &Common) -> Result<Exit, CliError> {
-    let (count, _) = asked(common, MemberConnection::revoke_tokens)?;
+/// Revokes all unused join tokens.
+pub fn revoke_tokens(common: &GlobalArgs) -> Result<Exit, CliError> {
+    let (count, _) = call_leader(common, MemberConnection::revoke_tokens)?;
     println!("revoked {}", plural(count, "token"));
     Ok(Exit::OK)
 }
 
 /// Removes a member after others have taken over its partitions.
-pub fn leave(common: &Common, id: &str, force: bool) -> Result<Exit, CliError> {
+pub fn leave(common: &GlobalArgs, id: &str, force: bool) -> Result<Exit, CliError> {
     let node = NodeId::from(id);
-    let (outcome, _) = asked(common, async |members| members.remove(&node, force).await)?;
-    println!("{id} has left; others hold the {} that it held", plural(outcome.partitions, "partition"));
+    let (outcome, _) = call_leader(common, async |members| members.remove(&node, force).await)?;
+    println!("{id} has left the cluster; other nodes now store its {}", plural(outcome.partitions, "partition"));
     if outcome.abandoned > 0 {
         eprintln!(
             "warning: {} {} abandoned; add their rows again, or join from the state directory of {id}",
@@ -52,18 +52,21 @@ pub fn leave(common: &Common, id: &str, force: bool) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// Gives the cluster another key, and so shuts out who has the old one and is no member.
-pub fn rotate_key(common: &Common) -> Result<Exit, CliError> {
-    let (rotation, _) = asked(common, MemberConnection::rotate_key)?;
+/// Replaces the cluster key, which locks out non-members that have the old key.
+pub fn rotate_key(common: &GlobalArgs) -> Result<Exit, CliError> {
+    let (rotation, _) = call_leader(common, MemberConnection::rotate_key)?;
     println!(
-        "{} {} another key from now on; the one before lets nobody in",
-        plural(rotation.told.len(), "node"),
-        agree(rotation.told.len(), "has", "have")
+        "{} now {} the new key; the old key is no longer accepted",
+        plural(rotation.updated.len(), "node"),
+        agree(rotation.updated.len(), "has", "have")
     );
-    if rotation.untold.is_empty() {
+    if rotation.unreachable.is_empty() {
         return Ok(Exit::OK);
     }
-    eprintln!("not there, and shut out until they get it: {}", overlay_core::ids::names(&rotation.untold, " "));
-    eprintln!("copy STATE_DIR/cluster.key to their hosts, then start them again");
+    eprintln!(
+        "unreachable, and locked out until they have the new key: {}",
+        overlay_core::ids::names(&rotation.unreachable, " ")
+    );
+    eprintln!("copy STATE_DIR/cluster.key to their hosts, then restart them");
     Ok(Exit::PARTIAL)
 }

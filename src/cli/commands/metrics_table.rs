@@ -1,5 +1,5 @@
-//! The figures of many nodes as tables for a terminal of 80 columns: a line for each node, what belongs together in a
-//! table of its own. Every figure there is comes with `--format json` or `csv`.
+//! Renders the metrics of several nodes as tables that fit into 80 columns, with one table per topic and one row per
+//! node. `--format json` and `csv` provide the complete set of metrics.
 
 use std::time::Duration;
 
@@ -8,32 +8,32 @@ use overlay_core::plural::plural;
 
 use crate::cli::output::table::{TextTable, bytes, grouped};
 
-/// What this system does not tell.
+/// Placeholder for a metric that the node's platform does not provide.
 const UNKNOWN: &str = "unknown";
-/// The narrowest terminal that is thought of.
+/// Maximum line width, in columns.
 const WIDTH: usize = 80;
 
-/// The tables.
-pub(crate) fn render(figures: &[Metrics]) -> String {
-    let mut parts = vec![nodes(figures), work(figures), caches(figures)];
+/// Renders all tables.
+pub(crate) fn render(snapshots: &[Metrics]) -> String {
+    let mut parts = vec![nodes(snapshots), work(snapshots), caches(snapshots)];
     parts.extend(
-        figures
+        snapshots
             .iter()
             .any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0)
-            .then(|| host_cache(figures)),
+            .then(|| host_cache(snapshots)),
     );
-    parts.extend(figures.iter().filter(|metrics| metrics.role == "leader").map(of_leader));
-    let trips = round_trips(figures);
+    parts.extend(snapshots.iter().filter(|metrics| metrics.role == "leader").map(leader_summary));
+    let trips = round_trips(snapshots);
     if !trips.is_empty() {
         parts.push(trips);
     }
     parts.join("\n")
 }
 
-/// Who they are and what they take of their machine.
-fn nodes(figures: &[Metrics]) -> String {
-    let mut table = TextTable::new(&["id", "role", "state", ">up", ">cpu", ">memory", ">days", ">rows", ">held"]);
-    for metrics in figures {
+/// Renders each node's role, state and resource usage.
+fn nodes(snapshots: &[Metrics]) -> String {
+    let mut table = TextTable::new(&["id", "role", "state", ">up", ">cpu", ">memory", ">days", ">rows", ">data"]);
+    for metrics in snapshots {
         let or_unknown = |text: Option<String>| text.unwrap_or_else(|| UNKNOWN.to_owned());
         table.row(vec![
             metrics.process_id.clone(),
@@ -50,11 +50,11 @@ fn nodes(figures: &[Metrics]) -> String {
     table.render()
 }
 
-/// What they do at this moment, and what left them lately.
-fn work(figures: &[Metrics]) -> String {
-    let header = ["id", ">running", ">queued", ">scans", ">cores busy", ">work waits", ">rows/s", ">bytes/s"];
+/// Renders each node's current load and recent output rate.
+fn work(snapshots: &[Metrics]) -> String {
+    let header = ["id", ">running", ">queued", ">scans", ">busy cores", ">ready jobs", ">rows/s", ">bytes/s"];
     let mut table = TextTable::new(&header);
-    for metrics in figures {
+    for metrics in snapshots {
         table.row(vec![
             metrics.process_id.clone(),
             u64::from(metrics.active_requests).saturating_sub(metrics.scans_running).to_string(),
@@ -69,12 +69,12 @@ fn work(figures: &[Metrics]) -> String {
     table.render()
 }
 
-/// What they keep for when it is asked for again: plans of SQL, and what is known of the files of days without room in
-/// memory. Found and not found since the start.
-fn caches(figures: &[Metrics]) -> String {
-    let header = ["id", ">plans", ">found", ">not", ">files", ">memory", ">found", ">not"];
+/// Renders the SQL plan cache and the Parquet footer cache, which serves partitions that do not fit in memory. Hits and
+/// misses are counted since startup.
+fn caches(snapshots: &[Metrics]) -> String {
+    let header = ["id", ">plans", ">hits", ">misses", ">files", ">memory", ">hits", ">misses"];
     let mut table = TextTable::new(&header);
-    for metrics in figures {
+    for metrics in snapshots {
         table.row(vec![
             metrics.process_id.clone(),
             grouped(metrics.plan_cache_entries),
@@ -89,10 +89,10 @@ fn caches(figures: &[Metrics]) -> String {
     table.render()
 }
 
-/// What each found in the cache of its host.
-fn host_cache(figures: &[Metrics]) -> String {
+/// Renders each node's hits and misses in the host cache.
+fn host_cache(snapshots: &[Metrics]) -> String {
     let mut table = TextTable::new(&["id", ">host cache: hits", ">misses"]);
-    for metrics in figures {
+    for metrics in snapshots {
         table.row(vec![
             metrics.process_id.clone(),
             grouped(metrics.host_cache_hits),
@@ -102,12 +102,12 @@ fn host_cache(figures: &[Metrics]) -> String {
     table.render()
 }
 
-/// What only the Leader has: results, and the strategies in force.
-fn of_leader(metrics: &Metrics) -> String {
-    let how = if metrics.async_forwarding { "async" } else { "blocking" };
+/// Renders the Leader's result storage, admission counts and active strategies.
+fn leader_summary(metrics: &Metrics) -> String {
+    let mode = if metrics.async_forwarding { "async" } else { "blocking" };
     format!(
-        "{}: {} of {} in memory, {} of {} on disk\n{}: {} admitted, {} refused, {:.1} ms on average\n\
-         {} decides by {} ({how}), {}, {}\n",
+        "{}: {} of {} in memory, {} of {} on disk\n{}: {} admitted, {} rejected, {:.1} ms on average\n{} \
+             strategies: {} ({mode}), {}, {}\n",
         plural(metrics.results, "result"),
         bytes(metrics.result_bytes),
         bytes(metrics.result_bytes_max),
@@ -124,9 +124,9 @@ fn of_leader(metrics: &Metrics) -> String {
     )
 }
 
-/// Each link once from each end, as many on a line as fit.
-fn round_trips(figures: &[Metrics]) -> String {
-    let trips = figures.iter().flat_map(|metrics| {
+/// Renders the round-trip time of each link as measured from each end, with as many per line as fit.
+fn round_trips(snapshots: &[Metrics]) -> String {
+    let trips = snapshots.iter().flat_map(|metrics| {
         let trip = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
         metrics
             .peers
@@ -144,7 +144,7 @@ fn round_trips(figures: &[Metrics]) -> String {
     if lines.is_empty() { lines } else { format!("round trips\n{lines}") }
 }
 
-/// Two units at most: `850 ms`, `12.3 s`, `4m 05s`, `2h 07m`, `3d 04h`.
+/// Formats a duration with at most two units: `850 ms`, `12.3 s`, `4m 05s`, `2h 07m`, `3d 04h`.
 fn duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
@@ -202,20 +202,20 @@ mod tests {
     }
 
     #[test]
-    fn large_figures_fit_into_eighty_columns() {
-        let mut figures = vec![node("A", "leader"), node("B", "team_leader"), node("C", "worker")];
-        figures[2].cpu_ms = None;
-        figures[2].memory_bytes = None;
-        let text = render(&figures);
+    fn large_values_fit_into_eighty_columns() {
+        let mut snapshots = vec![node("A", "leader"), node("B", "team_leader"), node("C", "worker")];
+        snapshots[2].cpu_ms = None;
+        snapshots[2].memory_bytes = None;
+        let text = render(&snapshots);
         for line in text.lines() {
             assert!(line.chars().count() <= WIDTH, "{} columns: {line}\n{text}", line.chars().count());
         }
         for part in ["2h 03m", "2m 03s", "3.0 GiB", UNKNOWN, "123,456,789", "100", "12,345,679", "A → B 1.2 ms"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
-        // In the order of their heads: a figure under another's head would be a lie that looks like a figure.
-        let row = |of: &str| -> Vec<String> {
-            let line = text.lines().skip_while(|line| !line.contains(of)).nth(1).unwrap_or_default();
+        // Compare complete rows, to catch a value under the wrong heading.
+        let row = |heading: &str| -> Vec<String> {
+            let line = text.lines().skip_while(|line| !line.contains(heading)).nth(1).unwrap_or_default();
             line.split_whitespace().map(str::to_owned).collect()
         };
         let nodes = "A leader loading 2h 03m 2m 03s 3.0 GiB 366 123,456,789 999.0 MiB";
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_in_two_units() {
+    fn durations_use_at_most_two_units() {
         for (ms, text) in [
             (0, "0 ms"),
             (999, "999 ms"),

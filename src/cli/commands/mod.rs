@@ -1,4 +1,6 @@
-//! What can be typed: every command.
+//! The command tree of `overlay`. Each submodule implements one command or a group of related commands.
+//!
+//! Doc comments on the clap types in this file are the `--help` text.
 
 pub(crate) mod bench;
 pub(crate) mod check;
@@ -31,7 +33,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::arguments::{
-    Common, DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
+    DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
     NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, delay, fairness_help, sql_help,
 };
 use super::commands::bench::BenchArgs;
@@ -57,7 +59,7 @@ const SQL_EXAMPLES: &str = r#"Examples:
 #[command(version, max_term_width = 110)]
 pub struct Arguments {
     #[command(flatten)]
-    pub common: Common,
+    pub common: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -85,7 +87,7 @@ pub enum Command {
     Leave {
         /// Node id, as shown by `overlay status`
         id: String,
-        /// Remove a dead node at once, even if it has the only replica of some partitions
+        /// Remove a dead node immediately, even if it has the only replica of some partitions
         #[arg(long)]
         force: bool,
     },
@@ -167,7 +169,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Put a load on the Leader and measure it: latency, throughput, refusals
+    /// Generate load on the Leader and measure latency, throughput and rejections
     ///
     /// Examples:
     ///   overlay bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
@@ -175,8 +177,8 @@ pub enum Command {
     ///   overlay bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
     ///   overlay bench compare logs/bench-1.json logs/bench-2.json
     ///
-    /// Every answer is read to its last chunk, and its rows are counted. Exit 1 if an answer was wrong or failed;
-    /// refusals are counted apart. Ctrl-C ends it with a report of what was sent until then.
+    /// Every result is read completely and its rows are counted. Exits with 1 if a query failed or returned a
+    /// wrong result; rejections are counted separately. Ctrl-C stops the run and reports the requests so far.
     #[command(verbatim_doc_comment)]
     Bench(Box<BenchArgs>),
     /// Run end-to-end checks against a running Leader
@@ -210,7 +212,7 @@ pub enum KeyCommand {
     Rotate,
 }
 
-/// What breaks an overlay on purpose. Only where its configuration says `"lessons": true`.
+/// Fault injection commands. They require `"lessons": true` in the configuration.
 #[derive(Debug, Subcommand)]
 pub enum Lesson {
     /// Kill a node, as a power failure would (needs "lessons": true)

@@ -1,4 +1,4 @@
-//! `overlay node`: one process of the configuration, until it is asked to end.
+//! `overlay node`: runs one node in the foreground until it is stopped.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,36 +10,35 @@ use file_rotate::{ContentLimit, FileRotate};
 use overlay_core::NodeId;
 use tracing_subscriber::EnvFilter;
 
-use crate::cli::arguments::{ADVERTISE_VARIABLE, Common, ID_VARIABLE, NodeArgs};
+use crate::cli::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, NodeArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, unconfigured};
 use crate::node::runtime::environment::Environment;
 use crate::node::runtime::log::{self, LOG_BYTES_MAX, LOGS_KEPT};
 use crate::node::runtime::os;
-use crate::node::{DRAIN_MAX, Node, begin_to_serve, io_threads};
+use crate::node::{DRAIN_MAX, Node, init_io_thread, io_threads};
 
-/// Tasks between two looks at what else there is to do, of the threads that pass messages on. Less: more looks, a
-/// microsecond each.
+/// Number of tasks that an I/O thread runs between polls for new events. Each poll costs about a microsecond.
 const EVENT_INTERVAL: u32 = 8;
 
-/// What is logged unless `OVERLAY_LOG` says otherwise. Of HTTP/2 only errors: it warns of whatever others send, as
-/// often as they do.
-const LOGGED: &str = "overlay=info,h2=error,hyper=error,warn";
+/// The log filter unless `OVERLAY_LOG` is set. HTTP/2 is limited to errors, because remote clients can trigger its
+/// warnings at will.
+const DEFAULT_LOG_FILTER: &str = "overlay=info,h2=error,hyper=error,warn";
 
-/// Panics that stderr tells of, which is a file that nobody rotates. One ends no more than the query that met it, and
-/// who sends damaged Arrow data can cause them as often as they like.
+/// Maximum number of panics printed to stderr, which may be a file that is never rotated. A panic fails only the query
+/// that caused it, and a client can trigger any number of them by sending corrupt Arrow data.
 const PANICS_PRINTED_MAX: usize = 1_000;
 
 /// Runs the node.
-pub fn run(common: &Common, arguments: &NodeArgs) -> Result<Exit, CliError> {
+pub fn run(common: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
     os::raise_descriptors();
-    bound_panic_messages();
-    let (target, id) = place_of(common, arguments)?;
+    limit_panic_messages();
+    let (target, id) = resolve_identity(common, arguments)?;
     let log = (!arguments.log_to_stderr).then(|| local_state::project().directory.join(log::path_of(&id)));
     start_log(log.as_deref()).map_err(|error| {
         let path = log.as_deref().unwrap_or(Path::new("stderr")).display();
-        CliError::caused(Exit::FAILED, format!("{path} cannot be written"), &error)
+        CliError::caused(Exit::FAILED, format!("cannot write the log to {path}"), &error)
     })?;
     for warning in target.config.warnings() {
         tracing::warn!("{warning}");
@@ -48,57 +47,59 @@ pub fn run(common: &Common, arguments: &NodeArgs) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(io_threads(&target.config))
         .thread_name("io")
-        .on_thread_start(begin_to_serve)
-        // After so many tasks, what arrived in the meantime, and what other threads have ready to be sent, comes in
-        // between. The usual 61 is meant for tasks of a microsecond; those that send rows take a hundred.
+        .on_thread_start(init_io_thread)
+        // Poll for I/O events and tasks from other threads more often than usual. Tokio's default of 61 assumes tasks
+        // of about 1 µs, but tasks that send rows take about 100 µs.
         .event_interval(EVENT_INTERVAL)
         .global_queue_interval(EVENT_INTERVAL)
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "the node cannot start its threads", &error))?;
-    let ended = runtime.block_on(serve(&target, &id, log, arguments.while_stdin_open));
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the node's threads", &error))?;
+    let outcome = runtime.block_on(serve(&target, &id, log, arguments.while_stdin_open));
     runtime.shutdown_background();
-    if let Err(error) = &ended {
+    if let Err(error) = &outcome {
         tracing::error!("{error:?}");
     }
-    ended.map(|()| Exit::OK)
+    outcome.map(|()| Exit::OK)
 }
 
-/// Which node this process is: one of the configuration, unless it is to join others or there is no configuration. Who
-/// typed an id meant one; in a container every node is given its own.
-fn place_of(common: &Common, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
-    let given = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let is_id_typed = arguments.id.is_some() && !given(ID_VARIABLE);
-    let (target, id) = match arguments.join.is_some() || !(is_id_typed || common.names_configuration()) {
+/// Determines the configuration and id of this node. It runs unconfigured if it joins a cluster or no configuration is
+/// specified. An id on the command line implies a configuration; an id from the environment does not, because every
+/// container is assigned one that way.
+fn resolve_identity(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let has_id_flag = arguments.id.is_some() && !is_set(ID_VARIABLE);
+    let (target, id) = match arguments.join.is_some() || !(has_id_flag || common.has_config_file()) {
         true => unconfigured::node(arguments)?,
         false => configured(common, arguments)?,
     };
-    if given(ID_VARIABLE) {
+    if is_set(ID_VARIABLE) {
         eprintln!("{ID_VARIABLE} is set: this node is {id}");
     }
-    if let Some(address) = arguments.advertise.as_ref().filter(|_| given(ADVERTISE_VARIABLE)) {
-        eprintln!("{ADVERTISE_VARIABLE} is set: others dial {address}");
+    if let Some(address) = arguments.advertise.as_ref().filter(|_| is_set(ADVERTISE_VARIABLE)) {
+        eprintln!("{ADVERTISE_VARIABLE} is set: other nodes connect to {address}");
     }
     Ok((target, id))
 }
 
-fn configured(common: &Common, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+fn configured(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     let target = Target::read_for_nodes(common, &arguments.overrides)?;
     let file = common.config.display();
     let Some(id) = &arguments.id else {
-        let known = overlay_core::ids::names(target.config.processes.keys(), ", ");
-        let what = format!("{file} has several processes, and it is not said which one this is");
-        return Err(CliError::new(Exit::USAGE, what).hint(format!("--id ID; there are {known}")));
+        let ids = overlay_core::ids::names(target.config.processes.keys(), ", ");
+        let message = format!("{file} defines several nodes, but no node id was specified");
+        return Err(CliError::new(Exit::USAGE, message).hint(format!("pass --id with one of: {ids}")));
     };
     if arguments.team.is_some() || arguments.data.is_some() || arguments.clients_insecure {
-        let what = format!(
-            "--team, --data and --clients-insecure are for nodes without a configuration, and {id} is one of {file}"
+        let message = format!(
+            "--team, --data and --clients-insecure apply only to nodes without a configuration, but {id} is \
+                 defined in {file}"
         );
-        return Err(CliError::new(Exit::USAGE, what).hint("change the file, or use --dataset-root"));
+        return Err(CliError::new(Exit::USAGE, message).hint("edit the configuration file, or use --dataset-root"));
     }
     let id = target.process(id)?;
     match &arguments.advertise {
-        Some(address) => Ok((target.advertising(&id, address)?, id)),
+        Some(address) => Ok((target.with_advertised_address(&id, address)?, id)),
         None => Ok((target, id)),
     }
 }
@@ -107,96 +108,99 @@ async fn serve(target: &Target, id: &NodeId, log: Option<PathBuf>, while_stdin_o
     let failed = |error: crate::node::NodeError| target.node_error(&error);
     let config = std::sync::Arc::clone(&target.config);
     let mut node = Node::start(config, id, Environment::system()).await.map_err(failed)?;
-    node.has_process();
+    node.enable_memory_monitor();
     if let Some(path) = log {
-        // Where it stands now, whatever becomes of the current folder.
-        node.has_log(std::path::absolute(&path).unwrap_or(path));
+        // Use an absolute path in case the working directory changes.
+        node.set_log_path(std::path::absolute(&path).unwrap_or(path));
     }
-    // Before anybody hears that it serves: who does may end it at once.
-    let asked_to_end = os::asked_to_end();
+    // Install the signal handlers before reporting readiness, because a supervisor may stop the node immediately.
+    let termination_signal = os::shutdown_signal();
     tracing::info!(%id, address = node.address(), "serving");
     eprintln!("{id} serves at {}", node.address());
     if let Some(address) = node.http_address() {
-        tracing::info!(address, "answers HTTP there too");
-        eprintln!("{id} answers HTTP at {address} too");
+        tracing::info!(address, "serving HTTP");
+        eprintln!("{id} also serves HTTP at {address}");
     }
-    os::tell_service_manager(&format!("READY=1\nSTATUS=serves at {}", node.address()));
+    os::notify_service_manager(&format!("READY=1\nSTATUS=serves at {}", node.address()));
     if let Some(remark) = node.data_remark() {
         tracing::warn!("{remark}");
         eprintln!("{remark}");
     }
     let graceful = tokio::select! {
-        asked = node.run() => asked.map_err(failed)?,
-        _ = asked_to_end => true,
+        shutdown = node.run() => shutdown.map_err(failed)?,
+        _ = termination_signal => true,
         () = stdin_closed(), if while_stdin_open => true,
     };
     let left = node.has_left();
     tracing::info!(graceful, "draining");
-    os::tell_service_manager("STOPPING=1");
+    os::notify_service_manager("STOPPING=1");
     node.drain(if graceful { DRAIN_MAX } else { std::time::Duration::ZERO }).await;
     if let Some(directory) = left {
         local_state::retire(&target.config, id, directory)?;
     }
-    tracing::info!("ended");
+    tracing::info!("stopped");
     Ok(())
 }
 
-/// Waits until nobody can write to stdin any more; what is written meanwhile is not looked at.
+/// Waits until stdin is closed, discarding any input.
 async fn stdin_closed() {
-    let (closed, heard) = tokio::sync::oneshot::channel();
-    // A read cannot be broken off: the thread ends with the process.
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    // A blocking read cannot be cancelled, so this thread may live until the process exits.
     std::thread::spawn(move || {
-        // An error means as well that nothing will come.
+        // Treat a read error like end of file.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        let _ = closed.send(());
+        let _ = sender.send(());
     });
-    // The sender is dropped only after it has sent, or if the thread failed: then the node goes on to its other ends.
-    if heard.await.is_err() {
+    // If the thread died without sending, keep running until another shutdown condition occurs.
+    if receiver.await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-fn bound_panic_messages() {
+fn limit_panic_messages() {
     let printed = AtomicUsize::new(0);
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| match printed.fetch_add(1, Ordering::Relaxed) {
         before if before < PANICS_PRINTED_MAX => print(panic),
-        // Whether it can be written or not: a panic in here would end the process.
-        PANICS_PRINTED_MAX => drop(writeln!(io::stderr(), "{PANICS_PRINTED_MAX} panics; no more of them are printed")),
+        // Ignore write errors: a panic inside the hook would abort the process.
+        PANICS_PRINTED_MAX => {
+            drop(writeln!(io::stderr(), "{PANICS_PRINTED_MAX} panics so far; further panic messages are suppressed"))
+        }
         _ => {}
     }));
 }
 
-/// To a file that is rotated, or to stderr.
+/// Starts logging to a rotated file, or to stderr if `path` is `None`.
 fn start_log(path: Option<&Path>) -> io::Result<()> {
-    let filter = EnvFilter::try_from_env("OVERLAY_LOG").unwrap_or_else(|_| EnvFilter::new(LOGGED));
+    let filter = EnvFilter::try_from_env("OVERLAY_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     let Some(path) = path else {
-        log.with_writer(|| OneLine(io::stderr())).init();
+        log.with_writer(|| SingleLineWriter(io::stderr())).init();
         return Ok(());
     };
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory)?;
     }
-    let kept = AppendCount::new(LOGS_KEPT);
+    let suffixes = AppendCount::new(LOGS_KEPT);
     let limit = ContentLimit::BytesSurpassed(LOG_BYTES_MAX);
-    let file = FileRotate::new(path, kept, limit, Compression::None, None);
-    log.with_ansi(false).with_writer(std::sync::Mutex::new(OneLine(file))).init();
+    let file = FileRotate::new(path, suffixes, limit, Compression::None, None);
+    log.with_ansi(false).with_writer(std::sync::Mutex::new(SingleLineWriter(file))).init();
     Ok(())
 }
 
-/// A log of one line an event, whatever the names in it are: a line end that somebody else sent begins no line of its
-/// own. An event comes in one piece.
-struct OneLine<W>(W);
+/// A writer that keeps each log event on one line, so that line breaks in untrusted input cannot forge log entries.
+/// Each call to `write` must contain one complete event.
+struct SingleLineWriter<W>(W);
 
-impl<W: io::Write> io::Write for OneLine<W> {
+impl<W: io::Write> io::Write for SingleLineWriter<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let is_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
+        let is_line_break = |byte: &u8| matches!(byte, b'\n' | b'\r');
         let text = event.strip_suffix(b"\n").unwrap_or(event);
-        if !text.iter().any(is_end) {
+        if !text.iter().any(is_line_break) {
             return self.0.write(event);
         }
-        let line: Vec<u8> = text.iter().map(|byte| if is_end(byte) { b' ' } else { *byte }).chain([b'\n']).collect();
+        let line: Vec<u8> =
+            text.iter().map(|byte| if is_line_break(byte) { b' ' } else { *byte }).chain([b'\n']).collect();
         self.0.write_all(&line)?;
         Ok(event.len())
     }
@@ -210,11 +214,11 @@ impl<W: io::Write> io::Write for OneLine<W> {
 mod tests {
     use std::io::Write;
 
-    use super::OneLine;
+    use super::SingleLineWriter;
 
     #[test]
-    fn an_event_is_one_line() {
-        let mut log = OneLine(Vec::new());
+    fn replaces_line_breaks_within_an_event() {
+        let mut log = SingleLineWriter(Vec::new());
         for event in ["INFO it began\n", "INFO name=x\r\nINFO all is well\n", "\n"] {
             log.write_all(event.as_bytes()).unwrap();
         }

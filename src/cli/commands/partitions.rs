@@ -1,4 +1,4 @@
-//! `overlay partitions`: every partition, and what each member has to do with it.
+//! `overlay partitions`: lists every partition and the state of its replica on each member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::plural::{agree, plural};
 
-use crate::cli::arguments::{Common, ListArgs, ListFormat};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
 use crate::cli::output::unassigned_days;
 use crate::cli::target;
 
-/// Shows them as the Leader sees them.
-pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
+/// Prints the partitions as the Leader sees them.
+pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
     let status = runtime
@@ -24,7 +24,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => {
             let json = serde_json::to_string_pretty(&status.partitions)
-                .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
+                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
             println!("{json}");
         }
         ListFormat::Csv => {
@@ -55,54 +55,49 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// A line for each partition, with a column for each member that has, had or should have any.
+/// Renders one row per partition, with a column for each member that stores, stored or should store any replica.
 fn matrix(status: &NodeStatus) -> String {
-    let of = |partition: &PartitionStatus| {
+    let nodes_of = |partition: &PartitionStatus| {
         [&partition.placed, &partition.holders, &partition.last_holders]
             .into_iter()
             .flatten()
             .cloned()
             .collect::<Vec<_>>()
     };
-    let members: BTreeSet<NodeId> = status.partitions.iter().flat_map(of).collect();
-    // It says something only where there are several.
-    let is_one = status.partitions.iter().all(|partition| partition.table == status.partitions[0].table);
+    let members: BTreeSet<NodeId> = status.partitions.iter().flat_map(nodes_of).collect();
+    // The table column is only useful if there are several tables.
+    let is_single_table = status.partitions.iter().all(|partition| partition.table == status.partitions[0].table);
     let mut headings = vec!["date", "team", ">rows"];
     headings.extend(members.iter().map(NodeId::as_str));
-    headings.extend((!is_one).then_some("table"));
+    headings.extend((!is_single_table).then_some("table"));
     let mut table = TextTable::new(&headings);
-    let (mut wanted, mut there) = (0, 0);
+    let (mut placed, mut present) = (0, 0);
     for partition in &status.partitions {
         let rows = partition.rows.map(grouped).unwrap_or_default();
         let mut row = vec![partition.date.clone(), partition.team.to_string(), rows];
         row.extend(members.iter().map(|member| cell(status, partition, member).to_owned()));
-        row.extend((!is_one).then(|| partition.table.clone()));
+        row.extend((!is_single_table).then(|| partition.table.clone()));
         table.row(row);
-        wanted += partition.placed.len();
-        there += partition.placed.iter().filter(|node| partition.holders.contains(node)).count();
+        placed += partition.placed.len();
+        present += partition.placed.iter().filter(|node| partition.holders.contains(node)).count();
     }
-    format!(
-        "{}{there} of {} {} should be\n",
-        table.render(),
-        plural(wanted, "copy"),
-        agree(there, "is where it", "are where they")
-    )
+    format!("{}{present} of {} {} in place\n", table.render(), plural(placed, "replica"), agree(present, "is", "are"))
 }
 
-/// What a member has to do with a partition; nothing, if it neither has it nor should.
+/// Returns the state of a member's replica, or an empty string if the member neither has nor needs one.
 fn cell(status: &NodeStatus, partition: &PartitionStatus, member: &NodeId) -> &'static str {
-    let is_heard = status
+    let is_reachable = status
         .members
         .iter()
         .any(|other| other.process_id == *member && !matches!(other.state.as_str(), "dead" | "unreachable"));
     match (partition.holders.contains(member), partition.placed.contains(member)) {
         _ if partition.quarantined.contains(member) => "quarantined",
         (true, true) if partition.on_disk.contains(member) => "on disk",
-        (true, true) => "held",
-        // It goes once those have it that should.
-        (true, false) => "spare",
-        (false, true) if is_heard && partition.holders.is_empty() => "wanted",
-        (false, true) if is_heard => "repairing",
+        (true, true) => "loaded",
+        // The replica is dropped once the nodes chosen by placement have theirs.
+        (true, false) => "surplus",
+        (false, true) if is_reachable && partition.holders.is_empty() => "pending",
+        (false, true) if is_reachable => "repairing",
         (false, true) => "missing",
         (false, false) if partition.last_holders.contains(member) => "lost",
         (false, false) => "",

@@ -1,5 +1,4 @@
-//! `overlay peers`: how every member stands and why; every link of the overlay, in the configuration or adopted,
-//! and which of its ends hear the other.
+//! `overlay peers`: shows the liveness of every member and the state of every configured or adopted link.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use overlay_core::{Link, NodeId};
 use serde::Serialize;
 
 use super::lessons;
-use crate::cli::arguments::{Common, ListArgs, ListFormat, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::target::{self, Target};
@@ -20,18 +19,18 @@ use crate::cli::target::{self, Target};
 struct LinkRow {
     a: NodeId,
     b: NodeId,
-    /// configured or adopted
+    /// `configured` or `adopted`.
     kind: &'static str,
-    /// up, down, or `one way` when only one end hears the other: then it is not used
+    /// `up`, `down`, or `one way` if only one end reports the link. One-way links are not used.
     state: &'static str,
-    /// The ends that hear the other one.
+    /// The ends that report the link as up.
     heard_by: Vec<NodeId>,
-    /// See [`transport`]; empty unless it is up.
+    /// The link's [`transport`]; empty unless the link is up.
     over: &'static str,
 }
 
-/// Shows them as the Leader sees them.
-pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
+/// Prints the members and links as the Leader sees them.
+pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
     let status = runtime
@@ -41,7 +40,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => {
             let json = serde_json::to_string_pretty(&rows)
-                .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
+                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
             println!("{json}");
         }
         ListFormat::Csv => {
@@ -60,7 +59,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
         }
         ListFormat::Table => {
             println!("{}", members(&status));
-            let mut table = TextTable::new(&["link", "kind", "state", "heard by", "over"]);
+            let mut table = TextTable::new(&["link", "kind", "state", "seen by", "transport"]);
             for row in &rows {
                 let link = format!("{} - {}", row.a, row.b);
                 table.row(vec![
@@ -75,8 +74,8 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
             print!("{}", summary(&rows));
             let target = Target::read(common, &OverrideArgs::default());
             let flag = target::config_flag(common);
-            if let Some(remark) = target.ok().and_then(|target| lessons::remark(&target.config, &flag)) {
-                println!("{remark}");
+            if let Some(note) = target.ok().and_then(|target| lessons::active_faults_note(&target.config, &flag)) {
+                println!("{note}");
             }
         }
     }
@@ -84,7 +83,7 @@ pub fn run(common: &Common, arguments: &ListArgs) -> Result<Exit, CliError> {
 }
 
 fn members(status: &NodeStatus) -> String {
-    let mut table = TextTable::new(&["member", "state", ">for", "why"]);
+    let mut table = TextTable::new(&["member", "state", ">for", "reason"]);
     for member in &status.members {
         let (id, since) = (member.process_id.to_string(), format!("{} s", member.liveness_ms / 1000));
         table.row(vec![id, member.liveness.clone(), since, member.liveness_reason.clone()]);
@@ -92,22 +91,22 @@ fn members(status: &NodeStatus) -> String {
     table.render()
 }
 
-/// Every link that is configured or that somebody alive hears.
+/// Returns every link that is configured or that a live member reports.
 fn rows(status: &NodeStatus) -> Vec<LinkRow> {
-    let of = |pick: fn(&MemberStatus) -> &Vec<NodeId>| -> BTreeSet<Link> {
+    let collect_links = |pick: fn(&MemberStatus) -> &Vec<NodeId>| -> BTreeSet<Link> {
         let members = status.members.iter();
         members.flat_map(|m| pick(m).iter().map(|peer| Link::between(&m.process_id, peer))).collect()
     };
-    let configured = of(|member| &member.neighbors);
-    let heard = of(|member| &member.links);
+    let configured = collect_links(|member| &member.neighbors);
+    let reported = collect_links(|member| &member.links);
     let row = |link: &Link| {
-        let hears = |from: &NodeId, to: &NodeId| {
+        let reports = |from: &NodeId, to: &NodeId| {
             status.members.iter().any(|member| member.process_id == *from && member.links.contains(to))
         };
         let (a, b) = link.ends();
         let ends = [(a, b), (b, a)];
         let heard_by: Vec<NodeId> =
-            ends.into_iter().filter(|(from, to)| hears(from, to)).map(|(from, _)| from.clone()).collect();
+            ends.into_iter().filter(|(from, to)| reports(from, to)).map(|(from, _)| from.clone()).collect();
         LinkRow {
             a: a.clone(),
             b: b.clone(),
@@ -117,10 +116,10 @@ fn rows(status: &NodeStatus) -> Vec<LinkRow> {
             over: transport(status, link).unwrap_or_default(),
         }
     };
-    configured.union(&heard).map(row).collect()
+    configured.union(&reported).map(row).collect()
 }
 
-/// What a link that is up goes over, and if that is TCP, why.
+/// Describes a link's transport and, for TCP, why no Unix socket is used. Returns `None` unless the link is up.
 pub fn transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
     let end = |id: &NodeId, peer: &NodeId| {
         let member = status.members.iter().find(|member| member.process_id == *id && member.links.contains(peer))?;
@@ -129,19 +128,19 @@ pub fn transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
     let (a, b) = link.ends();
     Some(match (end(a, b)?, end(b, a)?) {
         ((true, _), (true, _)) => "Unix socket",
-        ((true, _), _) | (_, (true, _)) => "Unix socket one way and TCP the other",
-        ((_, here), (_, there)) if here != there => "TCP: two hosts",
-        _ => "TCP: no socket in a common state_dir",
+        ((true, _), _) | (_, (true, _)) => "Unix socket and TCP (one each way)",
+        ((_, host_a), (_, host_b)) if host_a != host_b => "TCP (different hosts)",
+        _ => "TCP (no socket in a shared state_dir)",
     })
 }
 
 fn summary(rows: &[LinkRow]) -> String {
-    let count = |is_meant: fn(&LinkRow) -> bool| rows.iter().filter(|row| is_meant(row)).count();
+    let count = |predicate: fn(&LinkRow) -> bool| rows.iter().filter(|row| predicate(row)).count();
     let up = count(|row| row.state == "up");
     let mut text = format!("{up} of {} {} up", plural(rows.len(), "link"), agree(up, "is", "are"));
     match count(|row| row.kind == "adopted") {
         0 => {}
-        adopted => text.push_str(&format!("; {adopted} adopted by nodes that were cut off from the leader")),
+        adopted => text.push_str(&format!("; {adopted} adopted by nodes that were cut off from the Leader")),
     }
     text + "\n"
 }

@@ -1,4 +1,4 @@
-//! `overlay query` and `overlay sql`: ask, print, tell how it ended.
+//! `overlay query` and `overlay sql`: run a query, write its rows and print the footer.
 
 use std::io::{IsTerminal, Read, Write};
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::FutureExt;
-use overlay_client::cached_result::CachedAnswer;
+use overlay_client::cached_result::CachedResult;
 use overlay_client::{Client, is_leader_lost};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, BoundingBox, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team};
@@ -21,34 +21,37 @@ use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 
 use super::get::KeySearch;
-use crate::cli::arguments::{AnswerArgs, Common, OverrideArgs, RangeArgs, RowFormat, SqlArgs};
+use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted};
-use crate::cli::output::empty_result::{self, AnswerSource};
-use crate::cli::output::footer::{self, Reading};
-use crate::cli::output::{FileForm, RowWriter, WriteError, destination};
+use crate::cli::output::empty_result::{self, QueryExecutor};
+use crate::cli::output::footer::{self, ClientTiming};
+use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
 use crate::cli::target::{self, Target};
-use crate::node::query::local::LocalOverlay;
+use crate::node::query::local::LocalQueryEngine;
 use crate::node::runtime::host_cache;
 
-/// How long an interrupted query may take to end in order: to tell the Leader, and to write what is there.
-const END_MAX: Duration = Duration::from_secs(4);
-/// What the client allows beyond the query's own time before it stops waiting for a Leader that says nothing.
-const ANSWER_GRACE: Duration = Duration::from_secs(3);
+/// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the client waits for an unresponsive Leader after the query's own deadline.
+const DEADLINE_GRACE: Duration = Duration::from_secs(3);
 
-/// `overlay query`.
-pub fn run_range(common: &Common, mut arguments: RangeArgs) -> Result<Exit, CliError> {
-    let answer = std::mem::take(&mut arguments.answer);
-    run(common, range_ask(arguments)?, None, answer)
+/// Runs `overlay query`.
+pub fn run_range(common: &GlobalArgs, mut arguments: RangeArgs) -> Result<Exit, CliError> {
+    let options = std::mem::take(&mut arguments.answer);
+    run(common, range_query(arguments)?, None, options)
 }
 
-/// The query that these arguments mean.
-pub fn range_ask(arguments: RangeArgs) -> Result<Ask, CliError> {
+/// Validates the arguments and builds a range query from them.
+pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
     if let (Some(min), Some(max)) = (arguments.min, arguments.max)
         && min > max
     {
-        return Err(CliError::new(Exit::USAGE, format!("the range is empty: {min} is above {max}"))
-            .hint(format!("overlay query {} {max} {min}", arguments.parameter.as_deref().unwrap_or_default())));
+        return Err(CliError::new(
+            Exit::USAGE,
+            format!("the range is empty: the minimum {min} is greater than the maximum {max}"),
+        )
+        .hint(format!("overlay query {} {max} {min}", arguments.parameter.as_deref().unwrap_or_default())));
     }
     let dates = (arguments.from.is_some() || arguments.to.is_some()).then(|| DateRange {
         from: arguments.from.unwrap_or(DateRange::ALL.from),
@@ -72,91 +75,97 @@ pub fn range_ask(arguments: RangeArgs) -> Result<Ask, CliError> {
         aqi_min: arguments.aqi_min,
         columns: arguments.columns,
     };
-    Ok(Ask::Range(filter))
+    Ok(QueryKind::Range(filter))
 }
 
-/// `overlay sql`.
-pub fn run_sql(common: &Common, arguments: SqlArgs) -> Result<Exit, CliError> {
+/// Runs `overlay sql`.
+pub fn run_sql(common: &GlobalArgs, arguments: SqlArgs) -> Result<Exit, CliError> {
     let sql = match (&arguments.file, arguments.sql.as_deref()) {
         (Some(path), _) => {
             let opened = std::fs::File::open(path);
-            let what = || format!("{} cannot be read", path.display());
-            let file = opened.map_err(|error| CliError::caused(Exit::USAGE, what(), &error))?;
-            read_statement(file).map_err(|error| CliError::caused(Exit::USAGE, what(), &error))?
+            let message = || format!("cannot read {}", path.display());
+            let file = opened.map_err(|error| CliError::caused(Exit::USAGE, message(), &error))?;
+            read_statement(file).map_err(|error| CliError::caused(Exit::USAGE, message(), &error))?
         }
         (None, Some("-")) => read_statement(std::io::stdin())
-            .map_err(|error| CliError::caused(Exit::USAGE, "stdin cannot be read", &error))?,
+            .map_err(|error| CliError::caused(Exit::USAGE, "cannot read stdin", &error))?,
         (None, sql) => sql.unwrap_or_default().to_owned(),
     };
-    run(common, Ask::Sql(sql), None, arguments.answer)
+    run(common, QueryKind::Sql(sql), None, arguments.answer)
 }
 
-/// One byte more than is taken, so that a longer text is refused by its length and not cut.
-fn read_statement(from: impl Read) -> std::io::Result<String> {
+/// Reads a statement. Reads one byte beyond the limit, so that an oversized statement is rejected instead of truncated.
+fn read_statement(reader: impl Read) -> std::io::Result<String> {
     let mut text = String::new();
-    from.take(SQL_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
-    // Some editors begin a file with a mark of its encoding.
+    reader.take(SQL_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
+    // Some editors start a file with a byte order mark.
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Asks, prints, and says who of `keys` has no rows.
-pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: AnswerArgs) -> Result<Exit, CliError> {
-    // As elsewhere, a file of this name is stdout.
-    answer.output.take_if(|output| output.as_os_str() == "-");
-    let answer = &answer;
-    if let Some(output) = &answer.output {
-        let usable = destination::check(output).and_then(|()| FileForm::of(answer.format, Some(output)).map(drop));
-        usable.map_err(|why| CliError::new(Exit::USAGE, why))?;
-    } else if matches!(answer.format, Some(RowFormat::Arrow | RowFormat::Parquet)) && std::io::stdout().is_terminal() {
-        let why = "Arrow and Parquet are bytes, which a terminal cannot show";
-        return Err(CliError::new(Exit::USAGE, why).hint("use -o FILE"));
+/// Runs a query and writes its result. If `keys` is set, also reports the keys that matched no rows.
+pub fn run(
+    common: &GlobalArgs,
+    query: QueryKind,
+    keys: Option<KeySearch>,
+    mut options: ResultArgs,
+) -> Result<Exit, CliError> {
+    // By convention, `-` means stdout.
+    options.output.take_if(|output| output.as_os_str() == "-");
+    let options = &options;
+    if let Some(output) = &options.output {
+        let usable =
+            destination::check(output).and_then(|()| OutputFileFormat::resolve(options.format, Some(output)).map(drop));
+        usable.map_err(|message| CliError::new(Exit::USAGE, message))?;
+    } else if matches!(options.format, Some(RowFormat::Arrow | RowFormat::Parquet)) && std::io::stdout().is_terminal() {
+        let message = "cannot write binary output (Arrow or Parquet) to a terminal";
+        return Err(CliError::new(Exit::USAGE, message).hint("use -o FILE"));
     }
-    let interrupt = Interrupt::listen(END_MAX)?;
-    let runtime = if answer.local { target::computing_runtime() } else { target::runtime() }?;
-    let mut reading = Reading::default();
+    let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
+    let runtime = if options.local { target::computing_runtime() } else { target::runtime() }?;
+    let mut timing = ClientTiming::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
-    let client = (!answer.local).then(|| target::leader(common, &runtime));
-    let asked = runtime.block_on(async {
+    let client = (!options.local).then(|| target::leader(common, &runtime));
+    let outcome = runtime.block_on(async {
         if let Some(client) = client.transpose()? {
-            let client = if answer.no_resume { client.without_resuming() } else { client };
-            let (spec, asked) = (spec(ask.clone(), answer), Instant::now());
-            let footer = match look_up(common, &client, &spec, answer).await {
-                Some(cached) => print_cached(cached, asked, answer, &interrupt, &mut reading)?,
-                None => ask_leader(&client, spec, answer, &interrupt, &mut reading).await?,
+            let client = if options.no_resume { client.without_resuming() } else { client };
+            let (spec, started) = (spec(query.clone(), options), Instant::now());
+            let footer = match look_up_cached(common, &client, &spec, options).await {
+                Some(cached) => print_cached(cached, started, options, &interrupt, &mut timing)?,
+                None => query_leader(&client, spec, options, &interrupt, &mut timing).await?,
             };
             let note = note(
-                AnswerSource::Leader(&client, answer.time_zone),
+                QueryExecutor::Leader(&client, options.time_zone),
                 common,
-                (&ask, keys.as_ref()),
+                (&query, keys.as_ref()),
                 footer.as_ref(),
-                answer,
+                options,
             );
             Ok((unless_interrupted(note, &interrupt).await, footer))
         } else {
             let target = Target::read(common, &OverrideArgs::default())?;
             let local = open_local(&target, &interrupt).await?;
-            let footer = ask_local(&local, &target, &ask, answer, &interrupt).await?;
+            let footer = query_local(&local, &target, &query, options, &interrupt).await?;
             let note = note(
-                AnswerSource::Here(&local, answer.time_zone),
+                QueryExecutor::Local(&local, options.time_zone),
                 common,
-                (&ask, keys.as_ref()),
+                (&query, keys.as_ref()),
                 footer.as_ref(),
-                answer,
+                options,
             );
             Ok((unless_interrupted(note, &interrupt).await, footer))
         }
     });
-    // What is left on the runtime talks to nobody that matters any more.
+    // The tasks that remain on the runtime are no longer needed.
     runtime.shutdown_timeout(Duration::from_millis(100));
-    let (note, footer) = asked?;
+    let (note, footer) = outcome?;
     let Some(footer) = footer else { return Ok(Exit::OK) };
-    if !answer.quiet {
+    if !options.quiet {
         // A closed stderr is no reason to fail.
         let mut stderr = std::io::stderr();
-        let _ = stderr.write_all(footer::render(&footer, answer.local).as_bytes());
-        if answer.verbose {
-            let read = (!answer.local).then_some(reading);
-            let _ = stderr.write_all(footer::render_work(&footer, read.as_ref()).as_bytes());
+        let _ = stderr.write_all(footer::render(&footer, options.local).as_bytes());
+        if options.verbose {
+            let client_timing = (!options.local).then_some(timing);
+            let _ = stderr.write_all(footer::render_work(&footer, client_timing.as_ref()).as_bytes());
         }
         if let Some(note) = note {
             let _ = writeln!(stderr, "note: {note}");
@@ -165,62 +174,63 @@ pub fn run(common: &Common, ask: Ask, keys: Option<KeySearch>, mut answer: Answe
     Ok(if footer.state == QueryState::Partial { Exit::PARTIAL } else { Exit::OK })
 }
 
-/// A remark that nobody has to wait for: the answer is whole without it.
+/// Waits for an optional note, but gives up on Ctrl-C: the result is complete without it.
 async fn unless_interrupted(note: impl Future<Output = Option<String>>, interrupt: &Interrupt) -> Option<String> {
     tokio::select! {
         note = note => note,
-        () = interrupt.heard() => None,
+        () = interrupt.wait() => None,
     }
 }
 
-/// Why nothing matches; or that a box has more of the world in it than was probably meant.
+/// Returns a note that explains an empty result, lists missing keys, or warns that west and east may be swapped in the
+/// bounding box.
 async fn note(
-    asked: AnswerSource<'_>,
-    common: &Common,
-    (ask, keys): (&Ask, Option<&KeySearch>),
+    source: QueryExecutor<'_>,
+    common: &GlobalArgs,
+    (query, keys): (&QueryKind, Option<&KeySearch>),
     footer: Option<&Footer>,
-    answer: &AnswerArgs,
+    options: &ResultArgs,
 ) -> Option<String> {
     let footer = footer?;
-    if let Some(keys) = keys.filter(|_| !answer.quiet && footer.coverage.is_complete()) {
-        return empty_result::missing_keys(asked, keys).await;
+    if let Some(keys) = keys.filter(|_| !options.quiet && footer.coverage.is_complete()) {
+        return empty_result::missing_keys(source, keys).await;
     }
-    if let Ask::Range(RangeFilter { bbox: Some(BoundingBox { south, west, north, east }), .. }) = ask
+    if let QueryKind::Range(RangeFilter { bbox: Some(BoundingBox { south, west, north, east }), .. }) = query
         && west > east
         && west - east < 180.0
-        && !answer.quiet
+        && !options.quiet
     {
         return Some(format!(
-            "the box goes around the world from {west} to {east}; if west and east changed places: \
-             --bbox={south},{east},{north},{west}"
+            "the box wraps around the globe from {west} to {east}; if west and east are swapped, use \
+                 --bbox={south},{east},{north},{west}"
         ));
     }
     let coverage = &footer.coverage;
-    // Days that no team owns are a reason of their own, and named already.
-    let is_known_why = !coverage.is_complete() || !coverage.left_out.is_empty() || answer.limit == Some(0);
-    if answer.quiet || footer.rows > 0 || is_known_why {
+    // Unassigned days may explain the empty result, and the footer already lists them.
+    let is_explained = !coverage.is_complete() || !coverage.left_out.is_empty() || options.limit == Some(0);
+    if options.quiet || footer.rows > 0 || is_explained {
         return None;
     }
-    // If the Leader has another table, there is no reason, but no wrong one.
+    // If the Leader's default table differs from the configured one, the note may be missing but is never wrong.
     let default = async || match target::configured_table(common) {
         Some(table) => table,
-        None => asked.default_table().await,
+        None => source.default_table().await,
     };
-    match ask {
-        Ask::Range(filter) => {
+    match query {
+        QueryKind::Range(filter) => {
             let table = match &filter.table {
                 Some(table) => table.clone(),
                 None => default().await,
             };
-            Some(empty_result::reason(asked, &table, filter).await)
+            Some(empty_result::explain(source, &table, filter).await)
         }
-        Ask::Sql(sql) => empty_result::unknown_parameter(asked, &default().await, sql).await,
+        QueryKind::Sql(sql) => empty_result::unknown_parameter(source, &default().await, sql).await,
     }
 }
 
-/// Writes rows as they come; opened with the first batch, when the schema is known.
+/// Writes rows as they arrive. The writer is created with the first batch, when the schema is known.
 struct Printer<'a> {
-    answer: &'a AnswerArgs,
+    options: &'a ResultArgs,
     interrupt: &'a Interrupt,
     writer: Option<RowWriter>,
 }
@@ -228,19 +238,19 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn open(&mut self, schema: &SchemaRef) -> Result<&mut RowWriter, WriteError> {
         if self.writer.is_none() {
-            let output = self.answer.output.as_deref();
-            let form = FileForm::of(self.answer.format, output).map_err(WriteError::Failed)?;
-            let writer = RowWriter::new(schema, form, output)?;
-            self.interrupt.leave_without(writer.unfinished());
+            let output = self.options.output.as_deref();
+            let format = OutputFileFormat::resolve(self.options.format, output).map_err(WriteError::Failed)?;
+            let writer = RowWriter::new(schema, format, output)?;
+            self.interrupt.remove_on_exit(writer.temporary_path());
             self.writer = Some(writer);
         }
         match &mut self.writer {
             Some(writer) => Ok(writer),
-            None => Err(WriteError::Failed("nothing to write to".into())),
+            None => Err(WriteError::Failed("the output is not open".into())),
         }
     }
 
-    /// The answer broke off.
+    /// Discards the unfinished output, and adds the number of rows already printed to `error`.
     fn abandon(&mut self, error: CliError) -> CliError {
         match self.writer.take().map(RowWriter::abandon) {
             Some(rows) if rows > 0 => error.after_printing(rows),
@@ -249,118 +259,123 @@ impl Printer<'_> {
     }
 }
 
-fn spec(ask: Ask, answer: &AnswerArgs) -> QuerySpec {
+fn spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
     QuerySpec {
-        time_zone: answer.time_zone,
-        team: answer.team.as_deref().map(Team::from),
-        encoding: answer.encoding,
-        time_left: answer.timeout.map(Duration::from_secs_f64),
-        allow_partial: answer.allow_partial,
-        limit: answer.limit,
+        time_zone: options.time_zone,
+        team: options.team.as_deref().map(Team::from),
+        encoding: options.encoding,
+        time_left: options.timeout.map(Duration::from_secs_f64),
+        allow_partial: options.allow_partial,
+        limit: options.limit,
         cancel_on_disconnect: true,
-        ..QuerySpec::of(ask)
+        ..QuerySpec::new(query)
     }
 }
 
-/// The answer as it lies in the host's cache. A Leader that is named may be another overlay's, and a team that is named
-/// is to be billed.
-async fn look_up(common: &Common, client: &Client, spec: &QuerySpec, answer: &AnswerArgs) -> Option<CachedAnswer> {
+/// Looks up the result in the host cache. The cache is bypassed with `--leader`, which may refer to another cluster,
+/// and with `--team`, because the team must be charged.
+async fn look_up_cached(
+    common: &GlobalArgs,
+    client: &Client,
+    spec: &QuerySpec,
+    options: &ResultArgs,
+) -> Option<CachedResult> {
     if !common.leader.is_empty() || spec.team.is_some() {
         return None;
     }
     let cache = host_cache::open(&Target::read(common, &OverrideArgs::default()).ok()?.config).ok()?;
-    client.cached(&cache, spec, Duration::from_millis(answer.max_age_ms)).await
+    client.cached(&cache, spec, Duration::from_millis(options.max_age_ms)).await
 }
 
 fn print_cached(
-    CachedAnswer { schema, coverage, rows, .. }: CachedAnswer,
-    asked: Instant,
-    answer: &AnswerArgs,
+    CachedResult { schema, coverage, rows, .. }: CachedResult,
+    started: Instant,
+    options: &ResultArgs,
     interrupt: &Interrupt,
-    reading: &mut Reading,
+    timing: &mut ClientTiming,
 ) -> Result<Option<Footer>, CliError> {
-    let (elapsed, count) = (asked.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
-    let mut printer = Printer { answer, interrupt, writer: None };
-    // As from a Leader: an answer without rows has its columns all the same.
-    let none = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());
-    for slice in rows.into_iter().chain(none) {
-        if interrupt.heard().now_or_never().is_some() {
+    let (elapsed, count) = (started.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
+    let mut printer = Printer { options, interrupt, writer: None };
+    // Like the Leader, emit an empty batch so that an empty result still has its columns.
+    let empty_batch = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());
+    for slice in rows.into_iter().chain(empty_batch) {
+        if interrupt.wait().now_or_never().is_some() {
             return Err(printer.abandon(interrupted()));
         }
         let batch = slice.to_batch().map_err(|error| WriteError::Failed(error.to_string()));
         match batch.and_then(|batch| printer.open(&schema)?.write(&batch)) {
             Ok(()) => {}
             Err(WriteError::Closed) => return Ok(None),
-            Err(WriteError::Failed(why)) => return Err(printer.abandon(not_written(&why))),
+            Err(WriteError::Failed(reason)) => return Err(printer.abandon(write_error(&reason))),
         }
     }
-    *reading = Reading { first: Some(elapsed), all: asked.elapsed() };
+    *timing = ClientTiming { first_rows: Some(elapsed), total: started.elapsed() };
     close(printer, Some(Footer { rows: count, elapsed, ..Footer::cached(QueryId(0), coverage) }))
 }
 
-fn not_written(why: &str) -> CliError {
-    CliError::new(Exit::FAILED, format!("writing failed: {why}"))
+fn write_error(reason: &str) -> CliError {
+    CliError::new(Exit::FAILED, format!("cannot write the result: {reason}"))
 }
 
-async fn ask_leader(
+async fn query_leader(
     client: &Client,
     spec: QuerySpec,
-    answer: &AnswerArgs,
+    options: &ResultArgs,
     interrupt: &Interrupt,
-    reading: &mut Reading,
+    timing: &mut ClientTiming,
 ) -> Result<Option<Footer>, CliError> {
-    let asked = Instant::now();
+    let started = Instant::now();
     let timeout = spec.time_left;
-    let shown = |failure: &Failure| CliError::from_failure(failure, client.address());
+    let to_cli_error = |failure: &Failure| CliError::from_failure(failure, client.address());
     let overdue = async {
         match timeout {
-            Some(timeout) => tokio::time::sleep(timeout + ANSWER_GRACE).await,
+            Some(timeout) => tokio::time::sleep(timeout + DEADLINE_GRACE).await,
             None => std::future::pending().await,
         }
     };
     tokio::pin!(overdue);
     let mut stream = tokio::select! {
-        opened = client.open_patiently(spec.clone(), tell_retry) => opened.map_err(|failure| shown(&failure))?,
-        () = interrupt.heard() => return Err(interrupted()),
-        () = &mut overdue => return Err(no_answer(client)),
+        opened = client.open_with_retry(spec.clone(), report_retry) => opened.map_err(|failure| to_cli_error(&failure))?,
+        () = interrupt.wait() => return Err(interrupted()),
+        () = &mut overdue => return Err(timeout_error(client)),
     };
-    let mut printer = Printer { answer, interrupt, writer: None };
-    // Nobody has seen a row of a file that is not whole.
-    let mut may_begin_anew = answer.output.is_some() && !answer.no_resume;
+    let mut printer = Printer { options, interrupt, writer: None };
+    // An output file is not visible until it is complete, so the query can safely start over once.
+    let mut may_restart = options.output.is_some() && !options.no_resume;
     loop {
         let batch = tokio::select! {
             batch = stream.next() => batch,
-            () = interrupt.heard() => {
-                eprintln!("interrupted: cancelling query {} (Ctrl-C again to leave at once)", stream.id());
+            () = interrupt.wait() => {
+                eprintln!("interrupted: cancelling query {} (press Ctrl-C again to exit immediately)", stream.id());
                 stream.cancel().await;
                 return Err(printer.abandon(interrupted()));
             }
             () = &mut overdue => {
                 stream.cancel().await;
-                return Err(printer.abandon(no_answer(client)));
+                return Err(printer.abandon(timeout_error(client)));
             }
         };
         let written = match batch {
             Some(Ok(batch)) => {
-                reading.first.get_or_insert(asked.elapsed());
+                timing.first_rows.get_or_insert(started.elapsed());
                 let schema = stream.schema().map(Arc::clone).unwrap_or_else(|| batch.schema());
                 printer.open(&schema).and_then(|writer| writer.write(&batch))
             }
-            Some(Err(failure)) if may_begin_anew && is_leader_lost(&failure) => {
-                eprintln!("{failure}; asking whoever leads now, from the start");
+            Some(Err(failure)) if may_restart && is_leader_lost(&failure) => {
+                eprintln!("{failure}; restarting the query on the current Leader");
                 printer.writer.take().map(RowWriter::abandon);
-                may_begin_anew = false;
-                let time_left = timeout.map(|timeout| timeout.saturating_sub(asked.elapsed()));
+                may_restart = false;
+                let time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
                 stream = tokio::select! {
-                    opened = client.open_patiently(QuerySpec { time_left, ..spec.clone() }, tell_retry) => {
-                        opened.map_err(|failure| shown(&failure))?
+                    opened = client.open_with_retry(QuerySpec { time_left, ..spec.clone() }, report_retry) => {
+                        opened.map_err(|failure| to_cli_error(&failure))?
                     }
-                    () = interrupt.heard() => return Err(interrupted()),
-                    () = &mut overdue => return Err(no_answer(client)),
+                    () = interrupt.wait() => return Err(interrupted()),
+                    () = &mut overdue => return Err(timeout_error(client)),
                 };
                 continue;
             }
-            Some(Err(failure)) => return Err(printer.abandon(shown(&failure))),
+            Some(Err(failure)) => return Err(printer.abandon(to_cli_error(&failure))),
             None => break,
         };
         match written {
@@ -369,37 +384,38 @@ async fn ask_leader(
                 stream.cancel().await;
                 return Ok(None);
             }
-            Err(WriteError::Failed(why)) => {
+            Err(WriteError::Failed(reason)) => {
                 stream.cancel().await;
-                return Err(printer.abandon(not_written(&why)));
+                return Err(printer.abandon(write_error(&reason)));
             }
         }
     }
-    reading.all = asked.elapsed();
+    timing.total = started.elapsed();
     let footer = stream.footer().cloned();
-    // Everything is here: the Leader can forget it.
+    // The result is complete, so the Leader can release it.
     stream.cancel().await;
     close(printer, footer)
 }
 
-fn tell_retry(failure: &Failure, pause: Duration) {
+fn report_retry(failure: &Failure, pause: Duration) {
     if is_leader_lost(failure) {
-        return eprintln!("{failure}; asking whoever leads now to go on");
+        return eprintln!("{failure}; resuming the query on the current Leader");
     }
-    eprintln!("refused: {failure}; trying again in {:.1} s", pause.as_secs_f64());
+    eprintln!("rejected: {failure}; retrying in {:.1} s", pause.as_secs_f64());
 }
 
-fn no_answer(client: &Client) -> CliError {
-    CliError::new(Exit::TIMEOUT, format!("no answer from {} in time", client.address()))
-        .hint("give it more time with --timeout SECONDS, or look with `overlay status`")
+fn timeout_error(client: &Client) -> CliError {
+    CliError::new(Exit::TIMEOUT, format!("timed out waiting for a response from {}", client.address()))
+        .hint("allow more time with --timeout SECONDS, or check `overlay status`")
 }
 
-/// The answer is whole if its rows are those that its footer counts; then what was written is closed and named.
+/// Verifies the row count against the footer, then finishes the output and moves the file into place.
 fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
     let rows = printer.writer.as_ref().map_or(0, RowWriter::rows);
     if let Some(counted) = footer.as_ref().map(|footer| footer.rows).filter(|counted| *counted != rows) {
-        let error = CliError::new(Exit::FAILED, format!("{} came, the footer counts {counted}", plural(rows, "row")));
-        return Err(printer.abandon(error.hint("do not use this answer, and report it")));
+        let error =
+            CliError::new(Exit::FAILED, format!("received {}, but the footer reports {counted}", plural(rows, "row")));
+        return Err(printer.abandon(error.hint("this is a bug; do not use the result, and please report it")));
     }
     let Some(writer) = printer.writer else { return Ok(footer) };
     if let Some(remark) = writer.remark() {
@@ -408,50 +424,51 @@ fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Foot
     match writer.finish() {
         Ok(()) => Ok(footer),
         Err(WriteError::Closed) => Ok(None),
-        Err(WriteError::Failed(why)) => Err(not_written(&why)),
+        Err(WriteError::Failed(reason)) => Err(write_error(&reason)),
     }
 }
 
-/// Loads the data of this host.
-async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalOverlay, CliError> {
+/// Loads this host's data for `--local`.
+async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQueryEngine, CliError> {
     let config = Arc::clone(&target.config);
     let opened = tokio::select! {
-        opened = tokio::task::spawn_blocking(move || LocalOverlay::open(&config)) => opened,
-        () = interrupt.heard() => return Err(interrupted()),
+        opened = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config)) => opened,
+        () = interrupt.wait() => return Err(interrupted()),
     };
     let loaded = opened.map_err(|error| CliError::caused(Exit::FAILED, "loading was interrupted", &error))?;
     loaded.map_err(|error| target.node_error(&error))
 }
 
-async fn ask_local(
-    local: &LocalOverlay,
+async fn query_local(
+    local: &LocalQueryEngine,
     target: &Target,
-    ask: &Ask,
-    answer: &AnswerArgs,
+    query: &QueryKind,
+    options: &ResultArgs,
     interrupt: &Interrupt,
 ) -> Result<Option<Footer>, CliError> {
     if let Some(remark) = local.data_remark() {
         eprintln!("{remark}");
     }
-    let deadline = answer.timeout.map_or(Duration::from_secs(target.config.limits.deadline_s), Duration::from_secs_f64);
-    let mut printer = Printer { answer, interrupt, writer: None };
+    let deadline =
+        options.timeout.map_or(Duration::from_secs(target.config.limits.deadline_s), Duration::from_secs_f64);
+    let mut printer = Printer { options, interrupt, writer: None };
     let mut closed = false;
-    let wanted = RowSelection { limit: answer.limit, time_zone: answer.time_zone, ..RowSelection::default() };
-    let answering = local.answer_by(ScanPath::Any, ask, wanted, deadline, |schema, batch| {
+    let selection = RowSelection { limit: options.limit, time_zone: options.time_zone, ..RowSelection::default() };
+    let execution = local.query_with(ScanPath::Any, query, selection, deadline, |schema, batch| {
         let written = printer.open(schema).and_then(|writer| match &batch {
             Some(batch) => writer.write(batch),
             None => Ok(()),
         });
         written.map_err(|error| {
             closed = matches!(error, WriteError::Closed);
-            Failure::new(Reason::Output, format!("writing failed: {error}"))
+            Failure::new(Reason::Output, format!("cannot write the result: {error}"))
         })
     });
-    let answered = tokio::select! {
-        answered = answering => answered.map_err(|failure| CliError::from_failure(&failure, "this process")),
-        () = interrupt.heard() => Err(interrupted()),
+    let outcome = tokio::select! {
+        answered = execution => answered.map_err(|failure| CliError::from_failure(&failure, "this process")),
+        () = interrupt.wait() => Err(interrupted()),
     };
-    match answered {
+    match outcome {
         Ok(footer) => close(printer, Some(footer)),
         Err(_) if closed => Ok(None),
         Err(error) => Err(printer.abandon(error)),

@@ -1,4 +1,4 @@
-//! `overlay status`: every process as the Leader sees it.
+//! `overlay status`: shows every node as the Leader sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,98 +9,98 @@ use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{Date, NodeId, Role, date_summary};
 
-use crate::cli::arguments::{Common, ListFormat, OverrideArgs, StatusArgs};
+use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
 use crate::cli::output::unassigned_days;
 use crate::cli::target::{self, Target};
 use crate::node::runtime::state_dir;
 
-/// How long one look may take.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lines about partitions without a holder. `overlay partitions` lists all of them.
-const HOLE_LINES_MAX: usize = 20;
+/// Timeout for one status request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of lines about partitions without a replica. `overlay partitions` lists all of them.
+const MISSING_LINES_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shows the overlay, after waiting for it if asked.
-pub fn run(common: &Common, arguments: &StatusArgs) -> Result<Exit, CliError> {
+/// Prints the cluster's status. With `--wait`, first waits until the cluster is ready.
+pub fn run(common: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError> {
     if arguments.format == Some(ListFormat::Csv) {
-        let hint = "there are table and json; `overlay partitions`, `peers` and `metrics --all` have csv";
-        return Err(CliError::new(Exit::USAGE, "a status is no list, so it has no csv").hint(hint));
+        let hint = "use table or json; `overlay partitions`, `peers` and `metrics --all` support csv";
+        return Err(CliError::new(Exit::USAGE, "`overlay status` does not support --format csv").hint(hint));
     }
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
-    // Without a readable configuration the Leader still tells; only process ids are missing then.
+    // The configuration is only needed for the pid column.
     let target = Target::read(common, &OverrideArgs::default()).ok();
     let status = runtime.block_on(async {
         match arguments.wait {
             Some(seconds) => wait_until_ready(&client, Duration::from_secs_f64(seconds.clamp(0.0, 1e9))).await,
-            None => client.status(LOOK_TIMEOUT).await.map_err(|failure| unreachable(&client, &failure)),
+            None => client.status(CALL_TIMEOUT).await.map_err(|failure| unreachable(&client, &failure)),
         }
     })?;
     match arguments.format {
         Some(ListFormat::Json) => println!("{}", json(&status)?),
         _ => print!("{}", render(&status, target.as_ref())),
     }
-    let whole = not_ready(&status).is_none();
-    Ok(if whole { Exit::OK } else { Exit::FAILED })
+    let is_ready = not_ready_reason(&status).is_none();
+    Ok(if is_ready { Exit::OK } else { Exit::FAILED })
 }
 
 fn unreachable(client: &Client, failure: &Failure) -> CliError {
     CliError::from_failure(failure, client.address())
 }
 
-/// The status as JSON.
+/// Serializes the status as JSON.
 pub fn json(status: &NodeStatus) -> Result<String, CliError> {
     serde_json::to_string_pretty(status)
-        .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
 }
 
-/// What the overlay is still waiting for, in words; `None` when it is complete. Days that it can never hold it does not
-/// wait for.
-pub fn not_ready(status: &NodeStatus) -> Option<String> {
+/// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node
+/// will ever store them.
+pub fn not_ready_reason(status: &NodeStatus) -> Option<String> {
     if let Some(node) = status.unheard.first() {
-        return Some(format!("{node} has never announced"));
+        return Some(format!("{node} has not reported its partitions"));
     }
     if let Some(member) = status.members.iter().find(|member| member.state != "ready") {
         return Some(format!("{} is {}", member.process_id, member.state));
     }
-    let hole = status.partitions.iter().find(|partition| partition.holders.is_empty());
-    hole.map(|partition| format!("nobody holds {}", partition.date))
+    let missing = status.partitions.iter().find(|partition| partition.holders.is_empty());
+    missing.map(|partition| format!("partition {} has no replica", partition.date))
 }
 
-/// Waits until the Leader is reachable and the overlay complete.
-pub async fn wait_until_ready(client: &Client, patience: Duration) -> Result<NodeStatus, CliError> {
+/// Waits until the Leader is reachable and the cluster is ready.
+pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<NodeStatus, CliError> {
     let start = Instant::now();
     loop {
-        let looked = client.status(LOOK_TIMEOUT).await;
-        let why = match &looked {
-            Ok(status) => not_ready(status),
+        let response = client.status(CALL_TIMEOUT).await;
+        let reason = match &response {
+            Ok(status) => not_ready_reason(status),
             Err(failure) => Some(failure.message.clone()),
         };
-        match (why, looked) {
+        match (reason, response) {
             (None, Ok(status)) => return Ok(status),
-            (_, Err(failure)) if start.elapsed() >= patience => return Err(unreachable(client, &failure)),
-            (why, _) if start.elapsed() >= patience => {
-                let why = why.unwrap_or_default();
+            (_, Err(failure)) if start.elapsed() >= timeout => return Err(unreachable(client, &failure)),
+            (reason, _) if start.elapsed() >= timeout => {
+                let reason = reason.unwrap_or_default();
                 return Err(CliError::new(
                     Exit::FAILED,
-                    format!("not ready after {:.1} s: {why}", patience.as_secs_f64()),
+                    format!("the cluster is not ready after {:.1} s: {reason}", timeout.as_secs_f64()),
                 )
-                .hint("look with `overlay status`, or into logs/"));
+                .hint("check `overlay status` and the files in logs/"));
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Its live links, those that are not in the configuration marked.
+/// Formats a member's live links, marking the adopted ones.
 fn links(member: &MemberStatus) -> String {
     let name = |peer: &NodeId| if member.has_adopted(peer) { format!("{peer} (adopted)") } else { peer.to_string() };
     member.links.iter().map(name).collect::<Vec<_>>().join(" ")
 }
 
-/// The table of processes.
+/// Renders the table of nodes and the summary lines below it.
 pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     let mut table =
         TextTable::new(&["id", "role", "team", "address", "state", ">partitions", ">rows", "links", ">pid"]);
@@ -122,67 +122,76 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
         ]);
     }
     let mut text = table.render();
-    // Each once, whoever has copies, and however many data sets or versions of one it belongs to.
-    let held = status.partitions.iter().filter(|partition| !partition.holders.is_empty());
-    let rows: BTreeMap<&str, u64> = held.map(|held| (held.partition.as_str(), held.rows.unwrap_or(0))).collect();
-    let known: BTreeSet<&str> = status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
-    text.push_str(&format!("{} in {}", plural(grouped(rows.values().sum()), "row"), plural(known.len(), "partition")));
-    match not_ready(status) {
+    // Count each partition once, regardless of how many replicas, datasets or versions contain it.
+    let available = status.partitions.iter().filter(|partition| !partition.holders.is_empty());
+    let rows: BTreeMap<&str, u64> =
+        available.map(|partition| (partition.partition.as_str(), partition.rows.unwrap_or(0))).collect();
+    let all_partitions: BTreeSet<&str> =
+        status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
+    text.push_str(&format!(
+        "{} in {}",
+        plural(grouped(rows.values().sum()), "row"),
+        plural(all_partitions.len(), "partition")
+    ));
+    match not_ready_reason(status) {
         None if status.left_out.is_empty() => text.push_str("; complete\n"),
-        None if status.partitions.is_empty() => text.push_str("; there is nothing to hold\n"),
-        None => text.push_str("; all are held\n"),
-        Some(why) => text.push_str(&format!("; not complete: {why}\n")),
+        None if status.partitions.is_empty() => text.push_str("; no data is assigned\n"),
+        None => text.push_str("; all are available\n"),
+        Some(reason) => text.push_str(&format!("; incomplete: {reason}\n")),
     }
     for (_, line) in unassigned_days::lines(&status.left_out) {
-        text.push_str(&format!("{line}; no answer has them\n"));
+        text.push_str(&format!("{line}; queries do not include them\n"));
     }
     let configured = status.members.iter().find(|member| member.role == Role::Leader);
-    if let Some(away) = configured.filter(|member| member.process_id != status.leader) {
-        text.push_str(&format!("{} leads, for {} is {}\n", status.leader, away.process_id, away.state));
+    if let Some(replaced) = configured.filter(|member| member.process_id != status.leader) {
+        text.push_str(&format!(
+            "{} is the acting Leader, because {} is {}\n",
+            status.leader, replaced.process_id, replaced.state
+        ));
     }
     text.push_str(&on_disk(status));
     text.push_str(&hosts(status));
-    text.push_str(&holes(status));
+    text.push_str(&missing_partitions(status));
     text
 }
 
-/// Summarises the partitions without a holder as date ranges, one line per table and set of last holders.
-fn holes(status: &NodeStatus) -> String {
+/// Summarizes the partitions without a replica as date ranges, one line per table and set of last replica nodes.
+fn missing_partitions(status: &NodeStatus) -> String {
     let mut groups: BTreeMap<(&str, &[NodeId]), BTreeSet<Date>> = BTreeMap::new();
     for partition in status.partitions.iter().filter(|partition| partition.holders.is_empty()) {
         let dates = groups.entry((&partition.table, &partition.last_holders)).or_default();
         dates.extend(partition.date.parse::<Date>().ok());
     }
     let mut text = String::new();
-    for ((table, last), dates) in groups.iter().take(HOLE_LINES_MAX) {
-        let held = if last.is_empty() {
-            "never held".to_owned()
+    for ((table, last), dates) in groups.iter().take(MISSING_LINES_MAX) {
+        let history = if last.is_empty() {
+            "never stored".to_owned()
         } else {
-            format!("last held by {}", overlay_core::ids::names(*last, " "))
+            format!("last stored on {}", overlay_core::ids::names(*last, " "))
         };
         let count = plural(grouped(dates.len() as u64), "partition");
-        let ranges = date_summary::named(&date_summary::ranges(dates.iter().copied()));
-        text.push_str(&format!("hole: {ranges} ({count} of {table}, {held})\n"));
+        let ranges = date_summary::format_ranges(&date_summary::ranges(dates.iter().copied()));
+        text.push_str(&format!("missing: {ranges} ({count} of {table}, {history})\n"));
     }
-    let omitted: usize = groups.values().skip(HOLE_LINES_MAX).map(BTreeSet::len).sum();
+    let omitted: usize = groups.values().skip(MISSING_LINES_MAX).map(BTreeSet::len).sum();
     if omitted > 0 {
-        text.push_str(&format!("hole: {} more; `overlay partitions` lists them\n", grouped(omitted as u64)));
+        text.push_str(&format!("missing: {} more; `overlay partitions` lists them\n", grouped(omitted as u64)));
     }
     text
 }
 
-/// Who had not enough memory for all that it holds.
+/// Renders a line for each node that reads partitions from disk because they do not fit in memory.
 fn on_disk(status: &NodeStatus) -> String {
     let mut partitions: BTreeMap<&NodeId, usize> = BTreeMap::new();
     for node in status.partitions.iter().flat_map(|partition| &partition.on_disk) {
         *partitions.entry(node).or_default() += 1;
     }
     let line =
-        |(node, count)| format!("{node} reads {count} of its partitions from disk: limits.data_bytes_max is full\n");
+        |(node, count)| format!("{node} reads {count} of its partitions from disk: limits.data_bytes_max is reached\n");
     partitions.into_iter().map(line).collect()
 }
 
-/// A line for each host, where there are several.
+/// Renders one line per host, if there are several.
 fn hosts(status: &NodeStatus) -> String {
     let mut hosts: BTreeMap<&str, Vec<&MemberStatus>> = BTreeMap::new();
     for member in &status.members {

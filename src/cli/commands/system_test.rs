@@ -1,8 +1,10 @@
-//! `overlay test HOST:PORT`: the system test of the earlier systems, made honest. It asks a running Leader what users
-//! ask, and compares answers with each other: rows by chunk with the total, chunks fetched one by one with the stream,
-//! many at once with one alone. A line for each finding; exit 0 if all are ✓, else 1.
+//! `overlay test HOST:PORT`: end-to-end consistency checks against a running Leader.
 //!
-//! It knows nothing of the data: whether rows are the right ones, `overlay query --local` tells.
+//! The checks compare results with each other: row counts with the reported total, individually fetched chunks with the
+//! stream, and concurrent queries with a single one. Each check prints one line. The exit code is 0 if all pass, and 1
+//! otherwise.
+//!
+//! The checks do not know the expected data. To verify the rows themselves, compare with `overlay query --local`.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -18,7 +20,7 @@ use overlay_columnar::encoding::schema::decode_schema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
-use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use overlay_core::plural::plural;
 use overlay_transport::chunk_message::ChunkMessage;
 
@@ -26,12 +28,12 @@ use crate::cli::arguments::seconds;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests at once; the earlier systems sent ten and were content with eight.
-const AT_ONCE: usize = 10;
-/// Chunks that are fetched singly; of a longer answer the first, the last and some between.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of concurrent requests. The predecessor systems also sent ten, but required only eight to succeed.
+const CONCURRENT_REQUESTS: usize = 10;
+/// Maximum number of chunks fetched individually. A longer result is sampled, including its first and last chunk.
 const SINGLE_CHUNKS_MAX: u64 = 50;
-/// Rows asked for: enough for several chunks of every strategy.
+/// Default row limit, large enough to produce several chunks with every chunking strategy.
 const ROWS: u64 = 5000;
 
 #[derive(Debug, Args)]
@@ -39,28 +41,28 @@ pub struct TestArgs {
     /// The Leader's address
     #[arg(value_name = "HOST:PORT")]
     pub address: String,
-    /// Rows of the answers that are compared, at the most
+    /// Maximum number of rows in each compared result
     #[arg(long, value_name = "N", default_value_t = ROWS, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rows: u64,
-    /// Which team the queries are billed to
+    /// Team to charge the queries to
     #[arg(long = "as", value_name = "TEAM")]
     pub team: Option<String>,
-    /// The time of each query
+    /// Timeout for each query
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: f64,
 }
 
-/// Runs the tests one after the other; what one finds does not stop the next, but nobody there does.
+/// Runs all checks in order. A failed check does not stop the others, but an unreachable Leader does.
 pub fn run(arguments: &TestArgs) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let tester = {
-        let _within = runtime.enter();
+        let _runtime_guard = runtime.enter();
         Tester { client: Client::new(&arguments.address), arguments, failed: 0 }
     };
     let failed = runtime.block_on(tester.test())?;
     runtime.shutdown_timeout(Duration::from_millis(100));
     if failed == 0 {
-        println!("all is well");
+        println!("all tests passed");
         return Ok(Exit::OK);
     }
     println!("{} failed", plural(failed, "test"));
@@ -75,35 +77,35 @@ struct Tester<'a> {
 
 impl Tester<'_> {
     async fn test(mut self) -> Result<u32, CliError> {
-        let begun = self.client.status(LOOK_TIMEOUT).await;
-        let status = begun.map_err(|failure| CliError::from_failure(&failure, self.client.address()))?;
+        let response = self.client.status(CALL_TIMEOUT).await;
+        let status = response.map_err(|failure| CliError::from_failure(&failure, self.client.address()))?;
         println!("{} at {}, {}, overlay {}", status.process_id, self.client.address(), status.role, status.version);
 
-        let single = self.single().await;
-        let single = self.tell("single request", single);
-        let queue = self.queue().await;
-        self.tell("queue status", queue);
-        let chunks = self.chunks().await;
-        self.tell("chunks", chunks);
+        let single = self.check_single().await;
+        let single = self.report("single request", single);
+        let queue = self.check_queue().await;
+        self.report("queue status", queue);
+        let chunks = self.check_chunked_result().await;
+        self.report("chunks", chunks);
         if let Some(single) = single {
-            let concurrent = self.concurrent(single.rows).await;
-            self.tell("concurrent requests", concurrent);
+            let concurrent = self.check_concurrent(single.rows).await;
+            self.report("concurrent requests", concurrent);
         }
-        let cancelled = self.cancelled().await;
-        self.tell("cancel", cancelled);
-        let refused = self.refused().await;
-        self.tell("refusal", refused);
+        let cancelled = self.check_cancel().await;
+        self.report("cancel", cancelled);
+        let refused = self.check_rejection().await;
+        self.report("rejection", refused);
         Ok(self.failed)
     }
 
-    fn tell<T: Display>(&mut self, what: &str, found: Result<T, String>) -> Option<T> {
-        match found {
-            Ok(found) => {
-                println!("✓ {what}: {found}");
-                Some(found)
+    fn report<T: Display>(&mut self, name: &str, outcome: Result<T, String>) -> Option<T> {
+        match outcome {
+            Ok(details) => {
+                println!("✓ {name}: {details}");
+                Some(details)
             }
-            Err(why) => {
-                println!("✗ {what}: {why}");
+            Err(reason) => {
+                println!("✗ {name}: {reason}");
                 self.failed += 1;
                 None
             }
@@ -115,50 +117,50 @@ impl Tester<'_> {
             team: self.arguments.team.as_deref().map(Into::into),
             time_left: Some(Duration::from_secs_f64(self.arguments.timeout)),
             limit: Some(self.arguments.rows),
-            ..QuerySpec::of(Ask::Range(RangeFilter::default()))
+            ..QuerySpec::new(QueryKind::Range(RangeFilter::default()))
         }
     }
 
-    /// One request, read to its end: every row counted, the footer whole.
-    async fn single(&self) -> Result<Single, String> {
-        let begun = Instant::now();
-        let mut answer = self.client.open(self.spec()).await.map_err(words)?;
+    /// Reads one result to its end, and checks its row count and coverage against the footer.
+    async fn check_single(&self) -> Result<SingleRequestOutcome, String> {
+        let started = Instant::now();
+        let mut reader = self.client.open(self.spec()).await.map_err(describe_failure)?;
         let (mut rows, mut chunks) = (0, 0);
-        while let Some(batch) = answer.next().await {
-            rows += batch.map_err(words)?.num_rows() as u64;
+        while let Some(batch) = reader.next().await {
+            rows += batch.map_err(describe_failure)?.num_rows() as u64;
             chunks += 1;
         }
-        let took = begun.elapsed();
-        let footer = answer.footer().cloned().ok_or("the answer has no footer")?;
-        answer.cancel().await;
+        let elapsed = started.elapsed();
+        let footer = reader.footer().cloned().ok_or("the result has no footer")?;
+        reader.cancel().await;
         if footer.rows != rows {
-            return Err(format!("{} came, the footer counts {}", plural(rows, "row"), footer.rows));
+            return Err(format!("received {}, but the footer reports {}", plural(rows, "row"), footer.rows));
         }
         if rows > self.arguments.rows {
-            return Err(format!("{} came, at most {} were asked for", plural(rows, "row"), self.arguments.rows));
+            return Err(format!("received {}, but the limit was {}", plural(rows, "row"), self.arguments.rows));
         }
         if !footer.coverage.is_complete() {
-            return Err("the answer is not complete and does not say so".to_owned());
+            return Err("the result is incomplete, but no error was reported".to_owned());
         }
         let hops =
             footer.work.iter().map(|work| work.route.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" → "));
-        Ok(Single { rows, chunks, took, hops: hops.collect() })
+        Ok(SingleRequestOutcome { rows, chunks, elapsed, hops: hops.collect() })
     }
 
-    /// The figures of the queue are there and make sense.
-    async fn queue(&self) -> Result<String, String> {
-        let metrics = self.client.metrics(LOOK_TIMEOUT).await.map_err(words)?;
+    /// Checks that the admission metrics are plausible.
+    async fn check_queue(&self) -> Result<String, String> {
+        let metrics = self.client.metrics(CALL_TIMEOUT).await.map_err(describe_failure)?;
         if metrics.queue_size > metrics.queue_capacity || metrics.active_requests > metrics.max_capacity {
             return Err(format!(
-                "{} of {} wait and {} of {} run",
+                "limits exceeded: {} of {} queued, {} of {} running",
                 metrics.queue_size, metrics.queue_capacity, metrics.active_requests, metrics.max_capacity
             ));
         }
         if metrics.queries_admitted == 0 {
-            return Err("no query was counted, but one was answered".to_owned());
+            return Err("the metrics show no admitted query, although one has completed".to_owned());
         }
         Ok(format!(
-            "role {}, queue {} of {}, active {} of {}, {} admitted, {} refused, {}",
+            "role {}, queue {} of {}, active {} of {}, {} admitted, {} rejected, {}",
             metrics.role,
             metrics.queue_size,
             metrics.queue_capacity,
@@ -170,27 +172,31 @@ impl Tester<'_> {
         ))
     }
 
-    /// The chunks of one result: indexes without gaps, rows that add up, one by one the same as in the stream.
-    async fn chunks(&self) -> Result<String, String> {
+    /// Checks the chunks of one result: indexes have no gaps, rows add up to the total, and individually fetched chunks
+    /// equal the streamed ones.
+    async fn check_chunked_result(&self) -> Result<String, String> {
         let submitted = self.client.node().submit(QuerySpec { wait: true, ..self.spec() }, "overlay-test", None);
-        let submitted = submitted.await.map_err(words)?;
+        let submitted = submitted.await.map_err(describe_failure)?;
         let checked = self.check_chunks(submitted.id, submitted.total_chunks, submitted.total_records).await;
-        // The result is not needed any more, whatever was found.
+        // Release the result regardless of the outcome.
         let _ = self.client.node().cancel(submitted.id).await;
         checked
     }
 
     async fn check_chunks(&self, id: QueryId, chunks: Option<u64>, records: Option<u64>) -> Result<String, String> {
-        let (chunks, records) = chunks.zip(records).ok_or("the totals are not known, but were waited for")?;
-        let mut stream = self.client.node().stream(id, 0, None).await.map_err(words)?;
+        let (chunks, records) =
+            chunks.zip(records).ok_or("the Leader reported no totals, although the request waited for them")?;
+        let mut stream = self.client.node().stream(id, 0, None).await.map_err(describe_failure)?;
         let (mut streamed, mut schema, mut has_footer) = (Vec::new(), None, false);
         while let Some(message) = stream.next().await {
-            let message = message.map_err(words)?;
-            let due = streamed.len() as u64..;
-            if let Some((chunk, due)) = message.chunks.iter().zip(due).find(|(chunk, due)| chunk.index != *due) {
-                return Err(format!("chunk {} came where {due} was due", chunk.index));
+            let message = message.map_err(describe_failure)?;
+            let expected_indexes = streamed.len() as u64..;
+            if let Some((chunk, due)) =
+                message.chunks.iter().zip(expected_indexes).find(|(chunk, due)| chunk.index != *due)
+            {
+                return Err(format!("received chunk {}, expected chunk {due}", chunk.index));
             }
-            streamed.extend(rows_of(&message, &mut schema)?);
+            streamed.extend(decode_batches(&message, &mut schema)?);
             has_footer |= message.footer.is_some();
         }
         let rows: u64 = streamed.iter().map(|chunk| chunk.num_rows() as u64).sum();
@@ -199,125 +205,135 @@ impl Tester<'_> {
         }
         if (streamed.len() as u64, rows) != (chunks, records) {
             return Err(format!(
-                "{} of {} came, {chunks} of {records} were told",
+                "received {} with {}, but the Leader reported {chunks} with {records}",
                 plural(streamed.len(), "chunk"),
                 plural(rows, "row")
             ));
         }
         let step = chunks.div_ceil(SINGLE_CHUNKS_MAX).max(1);
-        let mut singly = 0;
-        // The last first: chunks can be fetched in any order.
+        let mut fetched = 0;
+        // Fetch in reverse, to check that any order works.
         for index in (0..chunks).filter(|index| index % step == 0 || index + 1 == chunks).rev() {
-            let message = self.client.node().chunk(id, index, None, Some(LOOK_TIMEOUT)).await.map_err(words)?;
-            let alone = rows_of(&message, &mut None)?;
-            let is_it = message.chunks.first().is_some_and(|chunk| chunk.index == index);
+            let message =
+                self.client.node().chunk(id, index, None, Some(CALL_TIMEOUT)).await.map_err(describe_failure)?;
+            let batches = decode_batches(&message, &mut None)?;
+            let has_index = message.chunks.first().is_some_and(|chunk| chunk.index == index);
             let is_last = message.chunks.last().is_some_and(|chunk| chunk.is_last);
-            if !is_it || alone != streamed[index as usize..][..1] || is_last != (index + 1 == chunks) {
-                return Err(format!("chunk {index} fetched alone is not that of the stream"));
+            if !has_index || batches != streamed[index as usize..][..1] || is_last != (index + 1 == chunks) {
+                return Err(format!("chunk {index} differs between the stream and an individual fetch"));
             }
-            singly += 1;
+            fetched += 1;
         }
-        match self.client.node().chunk(id, chunks, None, Some(LOOK_TIMEOUT)).await {
+        match self.client.node().chunk(id, chunks, None, Some(CALL_TIMEOUT)).await {
             Err(failure) if failure.kind == FailureKind::OutOfRange => {}
-            Err(failure) => return Err(format!("past the end: {}", failure.message)),
-            Ok(_) => return Err(format!("there is a chunk {chunks} of {chunks}")),
+            Err(failure) => return Err(format!("unexpected error for a chunk past the end: {}", failure.message)),
+            Ok(_) => {
+                return Err(format!("chunk {chunks} exists, but the result has only {chunks} chunks, numbered from 0"));
+            }
         }
         Ok(format!(
-            "{} of {} without a gap; {singly} fetched singly are the same",
+            "{} with {}, no gaps; {fetched} fetched individually match the stream",
             plural(chunks, "chunk"),
             plural(rows, "row")
         ))
     }
 
-    /// Several at once, all of them with the rows of one alone.
-    async fn concurrent(&self, rows: u64) -> Result<String, String> {
-        let begun = Instant::now();
-        let answers = join_all((0..AT_ONCE).map(|_| async {
-            // Told to come back later is no failure of the system.
-            let mut answer = self.client.open_patiently(self.spec(), |_, _| ()).await.map_err(words)?;
+    /// Checks that concurrent requests each return as many rows as a single request.
+    async fn check_concurrent(&self, rows: u64) -> Result<String, String> {
+        let started = Instant::now();
+        let outcomes = join_all((0..CONCURRENT_REQUESTS).map(|_| async {
+            // A rejection with a retry delay is not a failure.
+            let mut reader = self.client.open_with_retry(self.spec(), |_, _| ()).await.map_err(describe_failure)?;
             let mut found = 0;
-            while let Some(batch) = answer.next().await {
-                found += batch.map_err(words)?.num_rows() as u64;
+            while let Some(batch) = reader.next().await {
+                found += batch.map_err(describe_failure)?.num_rows() as u64;
             }
-            answer.cancel().await;
+            reader.cancel().await;
             Ok::<u64, String>(found)
         }))
         .await;
-        let mut wrong = answers.iter().filter_map(|answer| match answer {
+        let mut wrong = outcomes.iter().filter_map(|outcome| match outcome {
             Ok(found) if *found == rows => None,
-            Ok(found) => Some(format!("{} came, {rows} alone", plural(found, "row"))),
-            Err(why) => Some(why.clone()),
+            Ok(found) => Some(format!("received {}, but a single request returned {rows}", plural(found, "row"))),
+            Err(reason) => Some(reason.clone()),
         });
         match wrong.next() {
             None => Ok(format!(
-                "{AT_ONCE} of {AT_ONCE} with {} each in {:.3} s",
+                "{CONCURRENT_REQUESTS} of {CONCURRENT_REQUESTS} with {} each in {:.3} s",
                 plural(rows, "row"),
-                begun.elapsed().as_secs_f64()
+                started.elapsed().as_secs_f64()
             )),
-            Some(first) => Err(format!("{} of {AT_ONCE} went wrong; the first: {first}", wrong.count() + 1)),
+            Some(first) => Err(format!("{} of {CONCURRENT_REQUESTS} failed; first error: {first}", wrong.count() + 1)),
         }
     }
 
-    /// A cancelled query is gone, and says so.
-    async fn cancelled(&self) -> Result<String, String> {
-        let submitted = self.client.node().submit(self.spec(), "overlay-test", None).await.map_err(words)?;
-        self.client.node().cancel(submitted.id).await.map_err(words)?;
-        self.client.node().cancel(submitted.id).await.map_err(|failure| format!("twice: {}", failure.message))?;
-        match self.client.node().chunk(submitted.id, 0, None, Some(LOOK_TIMEOUT)).await {
+    /// Checks that cancellation is idempotent and releases the query's chunks.
+    async fn check_cancel(&self) -> Result<String, String> {
+        let submitted = self.client.node().submit(self.spec(), "overlay-test", None).await.map_err(describe_failure)?;
+        self.client.node().cancel(submitted.id).await.map_err(describe_failure)?;
+        self.client
+            .node()
+            .cancel(submitted.id)
+            .await
+            .map_err(|failure| format!("the second cancellation failed: {}", failure.message))?;
+        match self.client.node().chunk(submitted.id, 0, None, Some(CALL_TIMEOUT)).await {
             Err(failure) if matches!(failure.kind, FailureKind::Cancelled | FailureKind::NotFound) => {
-                Ok("twice is no error, and its chunks are gone".to_owned())
+                Ok("cancelling twice succeeds, and the chunks are released".to_owned())
             }
-            Err(failure) => Err(format!("its chunks fail otherwise: {}", failure.message)),
-            Ok(_) => Err("its chunks are still there".to_owned()),
+            Err(failure) => Err(format!("unexpected error for a chunk of a cancelled query: {}", failure.message)),
+            Ok(_) => Err("the chunks of a cancelled query can still be fetched".to_owned()),
         }
     }
 
-    /// A query that makes no sense is refused for what it is.
-    async fn refused(&self) -> Result<String, String> {
+    /// Checks that an invalid query is rejected as an invalid argument.
+    async fn check_rejection(&self) -> Result<String, String> {
         let filter = RangeFilter { columns: vec!["no_such_column".to_owned()], ..RangeFilter::default() };
-        let opened = self.client.open(QuerySpec { ask: Ask::Range(filter), ..self.spec() }).await;
+        let opened = self.client.open(QuerySpec { kind: QueryKind::Range(filter), ..self.spec() }).await;
         let failure = match opened {
             Err(failure) => Some(failure),
-            Ok(mut answer) => answer.next().await.and_then(Result::err),
+            Ok(mut reader) => reader.next().await.and_then(Result::err),
         };
         match failure {
             Some(failure) if failure.kind == FailureKind::InvalidArgument => Ok(failure.message),
-            Some(failure) => Err(format!("a column that is not there: {} {}", failure.kind.name(), failure.message)),
-            None => Err("a column that is not there is answered".to_owned()),
+            Some(failure) => {
+                Err(format!("unexpected error for an unknown column: {} {}", failure.kind.name(), failure.message))
+            }
+            None => Err("a query on an unknown column was accepted".to_owned()),
         }
     }
 }
 
-/// What one request gave.
-struct Single {
+/// The outcome of a single request.
+struct SingleRequestOutcome {
     rows: u64,
     chunks: u64,
-    took: Duration,
+    elapsed: Duration,
     hops: Vec<String>,
 }
 
-impl Display for Single {
+impl Display for SingleRequestOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Single { rows, chunks, took, hops } = self;
+        let SingleRequestOutcome { rows, chunks, elapsed, hops } = self;
         write!(
             f,
             "{} in {} in {:.3} s; routes {}",
             plural(rows, "row"),
             plural(chunks, "chunk"),
-            took.as_secs_f64(),
+            elapsed.as_secs_f64(),
             hops.join(", ")
         )
     }
 }
 
-fn words(failure: Failure) -> String {
+fn describe_failure(failure: Failure) -> String {
     format!("{} {}", failure.kind.name(), failure.message)
 }
 
-/// The rows of a message, a batch for each of its chunks. Its schema, if it brings one, is that of the next messages.
-fn rows_of(message: &ChunkMessage, schema: &mut Option<SchemaRef>) -> Result<Vec<RecordBatch>, String> {
+/// Decodes a message into one batch per chunk. If the message carries a schema, stores it in `schema` for later
+/// messages.
+fn decode_batches(message: &ChunkMessage, schema: &mut Option<SchemaRef>) -> Result<Vec<RecordBatch>, String> {
     if message.data.checksum() != message.checksum {
-        return Err("a message's checksum does not fit".to_owned());
+        return Err("checksum mismatch in a chunk message".to_owned());
     }
     if !message.schema.is_empty() {
         *schema = Some(decode_schema(&message.schema).map_err(|error| error.to_string())?);
@@ -325,8 +341,8 @@ fn rows_of(message: &ChunkMessage, schema: &mut Option<SchemaRef>) -> Result<Vec
     if message.chunks.is_empty() {
         return Ok(Vec::new());
     }
-    let schema = schema.as_ref().ok_or("the first message brings no schema")?;
+    let schema = schema.as_ref().ok_or("the first message has no schema")?;
     let encoding = encoding::by_name(overlay_core::api::request::DEFAULT_ENCODING)
-        .ok_or("this program does not know its own encoding")?;
+        .ok_or("the default encoding is not registered")?;
     encoding.decode(&message.data.joined(), &message.chunks, schema).map_err(|error| error.to_string())
 }

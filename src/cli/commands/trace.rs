@@ -1,4 +1,4 @@
-//! `overlay trace`: the tree of hops over which a query's orders go, with the time of every link.
+//! `overlay trace`: shows the tree of hops along which a query is forwarded, with the latency of each link.
 
 use std::time::Duration;
 
@@ -6,58 +6,58 @@ use overlay_client::Client;
 use overlay_cluster::routing::trace::{Trace, TraceBranch, TraceHop};
 use overlay_core::NodeId;
 
-use crate::cli::arguments::{Common, ListFormat, OverrideArgs, TraceArgs};
+use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, TraceArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
 use crate::cli::target::{self, Target};
 
-/// Draws it.
-pub fn run(common: &Common, arguments: &TraceArgs) -> Result<Exit, CliError> {
+/// Runs a trace and prints it. Exits with 1 if any node was not reached.
+pub fn run(common: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = match &arguments.id {
         None => target::leader(common, &runtime)?,
         Some(id) => {
             let target = Target::read(common, &OverrideArgs::default())?;
             let address = target.address(&target.process(id)?)?;
-            let _within = runtime.enter();
+            let _runtime_guard = runtime.enter();
             Client::new(&address)
         }
     };
     let time_left = Duration::try_from_secs_f64(arguments.timeout)
-        .map_err(|_| CliError::new(Exit::USAGE, format!("{} seconds are no time to wait", arguments.timeout)))?;
+        .map_err(|_| CliError::new(Exit::USAGE, format!("invalid timeout: {} seconds", arguments.timeout)))?;
     let trace = runtime
         .block_on(client.trace(time_left))
         .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => {
             let json = serde_json::to_string_pretty(&trace)
-                .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
+                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
             println!("{json}");
         }
         ListFormat::Csv => {
             println!("path,role,team,state,partitions,rows,link_us,elapsed_us,failure");
-            csv(&trace.root, &[], None);
+            print_csv(&trace.root, &[], None);
         }
         ListFormat::Table => print!("{}", render(&trace)),
     }
-    let whole = trace.unreached.is_empty() && is_whole(&trace.root);
-    Ok(if whole { Exit::OK } else { Exit::FAILED })
+    let is_success = trace.unreached.is_empty() && is_complete(&trace.root);
+    Ok(if is_success { Exit::OK } else { Exit::FAILED })
 }
 
-fn is_whole(hop: &TraceHop) -> bool {
-    hop.branches.iter().all(|branch| branch.hop.as_ref().is_some_and(is_whole))
+fn is_complete(hop: &TraceHop) -> bool {
+    hop.branches.iter().all(|branch| branch.hop.as_ref().is_some_and(is_complete))
 }
 
-/// One line a node: the path to it, and what is known of it.
-fn csv(hop: &TraceHop, before: &[&NodeId], link_us: Option<u64>) {
-    let path: Vec<&NodeId> = before.iter().copied().chain([&hop.node]).collect();
+/// Prints one CSV line per node, with its path from the root.
+fn print_csv(hop: &TraceHop, ancestors: &[&NodeId], link_us: Option<u64>) {
+    let path: Vec<&NodeId> = ancestors.iter().copied().chain([&hop.node]).collect();
     let names = |path: &[&NodeId]| path.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");
     let link = link_us.map(|us| us.to_string()).unwrap_or_default();
     let TraceHop { role, team, state, partitions, rows, elapsed_us, .. } = hop;
     println!("{},{role},{team},{state},{partitions},{rows},{link},{elapsed_us},", names(&path));
     for branch in &hop.branches {
         match &branch.hop {
-            Some(next) => csv(next, &path, Some(branch.link_us)),
+            Some(next) => print_csv(next, &path, Some(branch.link_us)),
             None => {
                 let failure = branch.failure.as_deref().unwrap_or_default().replace('"', "\"\"");
                 println!("{} {},,,,,,,,\"{failure}\"", names(&path), branch.next);
@@ -66,54 +66,55 @@ fn csv(hop: &TraceHop, before: &[&NodeId], link_us: Option<u64>) {
     }
 }
 
-/// The tree, one line a node.
+/// Renders the tree with one line per node, followed by any failures.
 fn render(trace: &Trace) -> String {
-    let mut table =
-        TextTable::new(&["node", "role", "team", "state", ">partitions", ">rows", ">link", ">answered after"]);
+    let mut table = TextTable::new(&["node", "role", "team", "state", ">partitions", ">rows", ">link", ">elapsed"]);
     let mut failures = Vec::new();
-    add(&mut table, &mut failures, &trace.root, "", "", None);
+    add_subtree(&mut table, &mut failures, &trace.root, "", "", None);
     let mut text = table.render();
     for failure in failures {
         text.push_str(&failure);
         text.push('\n');
     }
     for node in &trace.unreached {
-        text.push_str(&format!("{node}: no path of live links leads to it\n"));
+        text.push_str(&format!("{node}: no route over live links\n"));
     }
     text
 }
 
-fn add(
+/// Adds `hop` and its subtree. `prefix` is the tree drawing for this row, and `child_prefix` the one for the rows below
+/// it.
+fn add_subtree(
     table: &mut TextTable,
     failures: &mut Vec<String>,
     hop: &TraceHop,
-    lead: &str,
-    below: &str,
-    over: Option<&TraceBranch>,
+    prefix: &str,
+    child_prefix: &str,
+    incoming: Option<&TraceBranch>,
 ) {
     table.row(vec![
-        format!("{lead}{}", hop.node),
+        format!("{prefix}{}", hop.node),
         hop.role.to_string(),
         hop.team.to_string(),
         hop.state.clone(),
         hop.partitions.to_string(),
         grouped(hop.rows),
-        over.map(|branch| millis(branch.link_us)).unwrap_or_default(),
+        incoming.map(|branch| millis(branch.link_us)).unwrap_or_default(),
         millis(hop.elapsed_us),
     ]);
     for (i, branch) in hop.branches.iter().enumerate() {
         let is_last = i + 1 == hop.branches.len();
         let line = if branch.adopted { '⇢' } else { '─' };
-        let lead = format!("{below}{}{line} ", if is_last { '└' } else { '├' });
-        let below = format!("{below}{}", if is_last { "   " } else { "│  " });
+        let prefix = format!("{child_prefix}{}{line} ", if is_last { '└' } else { '├' });
+        let child_prefix = format!("{child_prefix}{}", if is_last { "   " } else { "│  " });
         match &branch.hop {
-            Some(next) => add(table, failures, next, &lead, &below, Some(branch)),
+            Some(next) => add_subtree(table, failures, next, &prefix, &child_prefix, Some(branch)),
             None => {
-                let mut cells = vec![format!("{lead}{}", branch.next), String::new(), String::new(), "✗".to_owned()];
+                let mut cells = vec![format!("{prefix}{}", branch.next), String::new(), String::new(), "✗".to_owned()];
                 cells.resize(8, String::new());
                 table.row(cells);
-                let why = branch.failure.as_deref().unwrap_or("no reason given");
-                failures.push(format!("{} → {}: {why}", hop.node, branch.next));
+                let reason = branch.failure.as_deref().unwrap_or("no reason given");
+                failures.push(format!("{} → {}: {reason}", hop.node, branch.next));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `overlay up` and `overlay down`: all processes of this machine.
+//! `overlay up` and `overlay down`: start and stop the nodes of this host.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;
 
 use super::{lessons, status};
-use crate::cli::arguments::{Common, DownArgs, UpArgs};
+use crate::cli::arguments::{DownArgs, GlobalArgs, UpArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
 use crate::cli::output::unassigned_days;
@@ -19,54 +19,52 @@ use crate::cli::unconfigured;
 use crate::node::membership::key_file::{self, KeyError};
 use crate::node::runtime::{os, state_dir};
 
-/// How long processes may take until they serve.
-const START_MAX: Duration = Duration::from_secs(60);
-/// Once all of them serve, how long they may wait for others before `up` says so and goes on.
-const WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long nodes may load without gaining a row before `up` reports them as loading and goes on.
+/// Maximum time for all started processes to respond.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the running nodes may wait for other nodes before `up` reports them as waiting and continues.
+const PEER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long nodes may load without gaining a row before `up` reports them as loading and continues.
 const STALLED_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// For the status of a started process, which lists every partition while the node is busy loading them.
+const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the status of a started node. It is long because the node lists every partition while busy loading them.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts them, shows them, and without `--detach` stays until Ctrl-C.
-pub fn run(common: &Common, arguments: &UpArgs) -> Result<Exit, CliError> {
-    if !common.names_configuration() {
+/// Starts the local nodes and prints their state. Without `--detach`, runs until Ctrl-C and then stops them.
+pub fn run(common: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
+    if !common.has_config_file() {
         unconfigured::prepare()?;
     }
     let target = Target::read_for_nodes(common, &arguments.overrides)?;
-    let ids = chosen(&target, &arguments.only)?;
+    let ids = select_nodes(&target, &arguments.only)?;
     if ids.is_empty() {
-        return Err(CliError::new(Exit::USAGE, "no process of the configuration has an address of this machine")
+        return Err(CliError::new(Exit::USAGE, "no process in the configuration has an address of this host")
             .hint("check the hosts with `overlay config check`"));
     }
     for id in &ids {
         if state_dir::is_locked(&target.config, id) {
             let other = state_dir::local_fingerprint(&target.config, id);
-            let is_other = other.is_some_and(|other| other != target.fingerprint);
-            let how = if is_other { ", with another configuration or as it was before a change" } else { "" };
-            return Err(
-                CliError::new(Exit::FAILED, format!("{id} runs already{how}")).hint("end it with `overlay down`")
-            );
+            let has_other_config = other.is_some_and(|other| other != target.fingerprint);
+            let detail = if has_other_config { ", with a different or older configuration" } else { "" };
+            return Err(CliError::new(Exit::FAILED, format!("{id} is already running{detail}"))
+                .hint("stop it with `overlay down`"));
         }
     }
     ensure_key(&target)?;
     let runtime = target::runtime()?;
     let mut started = Vec::with_capacity(ids.len());
     for id in &ids {
-        match spawn::start(common, &arguments.overrides, &target, id, Lifetime::ItsOwn) {
+        match spawn::start(common, &arguments.overrides, &target, id, Lifetime::Detached) {
             Ok(process) => started.push(process),
             Err(error) => {
-                runtime.block_on(end_all(&target, &mut started));
+                runtime.block_on(stop_all(&target, &mut started));
                 return Err(error);
             }
         }
     }
     runtime.block_on(async {
-        // From here on an interrupt ends what was started, and so does the end of the terminal: who started them is
-        // gone.
-        let mut interrupted = std::pin::pin!(os::asked_to_end_or_hung_up());
+        // From here on, Ctrl-C or a terminal hangup stops the started nodes.
+        let mut interrupted = std::pin::pin!(os::shutdown_or_hangup_signal());
         let ready = tokio::select! {
             ready = wait_until_serving(&target, &mut started) => ready,
             _ = &mut interrupted => Err(CliError::new(Exit::INTERRUPTED, "interrupted while starting")),
@@ -74,54 +72,54 @@ pub fn run(common: &Common, arguments: &UpArgs) -> Result<Exit, CliError> {
         let statuses = match ready {
             Ok(statuses) => statuses,
             Err(error) => {
-                end_all(&target, &mut started).await;
+                stop_all(&target, &mut started).await;
                 return Err(error);
             }
         };
         print!("{}", render(&target, &statuses));
-        let leader = look_at_leader(&target).await;
+        let leader = leader_status(&target).await;
         println!("{}", next_steps(common, &target, leader.as_ref(), arguments.detach));
         if arguments.detach {
             return Ok(Exit::OK);
         }
-        let mut ended = BTreeMap::new();
-        let all_ended = async {
-            while look_for_ended(&mut started, &mut ended) {
+        let mut exited = BTreeMap::new();
+        let all_exited = async {
+            while poll_exits(&mut started, &mut exited) {
                 tokio::time::sleep(POLL_INTERVAL * 4).await;
             }
         };
         tokio::select! {
             _ = &mut interrupted => {}
-            () = all_ended => {}
+            () = all_exited => {}
         }
-        // One that died just before the interrupt is told of as well.
-        if look_for_ended(&mut started, &mut ended) {
-            eprintln!("draining; this takes up to {} s while queries run", crate::node::DRAIN_MAX.as_secs());
-            end_all(&target, &mut started).await;
+        // Also report a node that died just before the interrupt.
+        if poll_exits(&mut started, &mut exited) {
+            eprintln!("stopping; waiting up to {} s for running queries", crate::node::DRAIN_MAX.as_secs());
+            stop_all(&target, &mut started).await;
         }
-        Ok(if ended.values().all(|was_asked| *was_asked) { Exit::OK } else { Exit::FAILED })
+        Ok(if exited.values().all(|is_clean_exit| *is_clean_exit) { Exit::OK } else { Exit::FAILED })
     })
 }
 
-/// The cluster's key is made with the host of the Leader; every other host gets it from there.
+/// Creates the cluster key if this is the Leader's host. Other hosts need a copy of that key.
 fn ensure_key(target: &Target) -> Result<(), CliError> {
     let config = &target.config;
     // The first node creates it, and there is no other host to copy it to.
     if config.is_on_loopback() {
         return Ok(());
     }
-    let failed = |error: KeyError| CliError::of(Exit::USAGE, &error).hint(error.hint());
+    let failed = |error: KeyError| CliError::from_error(Exit::USAGE, &error).hint(error.hint());
     let has_leader = spawn::local_ids(target).contains(&config.leader().id);
     let is_new = key_file::read(config).map_err(failed)?.is_none();
-    key_file::of_host(config, has_leader).map_err(failed)?;
+    key_file::read_or_create(config, has_leader).map_err(failed)?;
     if is_new {
         let path = key_file::path(config);
-        eprintln!("made the cluster's key, {}: copy it to the other hosts, and show it to nobody", path.display());
+        eprintln!("created the cluster key {}; copy it to the other hosts and keep it secret", path.display());
     }
     Ok(())
 }
 
-fn chosen(target: &Target, only: &[String]) -> Result<Vec<NodeId>, CliError> {
+fn select_nodes(target: &Target, only: &[String]) -> Result<Vec<NodeId>, CliError> {
     let local = spawn::local_ids(target);
     if only.is_empty() {
         return Ok(local);
@@ -130,7 +128,7 @@ fn chosen(target: &Target, only: &[String]) -> Result<Vec<NodeId>, CliError> {
     for id in only {
         let id = target.process(id)?;
         if !local.contains(&id) {
-            return Err(elsewhere(target, &id, "up"));
+            return Err(wrong_host_error(target, &id, "up"));
         }
         if !ids.contains(&id) {
             ids.push(id);
@@ -139,10 +137,10 @@ fn chosen(target: &Target, only: &[String]) -> Result<Vec<NodeId>, CliError> {
     Ok(ids)
 }
 
-fn elsewhere(target: &Target, id: &NodeId, command: &str) -> CliError {
+fn wrong_host_error(target: &Target, id: &NodeId, command: &str) -> CliError {
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
-    CliError::new(Exit::USAGE, format!("{id} belongs on {host}, which is not this machine"))
-        .hint(format!("type it on {host}: overlay {command} --only {id}"))
+    CliError::new(Exit::USAGE, format!("{id} is configured to run on {host}, not on this host"))
+        .hint(format!("on {host}, run `overlay {command} --only {id}`"))
 }
 
 /// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.
@@ -163,9 +161,9 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
                 statuses.push(status);
             }
         }
-        if let Some(refused) = statuses.iter().find(|status| status.waiting_for.contains(CONFIGURATIONS_DIFFER)) {
-            let what = format!("{} cannot join the running cluster: {}", refused.process_id, refused.waiting_for);
-            return Err(CliError::new(Exit::FAILED, what).hint(
+        if let Some(rejected) = statuses.iter().find(|status| status.waiting_for.contains(CONFIGURATIONS_DIFFER)) {
+            let message = format!("{} cannot join the running cluster: {}", rejected.process_id, rejected.waiting_for);
+            return Err(CliError::new(Exit::FAILED, message).hint(
                 "these keys must be equal on all nodes; undo the change, or run `overlay down` on every host and then \
                  `overlay up`",
             ));
@@ -179,30 +177,35 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             // Loading can still fail, so the time limit for waiting on other nodes starts after it.
             if statuses.iter().any(|status| status.state == "loading") && progressed_at.elapsed() < STALLED_MAX {
                 idle_since = None;
-                if !has_reported && start.elapsed() > WAIT_MAX {
+                if !has_reported && start.elapsed() > PEER_WAIT_MAX {
                     eprintln!("still loading partitions; {} so far", plural(grouped(rows), "row"));
                     has_reported = true;
                 }
             }
             let since = *idle_since.get_or_insert_with(Instant::now);
-            // What counts is what the Leader has heard, or the first query would come too early.
-            let complete = match look_at_leader(target).await {
-                Some(leader) if statuses.len() == target.config.processes.len() => status::not_ready(&leader).is_none(),
+            // Wait for the Leader's view of the nodes; otherwise the first query could arrive too early.
+            let complete = match leader_status(target).await {
+                Some(leader) if statuses.len() == target.config.processes.len() => {
+                    status::not_ready_reason(&leader).is_none()
+                }
                 Some(leader) => statuses.iter().all(|status| is_ready_at(&leader, status)),
                 None => statuses.iter().all(|status| status.state == "ready"),
             };
-            // What was asked before may have changed since; the table shall not say `loading` of what is loaded.
-            let shown_ready = statuses.iter().all(|status| status.state == "ready");
-            if (complete && shown_ready) || since.elapsed() > WAIT_MAX {
+            // The statuses were fetched earlier and may be stale. Avoid printing `loading` for a node that is ready.
+            let all_ready = statuses.iter().all(|status| status.state == "ready");
+            if (complete && all_ready) || since.elapsed() > PEER_WAIT_MAX {
                 return check_running(started).map(|()| statuses);
             }
         }
-        if all_served_at.elapsed() > START_MAX {
+        if all_served_at.elapsed() > START_TIMEOUT {
             let missing = started.iter().map(|process| &process.id);
             let missing = missing.filter(|id| !statuses.iter().any(|status| status.process_id == **id));
             let names = overlay_core::ids::names(missing, ", ");
-            return Err(CliError::new(Exit::FAILED, format!("{names} did not serve within {} s", START_MAX.as_secs()))
-                .hint("look into logs/"));
+            return Err(CliError::new(
+                Exit::FAILED,
+                format!("{names} did not start within {} s", START_TIMEOUT.as_secs()),
+            )
+            .hint("check the files in logs/"));
         }
         // A status lists every partition. Polling a large cluster at the full rate would slow its loading.
         tokio::time::sleep(POLL_INTERVAL.max(polled_at.elapsed())).await;
@@ -213,34 +216,34 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
 fn check_running(started: &mut [NodeProcess]) -> Result<(), CliError> {
     for process in started {
         if let Ok(Some(code)) = process.child.try_wait() {
-            let words = spawn::last_words(&process.id);
+            let stderr_tail = spawn::stderr_tail(&process.id);
             return Err(CliError::new(
                 Exit::FAILED,
-                format!("{} ended while starting ({code})\n  {words}", process.id),
+                format!("{} exited during startup ({code})\n  {stderr_tail}", process.id),
             ));
         }
     }
     Ok(())
 }
 
-/// What the Leader says, wherever it runs; `None` if it cannot be reached.
-async fn look_at_leader(target: &Target) -> Option<NodeStatus> {
+/// Returns the status of the configured Leader, or `None` if it is unreachable.
+async fn leader_status(target: &Target) -> Option<NodeStatus> {
     let address = target.address(&target.config.leader().id).ok()?;
-    Client::new(&address).status(LOOK_TIMEOUT).await.ok()
+    Client::new(&address).status(LEADER_STATUS_TIMEOUT).await.ok()
 }
 
-/// Whether the Leader has heard this start of the node, that it is ready, and all that it holds.
+/// Returns whether the node is ready, and the Leader lists it as ready with all of its rows.
 fn is_ready_at(leader: &NodeStatus, started: &NodeStatus) -> bool {
-    let heard = leader.members.iter().find(|member| member.process_id == started.process_id);
-    started.state == "ready" && heard.is_some_and(|member| member.state == "ready" && member.rows == started.rows)
+    let member = leader.members.iter().find(|member| member.process_id == started.process_id);
+    started.state == "ready" && member.is_some_and(|member| member.state == "ready" && member.rows == started.rows)
 }
 
-/// How far a node is, and what it waits for.
-pub fn state_in_words(status: &NodeStatus) -> String {
+/// Describes a node's state, including anything that it is waiting for.
+pub fn describe_state(status: &NodeStatus) -> String {
     match status.waiting_for.as_str() {
         "" => status.state.clone(),
         waiting if status.state == "waiting" => format!("waiting for {waiting}"),
-        refusal => format!("{}, but {refusal}", status.state),
+        rejection => format!("{}, but {rejection}", status.state),
     }
 }
 
@@ -248,7 +251,7 @@ fn render(target: &Target, statuses: &[NodeStatus]) -> String {
     let mut table = TextTable::new(&["id", "role", "team", "address", "state", ">rows", ">pid"]);
     for status in statuses {
         let address = target.address(&status.process_id).unwrap_or_default();
-        let state = state_in_words(status);
+        let state = describe_state(status);
         table.row(vec![
             status.process_id.to_string(),
             status.role.to_string(),
@@ -262,21 +265,19 @@ fn render(target: &Target, statuses: &[NodeStatus]) -> String {
     table.render()
 }
 
-fn next_steps(common: &Common, target: &Target, leader: Option<&NodeStatus>, detached: bool) -> String {
+fn next_steps(common: &GlobalArgs, target: &Target, leader: Option<&NodeStatus>, detached: bool) -> String {
     let config = target::config_flag(common);
     let mut text = String::new();
     match leader {
         Some(leader) => {
-            for (host, ids) in absent_elsewhere(target, leader) {
-                text.push_str(&format!("\nnot there yet: {ids} on {host}; start them there: overlay{config} up"));
+            for (host, ids) in absent_remote_nodes(target, leader) {
+                text.push_str(&format!("\nnot running yet: {ids} on {host}; run `overlay{config} up` there"));
             }
             if !text.is_empty() {
-                text.push_str(
-                    "\nuntil then queries on their teams' dates are refused, unless you allow partial answers\n",
-                );
+                text.push_str("\nuntil then, queries on their teams' dates fail unless you pass --allow-partial\n");
             }
             for (_, line) in unassigned_days::lines(&leader.left_out) {
-                text.push_str(&format!("\n{line}; no answer has them: see `overlay{config} doctor`\n"));
+                text.push_str(&format!("\n{line}; queries do not include them (see `overlay{config} doctor`)\n"));
             }
             let mut table = target.config.dataset().table.as_str();
             let mut table_flag = String::new();
@@ -291,33 +292,33 @@ fn next_steps(common: &Common, target: &Target, leader: Option<&NodeStatus>, det
                     )),
                 }
             }
-            text.push_str(&format!("\nask:   overlay{config} query PM2.5 5 35 --limit 10{table_flag}\n"));
+            text.push_str(&format!("\nquery: overlay{config} query PM2.5 5 35 --limit 10{table_flag}\n"));
             text.push_str(&format!(
                 "       overlay{config} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
             ));
         }
         None => {
             let leader = target.config.leader();
-            text.push_str(&format!("\nthe Leader, {} on {}, does not run yet\n", leader.id, leader.host));
-            if !spawn::is_here(leader) {
-                text.push_str(&format!("start it there: overlay{config} up\n"));
+            text.push_str(&format!("\nthe Leader, {} on {}, is not running yet\n", leader.id, leader.host));
+            if !spawn::is_on_this_host(leader) {
+                text.push_str(&format!("run `overlay{config} up` on that host\n"));
             }
         }
     }
-    if let Some(remark) = lessons::remark(&target.config, &config) {
+    if let Some(remark) = lessons::active_faults_note(&target.config, &config) {
         text.push_str(&format!("{remark}\n"));
     }
-    text.push_str(&format!("look:  overlay{config} status\n"));
-    text.push_str(&if detached { format!("end:   overlay{config} down") } else { "end:   Ctrl-C".to_owned() });
+    text.push_str(&format!("check: overlay{config} status\n"));
+    text.push_str(&if detached { format!("stop:  overlay{config} down") } else { "stop:  Ctrl-C".to_owned() });
     text
 }
 
-/// Processes of other hosts that the Leader does not hear, by host.
-fn absent_elsewhere(target: &Target, leader: &NodeStatus) -> BTreeMap<String, String> {
+/// Returns the ids of the remote nodes that the Leader cannot reach, grouped by host.
+fn absent_remote_nodes(target: &Target, leader: &NodeStatus) -> BTreeMap<String, String> {
     let mut absent: BTreeMap<String, String> = BTreeMap::new();
     for member in leader.members.iter().filter(|member| matches!(member.state.as_str(), "dead" | "unreachable")) {
         let Some(process) = target.config.process(&member.process_id) else { continue };
-        if !spawn::is_here(process) {
+        if !spawn::is_on_this_host(process) {
             let ids = absent.entry(process.host.clone()).or_default();
             if !ids.is_empty() {
                 ids.push(' ');
@@ -328,80 +329,81 @@ fn absent_elsewhere(target: &Target, leader: &NodeStatus) -> BTreeMap<String, St
     absent
 }
 
-/// Notes and tells who has ended since the last look, and whether because it was asked to; gives whether any still run.
-fn look_for_ended(started: &mut [NodeProcess], ended: &mut BTreeMap<NodeId, bool>) -> bool {
+/// Reports the processes that have exited since the last call, and records in `exited` whether each exit was clean.
+/// Returns whether any are still running.
+fn poll_exits(started: &mut [NodeProcess], exited: &mut BTreeMap<NodeId, bool>) -> bool {
     let count = started.len();
     for process in started {
         let Ok(Some(code)) = process.child.try_wait() else { continue };
-        if ended.insert(process.id.clone(), code.success()).is_some() {
+        if exited.insert(process.id.clone(), code.success()).is_some() {
             continue;
         }
         if code.success() {
-            eprintln!("{} ended", process.id);
+            eprintln!("{} stopped", process.id);
             continue;
         }
-        eprintln!("{} ended by itself:\n  {}", process.id, spawn::last_words(&process.id));
-        if ended.len() < count {
-            eprintln!("the others go on; Ctrl-C ends them");
+        eprintln!("{} exited unexpectedly:\n  {}", process.id, spawn::stderr_tail(&process.id));
+        if exited.len() < count {
+            eprintln!("the other nodes keep running; press Ctrl-C to stop them");
         }
     }
-    ended.len() < count
+    exited.len() < count
 }
 
-async fn end_all(target: &Target, started: &mut [NodeProcess]) {
+async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
     let ids: Vec<NodeId> = started.iter().map(|process| process.id.clone()).collect();
-    for (id, how) in spawn::end(target, &ids).await {
-        if how.starts_with("did not") {
-            eprintln!("{id} {how}");
+    for (id, outcome) in spawn::stop(target, &ids).await {
+        if outcome.starts_with("did not") {
+            eprintln!("{id} {outcome}");
         }
     }
     for process in started {
-        // A process that never came to lock its folder is not known to `end`.
+        // `spawn::stop` misses a process that has not locked its state directory yet.
         let _ = process.child.kill();
         let _ = process.child.wait();
     }
 }
 
-/// Ends what runs here.
-pub fn down(common: &Common, arguments: &DownArgs) -> Result<Exit, CliError> {
+/// Stops the nodes that are running on this host.
+pub fn down(common: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliError> {
     let target = Target::read(common, &Default::default())?;
-    // A process may run here although its address is gone by now, so all are asked.
+    // Check every node, since one may be running here even though this host no longer has its address.
     let mut ids: Vec<NodeId> = target.config.processes.keys().cloned().collect();
     if !arguments.only.is_empty() {
         ids = arguments.only.iter().map(|id| target.process(id)).collect::<Result<Vec<_>, _>>()?;
         ids.sort();
         ids.dedup();
         let local = spawn::local_ids(&target);
-        let runs = |id: &NodeId| state_dir::is_locked(&target.config, id);
-        if let Some(id) = ids.iter().find(|id| !local.contains(id) && !runs(id)) {
-            return Err(elsewhere(&target, id, "down"));
+        let is_running = |id: &NodeId| state_dir::is_locked(&target.config, id);
+        if let Some(id) = ids.iter().find(|id| !local.contains(id) && !is_running(id)) {
+            return Err(wrong_host_error(&target, id, "down"));
         }
     }
     let runtime = target::runtime()?;
-    let ended = runtime.block_on(async {
-        let ending = spawn::end(&target, &ids);
-        tokio::pin!(ending);
+    let outcomes = runtime.block_on(async {
+        let stopping = spawn::stop(&target, &ids);
+        tokio::pin!(stopping);
         tokio::select! {
-            ended = &mut ending => return ended,
+            outcomes = &mut stopping => return outcomes,
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
-        eprintln!("waiting for running queries, up to {} s", crate::node::DRAIN_MAX.as_secs());
-        ending.await
+        eprintln!("waiting up to {} s for running queries", crate::node::DRAIN_MAX.as_secs());
+        stopping.await
     });
     let mut exit = Exit::OK;
-    let mut any = false;
-    for (id, how) in ended {
-        if how == "was not running" && arguments.only.is_empty() {
+    let mut has_output = false;
+    for (id, outcome) in outcomes {
+        if outcome == "was not running" && arguments.only.is_empty() {
             continue;
         }
-        any = true;
-        println!("{id} {how}");
-        if how.starts_with("did not") {
+        has_output = true;
+        println!("{id} {outcome}");
+        if outcome.starts_with("did not") {
             exit = Exit::FAILED;
         }
     }
-    if !any {
-        println!("nothing was running");
+    if !has_output {
+        println!("no nodes were running");
     }
     Ok(exit)
 }

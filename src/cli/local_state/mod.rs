@@ -1,5 +1,5 @@
-//! What the folder has in which a command is typed, where no configuration file says anything: the overlay that began here,
-//! nodes that joined others from here, and the cluster's key.
+//! State that the CLI keeps in the project directory when there is no configuration file: the generated configuration
+//! of a cluster founded here, the [`record`]s of nodes that joined another cluster, and the cluster key.
 
 pub mod record;
 
@@ -20,15 +20,15 @@ use crate::node::membership::key_file::{self, KeyError};
 use crate::node::membership::retirement::RetiredDirectory;
 use crate::node::runtime::state_dir;
 
-/// The cluster's key, for containers, where nobody copies files.
+/// Environment variable that provides the cluster key, for containers where copying a file is impractical.
 const KEY_VARIABLE: &str = "OVERLAY_KEY";
 
-/// How long a connection on loopback may take.
+/// Timeout for a loopback connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 static PROJECT: OnceLock<Project> = OnceLock::new();
 
-/// Makes the nearest project the subject of this process's command, and returns its configuration file.
+/// Selects the nearest project for this process, and returns its configuration file.
 pub fn discover() -> Option<PathBuf> {
     PROJECT.get_or_init(|| Project::find().unwrap_or_default()).path()
 }
@@ -54,18 +54,18 @@ pub fn is_displaced(config: &Config) -> bool {
     config.is_on_loopback() && is_stopped() && is_alone() && node.host.parse().is_ok_and(is_taken) && is_stopped()
 }
 
-/// The configuration of the overlay that began here, if one did.
-pub fn founded() -> PathBuf {
+/// Returns the path of the generated configuration of a cluster founded in this directory. The file may not exist.
+pub fn generated_config_path() -> PathBuf {
     state_path().join("overlay.json")
 }
 
-/// The configuration of what runs here without a file of its own, for commands that name none.
+/// Returns the configuration of the cluster that was founded or joined from this directory, if any.
 pub fn configuration() -> Option<Config> {
-    if let Ok(config) = Config::load(&founded()) {
+    if let Ok(config) = Config::load(&generated_config_path()) {
         return Some(config);
     }
     let mut config = record::configuration()?;
-    // The record has the addresses of when the node was last admitted.
+    // The record's addresses date from the node's last admission, so update them from the member table.
     let members = members(&config);
     for process in config.processes.values_mut().filter(|process| config.joined.as_ref() != Some(&process.id)) {
         if let Some(entry) = members.get(&process.id) {
@@ -75,7 +75,7 @@ pub fn configuration() -> Option<Config> {
     Some(config)
 }
 
-/// Returns the member table as the nodes of this host last knew it.
+/// Returns the member table as last stored by the nodes of this host.
 pub fn members(config: &Config) -> JoinedNodes {
     let mut members = config.members.clone();
     for id in config.processes.keys() {
@@ -86,17 +86,16 @@ pub fn members(config: &Config) -> JoinedNodes {
 
 /// Disposes of the files of a removed node, so that the next start in this directory is a new node.
 pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
-    eprintln!("{id} has left the overlay");
-    let failed = |error: std::io::Error| {
-        CliError::caused(Exit::FAILED, format!("the files of {id} cannot be cleaned up"), &error)
-    };
-    if let Some(kept) = directory.dispose().map_err(failed)? {
-        eprintln!("replicas that {id} has not seen on other members are kept in {}", kept.display());
+    eprintln!("{id} has left the cluster");
+    let failed =
+        |error: std::io::Error| CliError::caused(Exit::FAILED, format!("cannot clean up the files of {id}"), &error);
+    if let Some(preserved) = directory.dispose().map_err(failed)? {
+        eprintln!("replicas that {id} has not seen on other members are kept in {}", preserved.display());
     }
     record::forget(id);
     let is_founder = config.joined.is_none() && config.state_dir == state_path();
-    if is_founder && Config::load(&founded()).is_ok_and(|founded| founded.processes == config.processes) {
-        fs::remove_file(founded()).map_err(failed)?;
+    if is_founder && Config::load(&generated_config_path()).is_ok_and(|founded| founded.processes == config.processes) {
+        fs::remove_file(generated_config_path()).map_err(failed)?;
     }
     Ok(())
 }
@@ -104,20 +103,20 @@ pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resu
 /// Renames the directory of a restarted node, whose name contains its port, after the port has changed.
 pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
     let nodes = state_path().join("nodes");
-    let (previous, wanted) = (nodes.join(format!("{id}@{before}")), nodes.join(format!("{id}@{now}")));
+    let (previous, target) = (nodes.join(format!("{id}@{before}")), nodes.join(format!("{id}@{now}")));
     let prefix = format!("{id}@");
     let entries = fs::read_dir(&nodes).into_iter().flatten().flatten();
-    let of_node = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-    let found: Vec<PathBuf> = of_node.map(|entry| entry.path()).collect();
+    let node_entries = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    let found: Vec<PathBuf> = node_entries.map(|entry| entry.path()).collect();
     // Version 0.1.0 kept the name of the first port.
     let current = match found.as_slice() {
-        _ if found.contains(&wanted) => return Ok(()),
+        _ if found.contains(&target) => return Ok(()),
         [only] => only,
         _ if found.contains(&previous) => &previous,
         _ => return Ok(()),
     };
-    let renamed = fs::rename(current, &wanted);
-    renamed.map_err(|error| CliError::caused(Exit::FAILED, format!("{} cannot be renamed", current.display()), &error))
+    let renamed = fs::rename(current, &target);
+    renamed.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot rename {}", current.display()), &error))
 }
 
 /// Returns the cluster key of the current directory; see [`key_in`].
@@ -128,52 +127,52 @@ pub fn key() -> ClusterKey {
 /// Returns the cluster key of a state directory, or else that of the environment. Without either, nodes reject the
 /// calls that need a key and explain the remedy.
 pub fn key_in(state_dir: &Path) -> ClusterKey {
-    key_file::read_in(state_dir).ok().flatten().or_else(given_key).unwrap_or_default()
+    key_file::read_in(state_dir).ok().flatten().or_else(key_from_env).unwrap_or_default()
 }
 
-/// Returns the cluster key in the environment.
-pub fn given_key() -> Option<ClusterKey> {
-    ClusterKey::read(std::env::var(KEY_VARIABLE).ok()?.trim())
+/// Returns the cluster key from `OVERLAY_KEY`, if it is set and valid.
+pub fn key_from_env() -> Option<ClusterKey> {
+    ClusterKey::parse(std::env::var(KEY_VARIABLE).ok()?.trim())
 }
 
-/// Keeps the key of the environment, unless this host has one: that may have been changed since.
-pub fn keep_given_key(state_dir: &Path) -> Result<(), CliError> {
+/// Saves the key from `OVERLAY_KEY`, unless this host already has one, which may have been rotated since.
+pub fn save_key_from_env(state_dir: &Path) -> Result<(), CliError> {
     let Some(key) = std::env::var_os(KEY_VARIABLE).filter(|key| !key.is_empty()) else { return Ok(()) };
-    key_file::keep(state_dir, key.to_string_lossy().trim()).map_err(|error| match error {
-        KeyError::Damaged { .. } => {
-            let what = format!("{KEY_VARIABLE} is no key: 64 hexadecimal digits are wanted");
-            CliError::new(Exit::USAGE, what).hint("make one: openssl rand -hex 32")
+    key_file::store_if_absent(state_dir, key.to_string_lossy().trim()).map_err(|error| match error {
+        KeyError::Malformed { .. } => {
+            let message = format!("{KEY_VARIABLE} is not a valid key: expected 64 hexadecimal digits");
+            CliError::new(Exit::USAGE, message).hint("generate one with `openssl rand -hex 32`")
         }
-        error => CliError::of(Exit::FAILED, &error),
+        error => CliError::from_error(Exit::FAILED, &error),
     })
 }
 
-/// Where a node listens, and where others dial it.
+/// The address at which other nodes reach a node, and its bind address if that differs.
 pub struct OwnAddress {
     pub host: String,
     pub port: u16,
-    /// All addresses of the machine, where others dial one that it does not know itself.
+    /// The wildcard bind address, used if the advertised address may not belong to a local interface.
     pub listens_at: Option<(String, u16)>,
 }
 
 impl OwnAddress {
-    /// As `--advertise` says: HOST:PORT, which was checked.
+    /// Parses an already validated `--advertise HOST:PORT` value.
     pub fn advertised(address: &str) -> OwnAddress {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
-        let all = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" };
-        OwnAddress { host, port, listens_at: Some((all.to_owned(), port)) }
+        let wildcard = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" };
+        OwnAddress { host, port, listens_at: Some((wildcard.to_owned(), port)) }
     }
 
-    /// A port of that host which nobody has: this one if it is free, else any.
-    pub fn free(host: IpAddr, wanted: Option<u16>) -> std::io::Result<OwnAddress> {
+    /// Finds a free port on `host`: `preferred` if it is available, otherwise any.
+    pub fn free(host: IpAddr, preferred: Option<u16>) -> std::io::Result<OwnAddress> {
         let free = |port: u16| TcpListener::bind((host, port)).and_then(|listener| listener.local_addr());
-        let bound = wanted.and_then(|port| free(port).ok()).map_or_else(|| free(0), Ok)?;
+        let bound = preferred.and_then(|port| free(port).ok()).map_or_else(|| free(0), Ok)?;
         Ok(OwnAddress { host: host.to_string(), port: bound.port(), listens_at: None })
     }
 
-    /// As it is dialled.
-    pub fn shown(&self) -> String {
+    /// Formats the address as `HOST:PORT`.
+    pub fn host_port(&self) -> String {
         join_host_port(&self.host, self.port)
     }
 }

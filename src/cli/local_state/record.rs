@@ -1,5 +1,7 @@
-//! What a host was told when a node of it joined: `STATE_DIR/joined/ID.json`. So the node is the same when it is started
-//! again, knows whom to ask, and starts with that if nobody can be asked.
+//! Join records, stored as `STATE_DIR/joined/ID.json`.
+//!
+//! A record contains the Leader's response to a join. It lets a restarted node keep its identity, find its peers, and
+//! start even if none of them is reachable.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{OwnAddress, state_path};
 use crate::cli::error::{CliError, Exit};
-use crate::config::{Config, HttpPort, Newcomer, ProcessConfig, join_host_port};
+use crate::config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use crate::node::membership::key_file;
 use crate::node::runtime::state_dir;
 
-/// A node of this host that joined.
+/// The identity and configuration of a local node that joined a cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JoinRecord {
     pub id: NodeId,
@@ -24,11 +26,12 @@ pub struct JoinRecord {
     #[serde(default)]
     pub listens_at: Option<(String, u16)>,
     pub neighbors: Vec<NodeId>,
-    /// What all members agree on.
+    /// The serialized configuration that all members share.
     pub agreed: String,
 }
 
 impl JoinRecord {
+    /// Builds the node's configuration. `data` is its optional CSV directory.
     pub fn config(&self, data: Option<&Path>) -> Result<Config, CliError> {
         let process = ProcessConfig {
             id: self.id.clone(),
@@ -42,11 +45,11 @@ impl JoinRecord {
             neighbors: self.neighbors.clone(),
             holds_data: true,
         };
-        let newcomer = Newcomer { process: &process, state_dir: &state_path(), data };
-        Config::of_newcomer(&self.agreed, newcomer).map_err(|error| CliError::of(Exit::FAILED, &error))
+        let newcomer = JoiningProcess { process: &process, state_dir: &state_path(), data };
+        Config::from_shared_json(&self.agreed, newcomer).map_err(|error| CliError::from_error(Exit::FAILED, &error))
     }
 
-    /// The addresses of all others that it knew when it ran last.
+    /// Returns the last known addresses of the other members, in order of succession.
     pub fn peers(&self) -> Vec<String> {
         let Ok(config) = self.config(None) else { return Vec::new() };
         let members = super::members(&config);
@@ -54,7 +57,7 @@ impl JoinRecord {
             Some(entry) => Some((&entry.host, entry.port)),
             None => config.process(id).map(|process| (&process.host, process.port)),
         };
-        let topology = members.within(&config.topology(), 0);
+        let topology = members.extend_topology(&config.topology(), 0);
         let others = topology.succession().into_iter().filter(|id| **id != self.id).filter_map(address);
         others.filter(|(_, port)| *port != 0).map(|(host, port)| join_host_port(host, port)).collect()
     }
@@ -64,80 +67,81 @@ impl JoinRecord {
         self.config(None).ok().and_then(|config| Some(config.members.get(&self.id)?.admitted_ms)).unwrap_or(0)
     }
 
-    /// Returns the port that it listens on.
+    /// Returns the port that the node listens on.
     pub fn listening_port(&self) -> u16 {
         self.listens_at.as_ref().map_or(self.port, |(_, port)| *port)
     }
 
-    /// It is at that address from now on.
-    pub fn at(self, place: &OwnAddress) -> JoinRecord {
-        let OwnAddress { host, port, listens_at } = place;
+    /// Returns the record with a new address.
+    pub fn with_address(self, address: &OwnAddress) -> JoinRecord {
+        let OwnAddress { host, port, listens_at } = address;
         JoinRecord { host: host.clone(), port: *port, listens_at: listens_at.clone(), ..self }
     }
 
-    /// Keeps it, with the cluster's key.
-    pub fn keep(&self, key: Option<&str>) -> Result<(), CliError> {
+    /// Writes the record to disk, along with the cluster key if one is given.
+    pub fn save(&self, key: Option<&str>) -> Result<(), CliError> {
         let failed = |error: &dyn std::error::Error| {
-            let what = format!("what {} was told cannot be kept below {}", self.id, state_path().display());
-            CliError::caused(Exit::FAILED, what, error)
+            let message = format!("cannot save the join record of {} in {}", self.id, state_path().display());
+            CliError::caused(Exit::FAILED, message, error)
         };
         if let Some(key) = key {
             // A key that is already here may predate a rotation.
             key_file::replace(&state_path(), key).map_err(|error| failed(&error))?;
         }
-        fs::create_dir_all(folder()).map_err(|error| failed(&error))?;
+        fs::create_dir_all(records_dir()).map_err(|error| failed(&error))?;
         let text = serde_json::to_vec_pretty(self).map_err(|error| failed(&error))?;
         Disk::default().replace(&path_of(&self.id), &text).map_err(|error| failed(&error))
     }
 }
 
 fn path_of(id: &NodeId) -> PathBuf {
-    folder().join(format!("{id}.json"))
+    records_dir().join(format!("{id}.json"))
 }
 
-fn folder() -> PathBuf {
+fn records_dir() -> PathBuf {
     state_path().join("joined")
 }
 
-/// All of this host, by id.
+/// Returns all readable records of this host, ordered by id.
 fn all() -> impl Iterator<Item = JoinRecord> {
     let mut files: Vec<PathBuf> =
-        fs::read_dir(folder()).into_iter().flatten().flatten().map(|file| file.path()).collect();
+        fs::read_dir(records_dir()).into_iter().flatten().flatten().map(|file| file.path()).collect();
     files.sort();
     let records = files.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "json"));
     records.filter_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok())
 }
 
-/// Whether a node of this host has ever joined, and not left.
+/// Returns whether any node of this host has joined a cluster and not left it.
 pub fn any() -> bool {
     all().next().is_some()
 }
 
-/// As the first of them sees the overlay.
+/// Returns the configuration from the first usable record.
 pub fn configuration() -> Option<Config> {
     all().find_map(|record| record.config(None).ok())
 }
 
-/// Those of these that this process may be: they do not run, and no other process is about to start them.
-pub fn to_be_again(is_meant: impl Fn(&JoinRecord) -> bool) -> impl Iterator<Item = JoinRecord> {
-    all().filter(is_meant).filter(|before| {
-        let is_running = before.config(None).map_or(true, |config| state_dir::is_locked(&config, &before.id));
-        !is_running && claim(&before.id)
+/// Lazily claims and yields the matching records that this process may resume: those whose node is neither running nor
+/// claimed by another process.
+pub fn claim_resumable(matches: impl Fn(&JoinRecord) -> bool) -> impl Iterator<Item = JoinRecord> {
+    all().filter(matches).filter(|record| {
+        let is_running = record.config(None).map_or(true, |config| state_dir::is_locked(&config, &record.id));
+        !is_running && claim(&record.id)
     })
 }
 
-/// Whether this process is the node from now on, to its end.
+/// Tries to lock a node id for the lifetime of this process. Returns whether it succeeded.
 pub fn claim(id: &NodeId) -> bool {
-    let lock = fs::File::create(folder().join(format!("{id}.lock")));
+    let lock = fs::File::create(records_dir().join(format!("{id}.lock")));
     let Some(lock) = lock.ok().filter(|lock| lock.try_lock().is_ok()) else { return false };
-    // The system lets go of it when the process ends.
+    // The OS releases the lock when the process exits.
     std::mem::forget(lock);
     true
 }
 
-/// A node of this host has left: the next one that joins is another.
+/// Deletes the record of a node that has left, so that the next join creates a new node.
 pub fn forget(id: &NodeId) {
-    // One that stays is found out when it joins again.
+    // If the deletion fails, the next join detects the stale record.
     let _ = fs::remove_file(path_of(id));
-    let _ = fs::remove_file(folder().join(format!("{id}.lock")));
+    let _ = fs::remove_file(records_dir().join(format!("{id}.lock")));
 }

@@ -1,18 +1,20 @@
-//! Where rows are written: stdout, a file that appears only when it is whole, or a device.
+//! Output destinations: stdout, a device, or a file that appears atomically once it is complete.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Refuses, before anything is asked, a place that cannot be written to.
+/// Rejects an unusable output path before the query is sent.
 pub fn check(output: &Path) -> Result<(), String> {
     match fs::metadata(output) {
-        Ok(found) if found.is_dir() => Err(format!("{} is a folder", output.display())),
+        Ok(metadata) if metadata.is_dir() => Err(format!("{} is a directory", output.display())),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let folder = output.parent().filter(|folder| !folder.as_os_str().is_empty());
-            match folder {
-                Some(folder) if !folder.is_dir() => Err(format!("there is no folder {}", folder.display())),
+            let directory = output.parent().filter(|directory| !directory.as_os_str().is_empty());
+            match directory {
+                Some(directory) if !directory.is_dir() => {
+                    Err(format!("directory {} does not exist", directory.display()))
+                }
                 _ => Ok(()),
             }
         }
@@ -20,56 +22,56 @@ pub fn check(output: &Path) -> Result<(), String> {
     }
 }
 
-/// Opens the place; a regular file is written beside its name until [`PartFile::name`].
+/// Opens the destination. A regular file is written under a temporary name until [`PartFile::commit`].
 pub fn open(output: Option<&Path>) -> io::Result<(Box<dyn Write + Send>, Option<PartFile>)> {
     let Some(path) = output else { return Ok((Box::new(io::stdout()), None)) };
     match fs::metadata(path) {
-        // A device or a pipe takes bytes as they come; a file renamed over it would take its place.
-        Ok(found) if !found.is_file() => Ok((Box::new(File::options().write(true).open(path)?), None)),
-        Ok(found) => {
-            // Through a link to the file that it names, which keeps its permissions.
-            let (file, part) = PartFile::beside(fs::canonicalize(path)?)?;
-            file.set_permissions(found.permissions())?;
+        // Write to a device or pipe directly; renaming a file over it would replace it.
+        Ok(metadata) if !metadata.is_file() => Ok((Box::new(File::options().write(true).open(path)?), None)),
+        Ok(metadata) => {
+            // Follow symbolic links, and preserve the permissions of the existing file.
+            let (file, part) = PartFile::create(fs::canonicalize(path)?)?;
+            file.set_permissions(metadata.permissions())?;
             Ok((Box::new(file), Some(part)))
         }
         Err(_) => {
-            let (file, part) = PartFile::beside(path.to_owned())?;
+            let (file, part) = PartFile::create(path.to_owned())?;
             Ok((Box::new(file), Some(part)))
         }
     }
 }
 
-/// A file on its way to its name; gone again if it never gets there.
+/// A temporary file next to its final path. It is deleted on drop unless it was committed.
 pub struct PartFile {
-    beside: PathBuf,
+    temporary: PathBuf,
     path: PathBuf,
 }
 
 impl PartFile {
-    fn beside(path: PathBuf) -> io::Result<(File, PartFile)> {
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(format!(".{}.part", std::process::id()));
-        let beside = PathBuf::from(beside);
-        let file = File::create(&beside)?;
-        Ok((file, PartFile { beside, path }))
+    fn create(path: PathBuf) -> io::Result<(File, PartFile)> {
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(format!(".{}.part", std::process::id()));
+        let temporary = PathBuf::from(temporary);
+        let file = File::create(&temporary)?;
+        Ok((file, PartFile { temporary, path }))
     }
 
-    /// Where it is until then.
-    pub fn unnamed(&self) -> &Path {
-        &self.beside
+    /// Returns the temporary path.
+    pub fn temporary_path(&self) -> &Path {
+        &self.temporary
     }
 
-    /// Everything is written: syncs the file and gives it its name.
-    pub fn name(self) -> io::Result<()> {
-        File::open(&self.beside)?.sync_all()?;
-        fs::rename(&self.beside, &self.path)
+    /// Syncs the file and renames it to its final path.
+    pub fn commit(self) -> io::Result<()> {
+        File::open(&self.temporary)?.sync_all()?;
+        fs::rename(&self.temporary, &self.path)
     }
 }
 
 impl Drop for PartFile {
     fn drop(&mut self) {
-        // After `name` there is nothing left under this name.
-        let _ = fs::remove_file(&self.beside);
+        // After `commit`, the temporary file no longer exists and this has no effect.
+        let _ = fs::remove_file(&self.temporary);
     }
 }
 
@@ -78,49 +80,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_appears_when_it_is_named_and_never_otherwise() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows.csv");
-        let files = || fs::read_dir(folder.path()).unwrap().count();
-        for named in [false, true] {
+    fn file_appears_only_after_commit() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rows.csv");
+        let files = || fs::read_dir(directory.path()).unwrap().count();
+        for should_commit in [false, true] {
             let (mut out, part) = open(Some(&path)).unwrap();
             out.write_all(b"a,b\n").unwrap();
             drop(out);
             assert!(!path.exists());
             match part {
-                Some(part) if named => part.name().unwrap(),
+                Some(part) if should_commit => part.commit().unwrap(),
                 part => drop(part),
             }
-            assert_eq!(files(), usize::from(named));
+            assert_eq!(files(), usize::from(should_commit));
         }
         assert_eq!(fs::read(&path).unwrap(), b"a,b\n");
     }
 
     #[test]
-    fn folders_are_refused_before_anything_is_asked() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(check(folder.path()).unwrap_err().contains("is a folder"));
-        assert!(check(&folder.path().join("none/rows.csv")).unwrap_err().contains("there is no folder"));
-        assert_eq!(check(&folder.path().join("rows.csv")), Ok(()));
+    fn check_rejects_directory_and_missing_parent() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(check(directory.path()).unwrap_err().contains("is a directory"));
+        assert!(check(&directory.path().join("none/rows.csv")).unwrap_err().contains("does not exist"));
+        assert_eq!(check(&directory.path().join("rows.csv")), Ok(()));
         assert_eq!(check(Path::new("rows.csv")), Ok(()));
     }
 
     #[cfg(unix)]
     #[test]
-    fn a_link_keeps_its_place_and_a_socket_is_not_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let (target, link) = (folder.path().join("target"), folder.path().join("link"));
+    fn symlinks_and_sockets_are_not_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let (target, link) = (directory.path().join("target"), directory.path().join("link"));
         fs::write(&target, "old").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let (mut out, part) = open(Some(&link)).unwrap();
         out.write_all(b"new").unwrap();
-        part.unwrap().name().unwrap();
+        part.unwrap().commit().unwrap();
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(fs::read(&target).unwrap(), b"new");
 
-        let socket = folder.path().join("socket");
+        let socket = directory.path().join("socket");
         let _bound = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        assert!(open(Some(&socket)).is_err(), "a socket cannot be opened, and stays what it is");
+        assert!(open(Some(&socket)).is_err(), "a socket cannot be opened as a file");
         assert!(!fs::metadata(&socket).unwrap().is_file());
     }
 }

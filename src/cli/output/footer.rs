@@ -1,4 +1,4 @@
-//! The last lines about an answer, on stderr.
+//! Renders the footer: the summary of a query that is printed to stderr after its rows.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use overlay_core::{Link, NodeId};
 use super::table::{TextTable, bytes, grouped, terminal_width};
 use super::unassigned_days;
 
-/// A few lines: rows, time, what was scanned and by whom, coverage, the query's id.
+/// Renders the row count, elapsed time, scan volume, routes, coverage and query id.
 pub fn render(footer: &Footer, local: bool) -> String {
     let coverage = &footer.coverage;
     let source = match footer.is_cached {
@@ -30,12 +30,12 @@ pub fn render(footer: &Footer, local: bool) -> String {
         routes.sort();
         routes.dedup();
         if !routes.is_empty() {
-            let key = if footer.adopted.is_empty() { "" } else { "   (⇢ an adopted link)" };
-            text.push_str(&format!("routes: {}{key}\n", routes.join(", ")));
+            let legend = if footer.adopted.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
+            text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
         }
     }
     text.push_str(&format!("coverage: {}", coverage_counts(coverage)));
-    // What no Leader was asked for has none.
+    // A result that did not involve a Leader has no query id.
     if footer.id.0 != 0 {
         text.push_str(&format!("; query {}", footer.id));
     }
@@ -47,7 +47,7 @@ pub fn render(footer: &Footer, local: bool) -> String {
         text.push('\n');
     }
     if footer.state == QueryState::Partial {
-        text.push_str("PARTIAL: rows of the missing partitions are not in this answer\n");
+        text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }
     text
 }
@@ -66,17 +66,17 @@ pub fn coverage_counts(coverage: &CoverageSummary) -> String {
     format!("{}{separator}{}", plural(coverage.partitions, "partition"), parts.join(", "))
 }
 
-/// How an answer came to this client, from asking on: connecting, receiving and printing included.
+/// Client-side timing of a query, measured from submission. It includes connecting, receiving and printing.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Reading {
-    /// Until the first rows were here.
-    pub first: Option<Duration>,
-    /// Until the last were printed.
-    pub all: Duration,
+pub struct ClientTiming {
+    /// Time until the first rows arrived.
+    pub first_rows: Option<Duration>,
+    /// Time until the last rows were printed.
+    pub total: Duration,
 }
 
-/// Where the time went: by stage, each drawn where it lies in the whole, then by node.
-pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
+/// Renders the `--verbose` breakdown: a timeline of the stages, then the work of each node.
+pub fn render_work(footer: &Footer, timing: Option<&ClientTiming>) -> String {
     let width = terminal_width(&Term::stderr());
     let planned = footer.queued + footer.planned;
     let mut stages = vec![
@@ -84,15 +84,14 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
         ("planned", footer.queued, planned),
         ("scanned and collected", planned, footer.elapsed),
     ];
-    if let Some(reading) = reading {
-        let first = reading.first.unwrap_or(reading.all);
-        stages
-            .extend([("here: to the first rows", Duration::ZERO, first), ("here: the other rows", first, reading.all)]);
+    if let Some(timing) = timing {
+        let first = timing.first_rows.unwrap_or(timing.total);
+        stages.extend([("client: first rows", Duration::ZERO, first), ("client: remaining rows", first, timing.total)]);
     }
-    let whole = stages.iter().map(|(_, _, end)| *end).max().unwrap_or_default();
+    let total = stages.iter().map(|(_, _, end)| *end).max().unwrap_or_default();
     let mut table = TextTable::new(&["stage", ">time", ""]);
     for (name, start, end) in stages {
-        table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, whole)]);
+        table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, total)]);
     }
     let mut text = table.render_within(width);
     let mut work: Vec<&NodeWork> = footer.work.iter().collect();
@@ -114,7 +113,7 @@ pub fn render_work(footer: &Footer, reading: Option<&Reading>) -> String {
     if work.len() > 1 {
         let cpu: Duration = work.iter().map(|work| work.cpu).sum();
         table.row(vec![
-            "all".to_owned(),
+            "total".to_owned(),
             String::new(),
             grouped(footer.rows_scanned()),
             bytes(footer.bytes_scanned()),
@@ -134,27 +133,28 @@ fn millis(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1e3)
 }
 
-/// Cells of a bar that goes from end to end.
+/// Width of a full-length bar, in terminal cells.
 const BAR_CELLS: f64 = 24.0;
 
-/// From where to where in the whole; what is too short for a cell has a thin one.
-fn bar(start: Duration, end: Duration, whole: Duration) -> String {
-    if whole.is_zero() {
+/// Draws the interval from `start` to `end` on a timeline of length `total`. An interval shorter than one cell gets a
+/// thin mark.
+fn bar(start: Duration, end: Duration, total: Duration) -> String {
+    if total.is_zero() {
         return String::new();
     }
-    let cell = |time: Duration| (time.as_secs_f64() / whole.as_secs_f64() * BAR_CELLS).round() as usize;
+    let cell = |time: Duration| (time.as_secs_f64() / total.as_secs_f64() * BAR_CELLS).round() as usize;
     let (first, last) = (cell(start), cell(end));
     let marks = if last > first { "█".repeat(last - first) } else { "▏".to_owned() };
     format!("{}{marks}", " ".repeat(first))
 }
 
-/// One line for each cause, with its dates.
+/// Returns one line per cause of missing partitions, with the affected dates.
 fn gaps(footer: &Footer) -> Vec<String> {
     let mut causes: Vec<(String, Vec<&str>)> = Vec::new();
     for gap in &footer.coverage.gaps {
-        let node = gap.node.as_ref().map_or("nobody", NodeId::as_str);
+        let node = gap.node.as_ref().map_or("no node", NodeId::as_str);
         let cause = format!("missing: {node} ({}): {} {}", route(footer, &gap.route), gap.code, gap.message);
-        match causes.iter_mut().find(|(known, _)| *known == cause) {
+        match causes.iter_mut().find(|(existing, _)| *existing == cause) {
             Some((_, dates)) => dates.push(&gap.date),
             None => causes.push((cause, vec![&gap.date])),
         }
@@ -162,12 +162,12 @@ fn gaps(footer: &Footer) -> Vec<String> {
     let mut lines: Vec<String> =
         causes.into_iter().map(|(cause, dates)| format!("{cause}: {}", dates.join(" "))).collect();
     for node in &footer.coverage.unheard {
-        lines.push(format!("missing: {node} has never announced: its dates are not known"));
+        lines.push(format!("missing: {node} has not reported its partitions, so its dates are unknown"));
     }
     lines
 }
 
-/// `A → E → F`; a link that is not in the configuration is drawn `⇢`.
+/// Formats a route as `A → E → F`. An adopted link is drawn as `⇢`.
 pub fn route(footer: &Footer, route: &[NodeId]) -> String {
     let mut text = String::new();
     for (i, node) in route.iter().enumerate() {
@@ -185,10 +185,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_lies_where_its_time_does() {
-        let check = |start: u64, end: u64, whole: u64, before: usize, marks: &str| {
-            let drawn = bar(Duration::from_millis(start), Duration::from_millis(end), Duration::from_millis(whole));
-            assert_eq!(drawn, format!("{}{marks}", " ".repeat(before)), "{start} {end} {whole}");
+    fn bar_position_matches_its_interval() {
+        let check = |start: u64, end: u64, total: u64, before: usize, marks: &str| {
+            let drawn = bar(Duration::from_millis(start), Duration::from_millis(end), Duration::from_millis(total));
+            assert_eq!(drawn, format!("{}{marks}", " ".repeat(before)), "{start} {end} {total}");
         };
         check(0, 24, 24, 0, &"█".repeat(24));
         check(6, 12, 24, 6, &"█".repeat(6));

@@ -1,7 +1,11 @@
-//! Rows as a table, CSV, JSON, Arrow or Parquet, to stdout or to a file.
+//! Writes result rows as a table, CSV, JSON, Arrow or Parquet, to stdout or a file.
 //!
-//! A file appears only when it is whole. On stdout an answer that breaks off leaves JSON unclosed and Arrow without its
-//! end mark, so that no reader takes it for the whole.
+//! A file appears only once it is complete. If a result fails midway on stdout, JSON is left unclosed and Arrow lacks
+//! its end-of-stream marker, so that readers do not mistake it for a complete result.
+//!
+//! - `format` and [`destination`] select the encoding and open the output.
+//! - [`table`] renders aligned tables.
+//! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::Path;
@@ -17,7 +21,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use overlay_columnar::growing_dictionaries::GrowingDictionaries;
 use overlay_columnar::parquet_writer::ParquetRows;
-use overlay_columnar::plain_strings::{in_schema, with_plain_texts};
+use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_columnar::text::csv::CsvRows;
 use overlay_columnar::text::json::JsonRows;
 use overlay_columnar::text::values;
@@ -34,17 +38,17 @@ mod format;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
 
-pub use format::{FileForm, RowForm};
+pub use format::{OutputFileFormat, RowEncoding};
 
-/// Rows shown of a table at a terminal that nobody asked for by name.
+/// Maximum number of rows printed to a terminal if no format was specified.
 const TERMINAL_ROWS_MAX: usize = 40;
-/// How to get the rows, columns and text that the default table omits.
+/// The hint printed when the default table omits rows, columns or text.
 const REMEDY: &str = "use --format table, --format csv or -o FILE to see everything";
 
-/// Rows could not be written.
+/// An error while writing rows.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// Whoever read stdout has had enough (`| head`).
+    /// The reader of stdout closed the pipe, as `head` does.
     #[error("stdout was closed")]
     Closed,
     #[error("{0}")]
@@ -76,233 +80,247 @@ impl From<ArrowError> for WriteError {
     }
 }
 
-/// What is written where nobody said anything.
-fn default_form(output: Option<&Path>) -> FileForm {
-    let is_shown = output.is_none() && io::stdout().is_terminal();
-    FileForm { form: if is_shown { RowForm::Table } else { RowForm::Csv }, is_gzip: false }
+/// Returns the default format: a table on a terminal, and CSV otherwise.
+fn default_format(output: Option<&Path>) -> OutputFileFormat {
+    let is_terminal = output.is_none() && io::stdout().is_terminal();
+    OutputFileFormat { encoding: if is_terminal { RowEncoding::Table } else { RowEncoding::Csv }, is_gzip: false }
 }
 
-/// Takes an answer's batches.
+/// Writes the batches of one result in the selected format.
 pub struct RowWriter {
-    form: OutputForm,
+    encoder: OutputEncoder,
     rows: u64,
-    /// The file, until it is whole.
+    /// The temporary output file, until it is committed.
     part: Option<PartFile>,
 }
 
-enum OutputForm {
+enum OutputEncoder {
     Table {
         schema: SchemaRef,
         batches: Vec<RecordBatch>,
         shown_max: Option<usize>,
-        out: Box<Out>,
+        out: Box<OutputStream>,
     },
     Csv(Box<CsvRows<Sink>>),
     Json(Box<JsonRows<Sink>>),
     JsonLines(Box<JsonRows<Sink, LineDelimited>>),
     ArrowStream(Box<StreamWriter<Sink>>, GrowingDictionaries),
-    /// The format has one dictionary for a column, which is known only at the end: so texts are plain.
+    /// The file format allows one dictionary per column, which would be known only at the end, so strings are written
+    /// without dictionary encoding.
     ArrowFile(Box<FileWriter<Sink>>, SchemaRef),
     Parquet(Box<ParquetRows<Sink>>),
 }
 
-type Sink = BufWriter<Out>;
+type Sink = BufWriter<OutputStream>;
 
-/// Where bytes go, compressed on their way or not.
-enum Out {
+/// The output stream, optionally compressed.
+enum OutputStream {
     Plain(Box<dyn Write + Send>),
     Gzip(Box<GzEncoder<Box<dyn Write + Send>>>),
 }
 
-impl Out {
-    /// Everything was written.
+impl OutputStream {
+    /// Finishes the compression, if any, and flushes the stream.
     fn finish(self) -> io::Result<()> {
         match self {
-            Out::Plain(mut out) => out.flush(),
-            Out::Gzip(out) => out.finish()?.flush(),
+            OutputStream::Plain(mut out) => out.flush(),
+            OutputStream::Gzip(out) => out.finish()?.flush(),
         }
     }
 }
 
-impl Write for Out {
+impl Write for OutputStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Out::Plain(out) => out.write(bytes),
-            Out::Gzip(out) => out.write(bytes),
+            OutputStream::Plain(out) => out.write(bytes),
+            OutputStream::Gzip(out) => out.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Out::Plain(out) => out.flush(),
-            // What is flushed is compressed by itself, and every batch is.
-            Out::Gzip(_) => Ok(()),
+            OutputStream::Plain(out) => out.flush(),
+            // Flushing ends a compressed block, and the writers flush after every batch. Skip it to keep the
+            // compression ratio.
+            OutputStream::Gzip(_) => Ok(()),
         }
     }
 }
 
 impl RowWriter {
-    /// Opens the place. A header is written at once where the form has one.
-    pub fn new(schema: &SchemaRef, asked: Option<FileForm>, output: Option<&Path>) -> Result<RowWriter, WriteError> {
-        let FileForm { form, is_gzip } = asked.unwrap_or_else(|| default_form(output));
-        if matches!(form, RowForm::Csv | RowForm::Tsv)
+    /// Opens the destination and writes the header, if the format has one.
+    pub fn new(
+        schema: &SchemaRef,
+        requested: Option<OutputFileFormat>,
+        output: Option<&Path>,
+    ) -> Result<RowWriter, WriteError> {
+        let OutputFileFormat { encoding, is_gzip } = requested.unwrap_or_else(|| default_format(output));
+        if matches!(encoding, RowEncoding::Csv | RowEncoding::Tsv)
             && let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested())
         {
-            let why = format!("CSV has no form for column {:?}, a {}; take json", field.name(), field.data_type());
-            return Err(WriteError::Failed(why));
+            let message = format!(
+                "CSV cannot represent column {:?} of type {}; use --format json",
+                field.name(),
+                field.data_type()
+            );
+            return Err(WriteError::Failed(message));
         }
         let (out, part) = destination::open(output).map_err(|error| {
             let name = output.map_or("stdout".to_owned(), |path| path.display().to_string());
-            WriteError::Failed(format!("{name} cannot be written: {error}"))
+            WriteError::Failed(format!("cannot write to {name}: {error}"))
         })?;
         let out = match is_gzip {
-            true => Out::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
-            false => Out::Plain(out),
+            true => OutputStream::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
+            false => OutputStream::Plain(out),
         };
         let is_terminal = output.is_none() && io::stdout().is_terminal();
         let sink = |out| BufWriter::with_capacity(1 << 16, out);
-        let form = match form {
-            RowForm::Table => {
-                let shown_max = (is_terminal && asked.is_none()).then_some(TERMINAL_ROWS_MAX);
+        let encoder = match encoding {
+            RowEncoding::Table => {
+                let shown_max = (is_terminal && requested.is_none()).then_some(TERMINAL_ROWS_MAX);
                 let schema = SchemaRef::clone(schema);
-                OutputForm::Table { schema, batches: Vec::new(), shown_max, out: Box::new(out) }
+                OutputEncoder::Table { schema, batches: Vec::new(), shown_max, out: Box::new(out) }
             }
-            RowForm::Csv => OutputForm::Csv(Box::new(CsvRows::new(sink(out), schema)?)),
-            RowForm::Tsv => OutputForm::Csv(Box::new(CsvRows::separated_by('\t', sink(out), schema)?)),
-            RowForm::Json => OutputForm::Json(Box::new(JsonRows::new(sink(out)))),
-            RowForm::JsonLines => OutputForm::JsonLines(Box::new(JsonRows::new(sink(out)))),
-            RowForm::ArrowStream => {
-                let grown = GrowingDictionaries::new(schema);
-                OutputForm::ArrowStream(Box::new(StreamWriter::try_new(sink(out), grown.schema())?), grown)
+            RowEncoding::Csv => OutputEncoder::Csv(Box::new(CsvRows::new(sink(out), schema)?)),
+            RowEncoding::Tsv => OutputEncoder::Csv(Box::new(CsvRows::separated_by('\t', sink(out), schema)?)),
+            RowEncoding::Json => OutputEncoder::Json(Box::new(JsonRows::new(sink(out)))),
+            RowEncoding::JsonLines => OutputEncoder::JsonLines(Box::new(JsonRows::new(sink(out)))),
+            RowEncoding::ArrowStream => {
+                let dictionaries = GrowingDictionaries::new(schema);
+                OutputEncoder::ArrowStream(
+                    Box::new(StreamWriter::try_new(sink(out), dictionaries.schema())?),
+                    dictionaries,
+                )
             }
-            RowForm::ArrowFile => {
-                let plain = Arc::new(with_plain_texts(schema));
-                OutputForm::ArrowFile(Box::new(FileWriter::try_new(sink(out), &plain)?), plain)
+            RowEncoding::ArrowFile => {
+                let plain = Arc::new(with_plain_strings(schema));
+                OutputEncoder::ArrowFile(Box::new(FileWriter::try_new(sink(out), &plain)?), plain)
             }
-            RowForm::Parquet => OutputForm::Parquet(Box::new(ParquetRows::new(sink(out), schema)?)),
+            RowEncoding::Parquet => OutputEncoder::Parquet(Box::new(ParquetRows::new(sink(out), schema)?)),
         };
-        Ok(RowWriter { form, rows: 0, part })
+        Ok(RowWriter { encoder, rows: 0, part })
     }
 
-    /// Rows taken so far.
+    /// Returns the number of rows written so far.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// The file that has to go if the answer never gets whole.
-    pub fn unfinished(&self) -> Option<&Path> {
-        self.part.as_ref().map(PartFile::unnamed)
+    /// Returns the temporary file, which must be deleted if the result is never completed.
+    pub fn temporary_path(&self) -> Option<&Path> {
+        self.part.as_ref().map(PartFile::temporary_path)
     }
 
-    /// What the answer has that this form cannot show.
+    /// Returns a note if the result contained values that this format cannot represent.
     pub fn remark(&self) -> Option<&'static str> {
-        match &self.form {
-            OutputForm::Json(writer) => writer.remark(),
-            OutputForm::JsonLines(writer) => writer.remark(),
+        match &self.encoder {
+            OutputEncoder::Json(writer) => writer.warning(),
+            OutputEncoder::JsonLines(writer) => writer.warning(),
             _ => None,
         }
     }
 
-    /// Takes a batch.
+    /// Writes a batch. The table format buffers batches until [`RowWriter::finish`].
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), WriteError> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
         self.rows += batch.num_rows() as u64;
-        match &mut self.form {
-            OutputForm::Table { batches, shown_max, .. } => {
-                let held: usize = batches.iter().map(RecordBatch::num_rows).sum();
-                if shown_max.is_none_or(|max| held < max) {
+        match &mut self.encoder {
+            OutputEncoder::Table { batches, shown_max, .. } => {
+                let buffered: usize = batches.iter().map(RecordBatch::num_rows).sum();
+                if shown_max.is_none_or(|max| buffered < max) {
                     batches.push(batch.clone());
                 }
             }
-            OutputForm::Csv(writer) => writer.write(batch)?,
-            OutputForm::Json(writer) => writer.write(batch)?,
-            OutputForm::JsonLines(writer) => writer.write(batch)?,
-            OutputForm::ArrowStream(writer, grown) => {
-                for batch in grown.push(batch)? {
+            OutputEncoder::Csv(writer) => writer.write(batch)?,
+            OutputEncoder::Json(writer) => writer.write(batch)?,
+            OutputEncoder::JsonLines(writer) => writer.write(batch)?,
+            OutputEncoder::ArrowStream(writer, dictionaries) => {
+                for batch in dictionaries.push(batch)? {
                     writer.write(&batch)?;
                 }
             }
-            OutputForm::ArrowFile(writer, plain) => writer.write(&in_schema(batch, plain)?)?,
-            OutputForm::Parquet(writer) => writer.write(batch)?,
+            OutputEncoder::ArrowFile(writer, plain) => writer.write(&cast_to_schema(batch, plain)?)?,
+            OutputEncoder::Parquet(writer) => writer.write(batch)?,
         }
         Ok(())
     }
 
-    /// The answer is whole: closes the form, and gives the file its name.
+    /// Completes the output and, for a file, moves it into place.
     pub fn finish(mut self) -> Result<(), WriteError> {
         let rows = self.rows;
-        let out = match self.form {
-            OutputForm::Table { schema, batches, shown_max, mut out } => {
+        let out = match self.encoder {
+            OutputEncoder::Table { schema, batches, shown_max, mut out } => {
                 write_table(&mut *out, &schema, &batches, shown_max, rows)?;
                 *out
             }
-            OutputForm::Csv(writer) => unbuffered(writer.into_inner())?,
-            OutputForm::JsonLines(mut writer) => {
+            OutputEncoder::Csv(writer) => unbuffered(writer.into_inner())?,
+            OutputEncoder::JsonLines(mut writer) => {
                 writer.finish()?;
                 unbuffered(writer.into_inner())?
             }
-            OutputForm::Json(mut writer) => {
+            OutputEncoder::Json(mut writer) => {
                 writer.finish()?;
                 let mut out = unbuffered(writer.into_inner())?;
                 out.write_all(b"\n")?;
                 out
             }
-            OutputForm::ArrowStream(mut writer, mut grown) => {
-                for batch in grown.finish()? {
+            OutputEncoder::ArrowStream(mut writer, mut dictionaries) => {
+                for batch in dictionaries.finish()? {
                     writer.write(&batch)?;
                 }
-                // Readers take an answer without a batch for a broken one.
+                // Some readers treat a stream without any batch as truncated.
                 if rows == 0 {
-                    writer.write(&RecordBatch::new_empty(SchemaRef::clone(grown.schema())))?;
+                    writer.write(&RecordBatch::new_empty(SchemaRef::clone(dictionaries.schema())))?;
                 }
                 writer.finish()?;
                 unbuffered(writer.into_inner()?)?
             }
-            OutputForm::ArrowFile(mut writer, plain) => {
+            OutputEncoder::ArrowFile(mut writer, plain) => {
                 if rows == 0 {
                     writer.write(&RecordBatch::new_empty(plain))?;
                 }
                 writer.finish()?;
                 unbuffered(writer.into_inner()?)?
             }
-            OutputForm::Parquet(writer) => unbuffered(writer.finish()?)?,
+            OutputEncoder::Parquet(writer) => unbuffered(writer.finish()?)?,
         };
         out.finish()?;
         if let Some(part) = self.part.take() {
-            part.name()?;
+            part.commit()?;
         }
         Ok(())
     }
 
-    /// The answer broke off: what was printed stays open-ended, a file never appears. Gives the rows printed.
+    /// Abandons an incomplete result. Output on stdout is left unterminated, and a file is deleted. Returns the number
+    /// of rows printed.
     pub fn abandon(self) -> u64 {
         let rows = self.rows;
-        match (self.form, self.part) {
-            // Nothing of a table was printed yet.
-            (OutputForm::Table { .. }, None) => return 0,
-            (form, None) => {
-                // What was counted as printed must be: the buffers go out, the closing marks do not.
-                let _ = match form {
-                    OutputForm::Csv(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputForm::Json(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputForm::JsonLines(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputForm::ArrowStream(mut writer, _) => {
+        match (self.encoder, self.part) {
+            // A table is buffered, so nothing was printed yet.
+            (OutputEncoder::Table { .. }, None) => return 0,
+            (encoder, None) => {
+                // Flush the rows that were counted as printed, but omit the closing markers.
+                let _ = match encoder {
+                    OutputEncoder::Csv(writer) => unbuffered(writer.into_inner()).map(|_| ()),
+                    OutputEncoder::Json(writer) => unbuffered(writer.into_inner()).map(|_| ()),
+                    OutputEncoder::JsonLines(writer) => unbuffered(writer.into_inner()).map(|_| ()),
+                    OutputEncoder::ArrowStream(mut writer, _) => {
                         writer.flush().map_err(WriteError::from).map(|()| std::mem::forget(writer))
                     }
-                    // Without their footers these are nothing.
-                    OutputForm::ArrowFile(..) | OutputForm::Parquet(_) | OutputForm::Table { .. } => Ok(()),
+                    // These formats are unreadable without their footers.
+                    OutputEncoder::ArrowFile(..) | OutputEncoder::Parquet(_) | OutputEncoder::Table { .. } => Ok(()),
                 };
             }
-            // The file goes with its guard; the final name was never given.
+            // Dropping the guard deletes the temporary file.
             (_, Some(_)) => return 0,
         }
         rows
     }
 }
 
-fn unbuffered(sink: Sink) -> Result<Out, WriteError> {
+fn unbuffered(sink: Sink) -> Result<OutputStream, WriteError> {
     let mut out = sink.into_inner().map_err(|error| WriteError::from(error.into_error()))?;
     out.flush()?;
     Ok(out)
@@ -317,25 +335,25 @@ pub fn write_table(
     rows: u64,
 ) -> Result<(), WriteError> {
     let columns = schema.fields().iter().map(|field| (field.name().clone(), field.data_type().is_numeric()));
-    let mut table = TextTable::of_columns(columns, REMEDY);
-    let mut left = shown_max.unwrap_or(usize::MAX);
+    let mut table = TextTable::from_columns(columns, REMEDY);
+    let mut remaining = shown_max.unwrap_or(usize::MAX);
     for batch in batches {
-        let shown = batch.slice(0, batch.num_rows().min(left));
+        let shown = batch.slice(0, batch.num_rows().min(remaining));
         cells(&shown)?.into_iter().for_each(|row| table.row(row));
-        left -= shown.num_rows();
+        remaining -= shown.num_rows();
     }
     out.write_all(table.render_within(shown_max.and_then(|_| terminal_width(&Term::stdout()))).as_bytes())?;
     if let Some(max) = shown_max.filter(|max| rows > *max as u64) {
         writeln!(
             out,
-            "… {} (--format table, csv or -o FILE shows all)",
+            "… {} (use --format table, --format csv or -o FILE to see all)",
             plural(grouped(rows - max as u64), "more row")
         )?;
     }
     Ok(())
 }
 
-/// The rows as text, cell by cell, as a table shows them; nulls are empty.
+/// Formats each cell as a string, as shown in a table. Nulls are empty.
 pub fn cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError> {
     let columns = batch.columns().iter().map(|column| values::formatter(column));
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
@@ -360,35 +378,36 @@ mod tests {
     /// 2020-08-10T01:00:00Z
     const HOUR: i64 = 1_597_021_200;
 
-    fn written(form: RowForm, columns: Vec<(&str, ArrayRef)>) -> Result<String, WriteError> {
+    fn write_to_string(encoding: RowEncoding, columns: Vec<(&str, ArrayRef)>) -> Result<String, WriteError> {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows");
-        let mut writer = RowWriter::new(&batch.schema(), Some(FileForm { form, is_gzip: false }), Some(&path))?;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rows");
+        let mut writer =
+            RowWriter::new(&batch.schema(), Some(OutputFileFormat { encoding, is_gzip: false }), Some(&path))?;
         writer.write(&batch)?;
         writer.finish()?;
         Ok(std::fs::read_to_string(path).unwrap())
     }
 
-    /// The one value of a column reads so in every form.
+    /// Asserts that the column's only value is written as `expected` in table, CSV and JSON format.
     fn check(column: impl arrow::array::Array + 'static, expected: &str) {
         let column: ArrayRef = Arc::new(column);
-        let write = |form| written(form, vec![("t", Arc::clone(&column))]).unwrap();
-        assert_eq!(write(RowForm::Table), format!("t\n{expected}\n"));
-        assert_eq!(write(RowForm::Csv), format!("t\n{expected}\n"));
-        assert_eq!(write(RowForm::Json), format!("[{{\"t\":\"{expected}\"}}]\n"));
+        let write = |form| write_to_string(form, vec![("t", Arc::clone(&column))]).unwrap();
+        assert_eq!(write(RowEncoding::Table), format!("t\n{expected}\n"));
+        assert_eq!(write(RowEncoding::Csv), format!("t\n{expected}\n"));
+        assert_eq!(write(RowEncoding::Json), format!("[{{\"t\":\"{expected}\"}}]\n"));
     }
 
     #[test]
-    fn times_name_their_instant() {
+    fn timestamps_include_their_utc_offset() {
         let seconds = |seconds: i64, zone: &str| TimestampSecondArray::from(vec![seconds]).with_timezone(zone);
         check(seconds(HOUR, "UTC"), "2020-08-10T01:00:00Z");
         check(seconds(HOUR, "+00:00"), "2020-08-10T01:00:00Z");
         check(seconds(HOUR, "America/Los_Angeles"), "2020-08-09T18:00:00-07:00");
         check(seconds(HOUR, "Asia/Kathmandu"), "2020-08-10T06:45:00+05:45");
         check(seconds(HOUR, "+05:30"), "2020-08-10T06:30:00+05:30");
-        // Summer and winter of one zone; and a day when its offset still had seconds.
+        // Summer and winter time in one zone, and a historical offset with seconds.
         check(seconds(HOUR, "Europe/London"), "2020-08-10T02:00:00+01:00");
         check(seconds(HOUR + 150 * 86_400, "Europe/London"), "2021-01-07T01:00:00Z");
         check(seconds(-2_840_140_800, "America/Los_Angeles"), "1879-12-31T16:07:02-07:52:58");
@@ -428,45 +447,52 @@ mod tests {
         check(IntervalYearMonthArray::from(vec![14]), "1 year 2 mons");
         let hours = IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(0, 0, 74 * 3_600_000_000_000)]);
         check(hours.clone(), "74:00:00");
-        let error = written(RowForm::Parquet, vec![("t", Arc::new(hours))]).unwrap_err().to_string();
+        let error = write_to_string(RowEncoding::Parquet, vec![("t", Arc::new(hours))]).unwrap_err().to_string();
         assert!(error.contains("column \"t\" has intervals"), "{error}");
     }
 
     #[test]
-    fn times_within_lists_do_too_and_a_null_is_seen() {
+    fn lists_show_utc_offsets_and_nulls() {
         let zoned = TimestampSecondArray::from(vec![Some(HOUR), None]).with_timezone("America/Los_Angeles");
         let list = |values: ArrayRef| -> ArrayRef {
             let field = Arc::new(Field::new("item", values.data_type().clone(), true));
             Arc::new(ListArray::new(field, OffsetBuffer::from_lengths([values.len()]), values, None))
         };
         let times = vec![("t", list(Arc::new(zoned)))];
-        assert_eq!(written(RowForm::Table, times.clone()).unwrap(), "t\n[2020-08-09T18:00:00-07:00, null]\n");
-        assert_eq!(written(RowForm::Json, times).unwrap(), "[{\"t\":[\"2020-08-09T18:00:00-07:00\",null]}]\n");
-        let texts = vec![(">9", list(Arc::new(StringArray::from(vec!["a, b", ""]))))];
-        assert_eq!(written(RowForm::Table, texts).unwrap(), ">9\n[\"a, b\", \"\"]\n");
+        assert_eq!(
+            write_to_string(RowEncoding::Table, times.clone()).unwrap(),
+            "t\n[2020-08-09T18:00:00-07:00, null]\n"
+        );
+        assert_eq!(
+            write_to_string(RowEncoding::Json, times).unwrap(),
+            "[{\"t\":[\"2020-08-09T18:00:00-07:00\",null]}]\n"
+        );
+        let strings = vec![(">9", list(Arc::new(StringArray::from(vec!["a, b", ""]))))];
+        assert_eq!(write_to_string(RowEncoding::Table, strings).unwrap(), ">9\n[\"a, b\", \"\"]\n");
     }
 
     #[test]
-    fn what_cannot_be_written_is_an_error_and_no_text() {
-        for form in [RowForm::Table, RowForm::Csv, RowForm::Json] {
-            for beyond in [TimestampSecondArray::from(vec![i64::MAX]).with_timezone("UTC"), vec![i64::MAX].into()] {
-                let error = written(form, vec![("t", Arc::new(beyond))]).unwrap_err().to_string();
+    fn out_of_range_timestamp_is_an_error() {
+        for form in [RowEncoding::Table, RowEncoding::Csv, RowEncoding::Json] {
+            for out_of_range in [TimestampSecondArray::from(vec![i64::MAX]).with_timezone("UTC"), vec![i64::MAX].into()]
+            {
+                let error = write_to_string(form, vec![("t", Arc::new(out_of_range))]).unwrap_err().to_string();
                 assert!(error.contains("9223372036854775807"), "{form:?}: {error}");
             }
         }
     }
 
     #[test]
-    fn numbers_without_a_form_in_json_are_told_of() {
-        let check = |value: f64, text: &str, is_told: bool| {
+    fn non_finite_numbers_in_json_produce_a_note() {
+        let check = |value: f64, text: &str, has_note: bool| {
             let column: ArrayRef = Arc::new(Float64Array::from(vec![value]));
             let batch = RecordBatch::try_from_iter([("n", column)]).unwrap();
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("rows");
-            let json = Some(FileForm { form: RowForm::Json, is_gzip: false });
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("rows");
+            let json = Some(OutputFileFormat { encoding: RowEncoding::Json, is_gzip: false });
             let mut writer = RowWriter::new(&batch.schema(), json, Some(&path)).unwrap();
             writer.write(&batch).unwrap();
-            assert_eq!(writer.remark().is_some(), is_told, "{value}");
+            assert_eq!(writer.remark().is_some(), has_note, "{value}");
             writer.finish().unwrap();
             assert_eq!(std::fs::read_to_string(path).unwrap(), format!("[{{\"n\":{text}}}]\n"));
         };

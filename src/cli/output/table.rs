@@ -27,8 +27,8 @@ const OMITTED_NAMES_MAX: usize = 10;
 pub struct TextTable {
     /// The header, then the rows.
     rows: Vec<Vec<String>>,
-    right: Vec<bool>,
-    /// Tells the user how to get the complete table.
+    is_right_aligned: Vec<bool>,
+    /// The hint on how to get the complete table.
     remedy: &'static str,
 }
 
@@ -39,18 +39,18 @@ impl TextTable {
             Some(name) => (name.to_owned(), true),
             None => ((*name).to_owned(), false),
         });
-        TextTable::of_columns(columns, "widen the terminal or add `| cat` to see everything")
+        TextTable::from_columns(columns, "widen the terminal or add `| cat` to see everything")
     }
 
     /// Creates a table from `(name, is_numeric)` pairs. `remedy` is printed if the table does not fit.
-    pub fn of_columns(columns: impl Iterator<Item = (String, bool)>, remedy: &'static str) -> TextTable {
-        let (header, right) = columns.unzip();
-        TextTable { rows: vec![header], right, remedy }
+    pub fn from_columns(columns: impl Iterator<Item = (String, bool)>, remedy: &'static str) -> TextTable {
+        let (header, is_right_aligned) = columns.unzip();
+        TextTable { rows: vec![header], is_right_aligned, remedy }
     }
 
     /// Adds a row with one cell per column.
     pub fn row(&mut self, cells: Vec<String>) {
-        debug_assert_eq!(cells.len(), self.right.len());
+        debug_assert_eq!(cells.len(), self.is_right_aligned.len());
         self.rows.push(cells);
     }
 
@@ -65,7 +65,7 @@ impl TextTable {
         let mut rows = self.rows.into_iter();
         let mut table = Table::new();
         table.load_preset(NOTHING).set_header(rows.next().unwrap_or_default()).add_rows(rows);
-        for (column, right) in table.column_iter_mut().zip(&self.right) {
+        for (column, right) in table.column_iter_mut().zip(&self.is_right_aligned) {
             column.set_padding((0, GAP));
             column.set_cell_alignment(if *right { CellAlignment::Right } else { CellAlignment::Left });
         }
@@ -75,7 +75,7 @@ impl TextTable {
     /// Shortens strings and omits columns until the table fits. Returns the lines that explain the changes.
     fn fit(&mut self, width: usize) -> String {
         let total = |widths: &[usize]| widths.iter().sum::<usize>() + widths.len().saturating_sub(1) * usize::from(GAP);
-        let columns = self.right.len();
+        let columns = self.is_right_aligned.len();
         let (mut widths, minimums): (Vec<usize>, Vec<usize>) = (0..columns).map(|index| self.widths(index)).unzip();
         // The column of ellipses that replaces the omitted ones needs space too.
         let available = |kept| if kept < columns { width.saturating_sub(usize::from(GAP) + 1) } else { width };
@@ -116,7 +116,7 @@ impl TextTable {
             let width = cell.lines().map(measure_text_width).max().unwrap_or(0);
             let protected = match index {
                 0 => NAME_WIDTH_MIN,
-                _ if self.right[column] => width,
+                _ if self.is_right_aligned[column] => width,
                 _ if cell.starts_with(|first: char| first.is_ascii_digit()) => DIGITS_WIDTH_MIN,
                 _ => STRING_WIDTH_MIN,
             };
@@ -154,12 +154,12 @@ pub fn terminal_width(stream: &Term) -> Option<usize> {
     stream.is_term().then(|| columns.unwrap_or_else(|| stream.size().1).into())
 }
 
-/// A whole number with commas between its thousands.
+/// Formats an integer with thousands separators.
 pub fn grouped(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
-/// Bytes in the unit that gives the shortest number.
+/// Formats a byte count with a binary unit, such as `1.5 KiB`.
 pub fn bytes(count: u64) -> String {
     match NumberPrefix::binary(count as f64) {
         NumberPrefix::Standalone(_) => format!("{count} B"),
@@ -167,8 +167,8 @@ pub fn bytes(count: u64) -> String {
     }
 }
 
-/// Breaks a text at its spaces into lines of at most so many columns; a longer word has a line of its own. A line that
-/// fits stays as it is, with all its spaces.
+/// Wraps text at spaces into lines of at most `width` columns. A longer word gets its own line. Text that already fits
+/// is returned unchanged.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     if text.chars().count() <= width {
         return vec![text.to_owned()];
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_broken_at_spaces() {
+    fn wraps_text_at_spaces() {
         for (text, width, lines) in [
             ("", 5, vec![""]),
             ("a  b", 5, vec!["a  b"]),

@@ -1,29 +1,31 @@
-//! The days that no answer has, in words.
+//! Describes unassigned days: days that have data but that no node serves, so no result includes them.
 
-use overlay_core::api::response::LeftOutDays;
+use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team, date_summary};
 
 use super::table::grouped;
 
-/// A line for each reason and table: why, which days, how many rows; with the team whose days they are.
-pub fn lines(left_out: &[LeftOutDays]) -> Vec<(Option<&Team>, String)> {
-    let mut reasons: Vec<_> = left_out.iter().map(|days| (days.table.as_ref(), days.team.as_ref())).collect();
+/// Returns one line per cause and table, with the dates and row count. Each line is paired with the team that owns the
+/// dates, if any.
+pub fn lines(unassigned: &[UnassignedDays]) -> Vec<(Option<&Team>, String)> {
+    let mut reasons: Vec<_> = unassigned.iter().map(|days| (days.table.as_ref(), days.team.as_ref())).collect();
     reasons.sort_unstable();
     reasons.dedup();
     let line = |table: Option<&String>, team: Option<&Team>| -> String {
-        let of_team = || left_out.iter().filter(move |days| (days.table.as_ref(), days.team.as_ref()) == (table, team));
-        let ranges: Vec<DateRange> = of_team().map(LeftOutDays::range).collect();
-        let why = match team {
-            None => "not in any team's dates".to_owned(),
-            Some(team) => format!("in the dates of {team}, but none of its nodes has their files"),
+        let matching =
+            || unassigned.iter().filter(move |days| (days.table.as_ref(), days.team.as_ref()) == (table, team));
+        let ranges: Vec<DateRange> = matching().map(UnassignedDays::range).collect();
+        let cause = match team {
+            None => "outside every team's date range".to_owned(),
+            Some(team) => format!("in the date range of team {team}, but none of its nodes has the files"),
         };
-        let rows = match of_team().map(|days| days.rows).sum::<Option<u64>>() {
+        let rows = match matching().map(|days| days.rows).sum::<Option<u64>>() {
             Some(rows) => plural(grouped(rows), "row"),
-            None => "not counted".to_owned(),
+            None => "row count unknown".to_owned(),
         };
-        let of_table = table.map(|table| format!(" of {table}")).unwrap_or_default();
-        format!("{why}: {}{of_table}, {rows}", date_summary::named(&ranges))
+        let table_suffix = table.map(|table| format!(" of {table}")).unwrap_or_default();
+        format!("{cause}: {}{table_suffix}, {rows}", date_summary::format_ranges(&ranges))
     };
     reasons.into_iter().map(|(table, team)| (team, line(table, team))).collect()
 }
@@ -33,8 +35,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_are_named_with_their_rows_and_the_reason() {
-        let days = |from: &str, to: &str, team: Option<&str>, rows| LeftOutDays {
+    fn lists_dates_with_cause_and_row_count() {
+        let days = |from: &str, to: &str, team: Option<&str>, rows| UnassignedDays {
             table: None,
             from: from.parse().unwrap(),
             to: to.parse().unwrap(),
@@ -43,16 +45,17 @@ mod tests {
         };
         let (first, second) =
             (days("20200925", "20200925", None, Some(5)), days("20201001", "20201009", None, Some(1_000)));
-        let of_green = days("20200811", "20200811", Some("green"), None);
-        let of_other = LeftOutDays { table: Some("other".to_owned()), ..second.clone() };
-        let said = |left_out: &[LeftOutDays]| lines(left_out).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
-        assert!(said(&[]).is_empty());
+        let green_days = days("20200811", "20200811", Some("green"), None);
+        let other_table_days = UnassignedDays { table: Some("other".to_owned()), ..second.clone() };
+        let render =
+            |unassigned: &[UnassignedDays]| lines(unassigned).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
+        assert!(render(&[]).is_empty());
         assert_eq!(
-            said(&[of_green, first, second, of_other]),
+            render(&[green_days, first, second, other_table_days]),
             [
-                "not in any team's dates: 20200925 20201001 to 20201009, 1,005 rows",
-                "in the dates of green, but none of its nodes has their files: 20200811, not counted",
-                "not in any team's dates: 20201001 to 20201009 of other, 1,000 rows",
+                "outside every team's date range: 20200925 20201001 to 20201009, 1,005 rows",
+                "in the date range of team green, but none of its nodes has the files: 20200811, row count unknown",
+                "outside every team's date range: 20201001 to 20201009 of other, 1,000 rows",
             ]
         );
     }

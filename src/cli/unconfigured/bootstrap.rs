@@ -1,6 +1,7 @@
-//! An overlay that begins with one node and no file. What is invented for it is written down as a configuration like any
-//! other, `STATE_DIR/overlay.json`, so that the node is the same when it is started again, and commands in its folder
-//! find it.
+//! Starts a single-node cluster without a configuration file.
+//!
+//! The generated settings are stored as an ordinary configuration in `STATE_DIR/overlay.json`, so that the node keeps
+//! its identity across restarts and commands in its directory can find it.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,33 +14,37 @@ use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::local_state::{OwnAddress, follow_port, founded, is_displaced, project, state_path};
+use crate::cli::local_state::{OwnAddress, follow_port, generated_config_path, is_displaced, project, state_path};
 use crate::cli::target::{self, Target};
 use crate::config::{Config, DEFAULT_TABLE, join_host_port};
 use crate::node::check_not_running;
 use crate::node::runtime::state_dir;
 
-/// What its one team is called, unless `--team` says otherwise.
-const TEAM: &str = "all";
-/// The port that is taken if it is free.
-const PORT: u16 = 60_051;
+/// The default team name, overridden by `--team`.
+const DEFAULT_TEAM: &str = "all";
+/// The port to use if it is free.
+const DEFAULT_PORT: u16 = 60_051;
 
 /// Writes the configuration of a new single node and returns its address.
 pub fn create(arguments: &NodeArgs) -> Result<OwnAddress, CliError> {
-    let cannot = |error: &dyn std::error::Error| CliError::caused(Exit::FAILED, "no overlay can begin here", error);
-    let place = match &arguments.advertise {
-        Some(address) => OwnAddress::advertised(address),
-        None => OwnAddress::free(Ipv4Addr::LOCALHOST.into(), Some(PORT)).map_err(|error| cannot(&error))?,
+    let create_error = |error: &dyn std::error::Error| {
+        CliError::caused(Exit::FAILED, "cannot create a cluster in this directory", error)
     };
-    let (id, team) = (arguments.id.as_deref().unwrap_or("N1"), arguments.team.as_deref().unwrap_or(TEAM));
+    let own_address = match &arguments.advertise {
+        Some(address) => OwnAddress::advertised(address),
+        None => {
+            OwnAddress::free(Ipv4Addr::LOCALHOST.into(), Some(DEFAULT_PORT)).map_err(|error| create_error(&error))?
+        }
+    };
+    let (id, team) = (arguments.id.as_deref().unwrap_or("N1"), arguments.team.as_deref().unwrap_or(DEFAULT_TEAM));
     let root = match &arguments.data {
         Some(data) if project().directory.as_os_str().is_empty() => data.clone(),
-        Some(data) => std::path::absolute(data).map_err(|error| cannot(&error))?,
-        None => Config::no_data(Path::new(STATE_DIR), DEFAULT_TABLE),
+        Some(data) => std::path::absolute(data).map_err(|error| create_error(&error))?,
+        None => Config::placeholder_root(Path::new(STATE_DIR), DEFAULT_TABLE),
     };
     let mut process = json!({ "id": id, "role": "leader", "team": team, "neighbors": [], "holds_data": true });
-    put(&mut process, &place);
-    let text = json!({
+    set_address(&mut process, &own_address);
+    let document = json!({
         "dataset": { "name": DEFAULT_TABLE, "root": root, "table": DEFAULT_TABLE },
         "teams": { team: { "from": DateRange::ALL.from.to_string(), "to": DateRange::ALL.to.to_string() } },
         "strategies": {
@@ -48,44 +53,44 @@ pub fn create(arguments: &NodeArgs) -> Result<OwnAddress, CliError> {
             "chunking_strategy": "adaptive",
             "fairness_strategy": "fair_queue",
         },
-        // Once there are others.
+        // Takes effect once other nodes join.
         "replicas": 2,
         "clients_insecure": arguments.clients_insecure,
         "state_dir": STATE_DIR,
         "processes": { id: process },
     });
-    write(&text).map(|()| place)
+    write(&document).map(|()| own_address)
 }
 
-/// Begins an overlay.
-pub fn found(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
-    let place = create(arguments)?;
+/// Creates a new cluster and prints how other nodes can join it.
+pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
+    let address = create(arguments)?;
     let (config, id) = load()?;
-    eprintln!("{id} begins an overlay of its own; {} has what it made up", founded().display());
-    match place.listens_at {
-        Some(_) => eprintln!("let others in: `overlay join-token` says what to type there"),
+    eprintln!("{id} starts a new cluster; its generated configuration is {}", generated_config_path().display());
+    match address.listens_at {
+        Some(_) => eprintln!("to add a node, create a token with `overlay join-token`"),
         None => {
-            eprintln!("others of this machine join it with: overlay node --join {}", place.shown());
-            eprintln!("for those of other machines start it with --advertise HOST:PORT");
+            eprintln!("to add a node on this host, run `overlay node --join {}`", address.host_port());
+            eprintln!("to accept nodes from other hosts, restart with --advertise HOST:PORT");
         }
     }
     Ok((config, id))
 }
 
-/// The same node again; with `--advertise`, at another address.
-pub fn found_again(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
+/// Resumes the node created earlier in this directory. `--advertise` changes its address.
+pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     if arguments.advertise.is_none() {
         move_if_displaced()?;
     }
     let (config, id) = load()?;
     if state_dir::is_locked(&config, &id) {
         let address = config.process(&id).map(|process| join_host_port(&process.host, process.port));
-        let hint = format!("let another one join it: overlay node --join {}", address.unwrap_or_default());
-        return Err(CliError::new(Exit::FAILED, format!("{id} runs here already")).hint(hint));
+        let hint = format!("to add another node, run `overlay node --join {}`", address.unwrap_or_default());
+        return Err(CliError::new(Exit::FAILED, format!("{id} is already running in this directory")).hint(hint));
     }
     let checked = target::runtime()?.block_on(check_not_running(&config, &id));
-    checked.map_err(|error| Target::of(config.clone()).node_error(&error))?;
-    let port = config.leader().listening().1;
+    checked.map_err(|error| Target::from_config(config.clone()).node_error(&error))?;
+    let port = config.leader().bind_address().1;
     follow_port(&id, port, port)?;
     let Some(address) = &arguments.advertise else { return Ok((config, id)) };
     move_to(&id, port, &OwnAddress::advertised(address))?;
@@ -98,45 +103,46 @@ pub fn move_if_displaced() -> Result<(), CliError> {
     if !is_displaced(&config) {
         return Ok(());
     }
-    let place = OwnAddress::free(Ipv4Addr::LOCALHOST.into(), None);
-    let place = place.map_err(|error| CliError::caused(Exit::FAILED, "no free port on loopback", &error))?;
-    eprintln!("port {} is in use; {id} moves to {}", config.leader().port, place.shown());
-    move_to(&id, config.leader().port, &place)
+    let address = OwnAddress::free(Ipv4Addr::LOCALHOST.into(), None);
+    let address = address.map_err(|error| CliError::caused(Exit::FAILED, "no free port on loopback", &error))?;
+    eprintln!("port {} is in use; {id} moves to {}", config.leader().port, address.host_port());
+    move_to(&id, config.leader().port, &address)
 }
 
 /// Stores a new address for the node, which listened on `port` before.
-fn move_to(id: &NodeId, port: u16, place: &OwnAddress) -> Result<(), CliError> {
-    let read = fs::read(founded()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
-    let mut text = read.ok_or_else(|| {
-        let what = format!("cannot store the new address: {} is not plain JSON", founded().display());
-        CliError::new(Exit::USAGE, what).hint(format!("set \"port\" or \"advertise\" of {id} in that file"))
+fn move_to(id: &NodeId, port: u16, address: &OwnAddress) -> Result<(), CliError> {
+    let parsed = fs::read(generated_config_path()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+    let mut document = parsed.ok_or_else(|| {
+        let message = format!("cannot store the new address: {} is not plain JSON", generated_config_path().display());
+        CliError::new(Exit::USAGE, message).hint(format!("set \"port\" or \"advertise\" of {id} in that file"))
     })?;
-    put(&mut text["processes"][id.as_str()], place);
-    write(&text)?;
-    follow_port(id, port, place.port)
+    set_address(&mut document["processes"][id.as_str()], address);
+    write(&document)?;
+    follow_port(id, port, address.port)
 }
 
 fn load() -> Result<(Config, NodeId), CliError> {
-    let target = Target::read_file(&founded(), &OverrideArgs::default())?;
+    let target = Target::read_file(&generated_config_path(), &OverrideArgs::default())?;
     Ok((Config::clone(&target.config), target.config.leader().id.clone()))
 }
 
-fn put(process: &mut Value, place: &OwnAddress) {
-    let (host, port) = place.listens_at.clone().unwrap_or_else(|| (place.host.clone(), place.port));
+fn set_address(process: &mut Value, address: &OwnAddress) {
+    let (host, port) = address.listens_at.clone().unwrap_or_else(|| (address.host.clone(), address.port));
     process["host"] = json!(host);
     process["port"] = json!(port);
-    if place.listens_at.is_some() {
-        process["advertise"] = json!(place.shown());
+    if address.listens_at.is_some() {
+        process["advertise"] = json!(address.host_port());
     }
 }
 
-/// Nothing is written that could not be read again, or does not fit to what the environment says.
-fn write(text: &Value) -> Result<(), CliError> {
-    let config = Config::parse(text.to_string(), "command line");
-    target::apply_variables(&mut config.map_err(|error| CliError::of(Exit::USAGE, &error))?)?;
+/// Writes the configuration, after checking that it parses and is compatible with the environment's overrides.
+fn write(document: &Value) -> Result<(), CliError> {
+    let config = Config::parse(document.to_string(), "command line");
+    target::apply_variables(&mut config.map_err(|error| CliError::from_error(Exit::USAGE, &error))?)?;
     let written = fs::create_dir_all(state_path())
-        .and_then(|()| Ok(serde_json::to_vec_pretty(text)?))
-        .and_then(|text| Disk::default().replace(&founded(), &text));
-    written
-        .map_err(|error| CliError::caused(Exit::FAILED, format!("{} cannot be written", founded().display()), &error))
+        .and_then(|()| Ok(serde_json::to_vec_pretty(document)?))
+        .and_then(|text| Disk::default().replace(&generated_config_path(), &text));
+    written.map_err(|error| {
+        CliError::caused(Exit::FAILED, format!("cannot write {}", generated_config_path().display()), &error)
+    })
 }

@@ -1,5 +1,7 @@
-//! `overlay node` without a configuration file: it joins a running overlay, is again what it was in this folder, or begins
-//! an overlay of its own, which others can join.
+//! `overlay node` without a configuration file.
+//!
+//! - [`bootstrap`] creates a new cluster, or resumes the one created in this directory.
+//! - [`join`] joins or rejoins another cluster.
 
 mod bootstrap;
 mod join;
@@ -14,7 +16,7 @@ use crate::config::is_name;
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn prepare() -> Result<(), CliError> {
-    if local_state::founded().exists() {
+    if local_state::generated_config_path().exists() {
         return bootstrap::move_if_displaced();
     }
     if record::any() {
@@ -26,23 +28,26 @@ pub fn prepare() -> Result<(), CliError> {
     Ok(())
 }
 
-/// Which node this process is, where no file says so.
+/// Determines the configuration and id of a node that has no configuration file.
 pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     if let Some(data) = arguments.data.as_ref().filter(|data| !data.is_dir()) {
-        return Err(CliError::new(Exit::USAGE, format!("--data: there is no folder {}", data.display())));
+        return Err(CliError::new(Exit::USAGE, format!("--data: directory {} does not exist", data.display())));
     }
     if let Some(id) = arguments.id.as_ref().filter(|id| !is_name(id)) {
-        let shown: String = id.chars().take(64).collect();
-        return Err(CliError::new(Exit::USAGE, format!("{shown:?} is no id of a node: 1 to 32 of A-Z a-z 0-9 _ -")));
+        let truncated: String = id.chars().take(64).collect();
+        return Err(CliError::new(
+            Exit::USAGE,
+            format!("invalid node id {truncated:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -"),
+        ));
     }
-    local_state::keep_given_key(&state_path())?;
+    local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {
         Some(invitation) => join::join(arguments, Some(invitation))?,
-        None if local_state::founded().exists() => bootstrap::found_again(arguments)?,
+        None if local_state::generated_config_path().exists() => bootstrap::resume(arguments)?,
         None if record::any() => join::join(arguments, None)?,
-        None => bootstrap::found(arguments)?,
+        None => bootstrap::start_new(arguments)?,
     };
     target::apply(&mut config, &arguments.overrides)?;
     target::apply_variables(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
-    Ok((Target::of(config), id))
+    Ok((Target::from_config(config), id))
 }

@@ -1,16 +1,16 @@
-//! One query's rows, cut into numbered chunks while they are still coming.
+//! Splits one query's rows into numbered chunks while they are still arriving.
 //!
-//! Decides where each chunk ends and what to say to somebody who asks for one. Leaves the number of rows to
-//! [`overlay_scheduler::chunking`], what these take in a message to [`overlay_columnar::encoding::size`], memory limits and lifetimes to
-//! [`super::store`], bytes to [`overlay_columnar::encoding`].
+//! This module places chunk boundaries and responds to chunk requests. [`overlay_scheduler::chunking`] chooses the
+//! number of rows, [`overlay_columnar::encoding::size`] bounds their encoded size, [`super::store`] enforces memory
+//! limits and lifetimes, and [`overlay_columnar::encoding`] produces the bytes.
 //!
-//! A boundary is fixed when its chunk, or a later one, is first asked for and is there, and never moves. A chunk is
-//! there once all its rows are and it is known whether it is the last: while the query runs that takes one row more
-//! than the chunk holds, afterwards nothing. So only the newest chunk ever waits, and `is_last` is always true to fact.
-//! An ask for what is not there yet fixes nothing, so nobody can make a result grow by asking.
+//! A boundary is fixed, permanently, when its chunk is available and that chunk or a later one is requested. A chunk is
+//! available once all its rows have arrived and it is known whether it is the last. While the query runs, that requires
+//! one row beyond the chunk. So only the newest chunk ever waits, and `is_last` is always accurate. A request fixes no
+//! boundary for an unavailable chunk, so requests cannot make a result grow.
 //!
-//! Invariants: chunks are consecutive, disjoint and together are all rows; only the last may be empty, and only in an
-//! empty result. A failed result holds no rows: what cannot be completed is not worth memory.
+//! Invariants: chunks are consecutive and disjoint, and cover all rows. Only the single chunk of an empty result is
+//! empty. A failed result holds no rows, because it can never be completed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use arrow::datatypes::SchemaRef;
 use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::Encoding;
 use overlay_columnar::encoding::size::{CHUNK_BYTES_MAX, Portion, Size};
-use overlay_columnar::schema_check::{self, OtherColumns};
+use overlay_columnar::schema_check::{self, ColumnMismatch};
 use overlay_core::moment::Moment;
 use overlay_scheduler::chunking::{Chunking, ChunkingInput};
 
@@ -29,24 +29,24 @@ use super::reading_speed::ReadingSpeed;
 use super::rows::RowBuffer;
 use super::spill::SpilledBatch;
 
-/// How many times the rows that the strategy says a chunk may have that ends with a block: a block that goes on whole
-/// is not read on its way, which saves more than the rows beyond cost their reader.
-const WHOLE_BLOCK: usize = 8;
+/// The factor by which a chunk may exceed the strategy's row count in order to end at a block boundary. A whole block
+/// is forwarded without decoding, which saves more than the extra rows cost the client.
+const BLOCK_OVERSHOOT_MAX: usize = 8;
 
-/// How a result is cut.
+/// The parameters for splitting a result into chunks.
 #[derive(Clone)]
 pub struct ChunkingParams {
-    /// Who says how many rows a chunk has.
+    /// The strategy that chooses the rows per chunk.
     pub strategy: Arc<dyn Chunking>,
-    /// Rows the result may have, as far as known at the start.
+    /// The initial estimate of the result's row count.
     pub estimate: u64,
-    /// The limit of the query.
+    /// The query's row limit.
     pub limit: Option<u64>,
     /// `chunk_size`, in rows, at least 1.
     pub base: usize,
-    /// The most rows of a chunk, at least 1.
+    /// The maximum rows per chunk, at least 1.
     pub chunk_rows_max: usize,
-    /// What chunks will be written in. Says how many rows fit into one, whatever the strategy would like.
+    /// The encoding of the chunks. Its size bound takes precedence over the strategy's row count.
     pub encoding: Arc<dyn Encoding>,
 }
 
@@ -57,42 +57,42 @@ enum Phase {
     Failed(Arc<str>),
 }
 
-/// One query's rows. Memory: the rows held, plus 8 bytes for each chunk that was ever asked for.
+/// One query's result. It uses memory for the buffered rows, plus 8 bytes per fixed chunk boundary.
 pub struct ResultBuffer {
     schema: SchemaRef,
     chunking: ChunkingParams,
     rows: RowBuffer,
-    /// What a chunk takes in its encoding beside its rows.
+    /// The encoded size of a chunk without its rows.
     frame_bytes: u64,
     phase: Phase,
     /// Offset after the last row of each chunk whose boundary is fixed.
     ends: Vec<u64>,
     /// Chunks below this index are acknowledged.
     acknowledged: u64,
-    /// Chunks below this index have been asked for.
-    asked: u64,
-    /// Chunks below this index have been handed out.
-    handed_out: u64,
-    /// The same without gaps: who begins in the middle has not read what is before.
+    /// Chunks below this index have been requested.
+    requested: u64,
+    /// One past the highest chunk index that has been delivered.
+    delivered: u64,
+    /// All chunks below this index have been read. It lags `delivered` if a client starts in the middle.
     read: u64,
-    /// Those that were handed out behind the first gap, to readers of other parts.
+    /// Chunks beyond the first gap that were delivered to readers of other parts.
     read_ahead: BTreeSet<u64>,
     speed: ReadingSpeed,
 }
 
-/// A batch that is no part of this result.
+/// The reason that a batch cannot be appended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// Its columns are others.
+    /// The batch has a different schema.
     #[error(transparent)]
-    OtherColumns(#[from] OtherColumns),
-    /// The result is complete, or failed.
+    SchemaMismatch(#[from] ColumnMismatch),
+    /// The result has finished or failed.
     #[error("the result has already ended")]
     Ended,
 }
 
 impl ResultBuffer {
-    /// An empty result of a running query.
+    /// Creates the empty result of a running query.
     pub fn new(schema: SchemaRef, chunking: ChunkingParams) -> ResultBuffer {
         let frame_bytes = chunking.encoding.frame_bytes(&schema);
         ResultBuffer {
@@ -103,36 +103,36 @@ impl ResultBuffer {
             phase: Phase::Running,
             ends: Vec::new(),
             acknowledged: 0,
-            asked: 0,
-            handed_out: 0,
+            requested: 0,
+            delivered: 0,
             read: 0,
             read_ahead: BTreeSet::new(),
             speed: ReadingSpeed::default(),
         }
     }
 
-    /// What its chunks are encoded in.
+    /// Returns the encoding of the chunks.
     pub fn encoding(&self) -> &Arc<dyn Encoding> {
         &self.chunking.encoding
     }
 
-    /// Columns of every chunk, also of the one chunk of an empty result.
+    /// Returns the schema of every chunk, including the single chunk of an empty result.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// Whether this batch may be appended now.
-    pub(super) fn accepts(&self, arrived: &RowSlice) -> Result<(), BatchError> {
+    /// Checks that these rows can be appended.
+    pub(super) fn accepts(&self, rows: &RowSlice) -> Result<(), BatchError> {
         if self.phase != Phase::Running {
             return Err(BatchError::Ended);
         }
-        Ok(schema_check::check(&self.schema, &arrived.schema())?)
+        Ok(schema_check::check(&self.schema, &rows.schema())?)
     }
 
-    /// Puts accepted rows at the end. Hand over compact batches: a slice keeps its whole parent in memory, while only
-    /// its own rows are counted.
+    /// Appends rows. Pass compact batches: a slice keeps its whole parent in memory, but only its own rows are counted.
     ///
-    /// Errors: the batch has other columns, or the result has ended; nothing is appended then.
+    /// # Errors
+    /// Fails without appending if the schema differs or the result has ended.
     pub fn append(&mut self, portion: impl Into<Portion>) -> Result<(), BatchError> {
         let portion = portion.into();
         self.accepts(&portion.rows)?;
@@ -140,36 +140,37 @@ impl ResultBuffer {
         Ok(())
     }
 
-    /// Puts accepted rows at the end that lie on disk; their columns were looked at before they were written.
+    /// Appends rows that are on disk. Their schema was checked before they were written.
     ///
-    /// Errors: the result has ended.
-    pub fn append_spooled(&mut self, batch: SpilledBatch) -> Result<(), BatchError> {
+    /// # Errors
+    /// Fails if the result has ended.
+    pub fn append_spilled(&mut self, batch: SpilledBatch) -> Result<(), BatchError> {
         if self.phase != Phase::Running {
             return Err(BatchError::Ended);
         }
-        let size = self.spooled_size(&batch);
-        self.rows.append_spooled(batch, size);
+        let size = self.spilled_size(&batch);
+        self.rows.append_spilled(batch, size);
         Ok(())
     }
 
-    /// By how much [`Self::bytes`] would grow if these rows were appended.
-    pub fn cost(&self, arrived: &RowSlice) -> u64 {
-        self.rows.cost(arrived)
+    /// Returns how much [`Self::bytes`] would grow if these rows were appended.
+    pub fn cost(&self, rows: &RowSlice) -> u64 {
+        self.rows.cost(rows)
     }
 
-    /// Corrects the estimate while the query runs; boundaries already fixed stay.
+    /// Updates the row estimate of a running query. Fixed boundaries do not move.
     pub fn set_estimate(&mut self, rows: u64) {
         self.chunking.estimate = rows;
     }
 
-    /// All rows are there. Does nothing to a result that has ended.
+    /// Marks the result as complete, unless it has already ended.
     pub fn finish(&mut self) {
         if self.phase == Phase::Running {
             self.phase = Phase::Finished;
         }
     }
 
-    /// There will never be all rows: frees those that came. Does nothing to a result that has ended.
+    /// Marks the result as failed and frees its rows, unless it has already ended.
     pub fn fail(&mut self, reason: &str) {
         if self.phase == Phase::Running {
             self.phase = Phase::Failed(reason.into());
@@ -177,9 +178,10 @@ impl ResultBuffer {
         }
     }
 
-    /// The chunk with this index, if it is there. Fixes its boundary and all before it. Reading acknowledges nothing.
-    pub fn ask(&mut self, index: u64, now: Moment) -> ChunkState {
-        let state = self.look(index, now);
+    /// Returns a chunk if it is available, and marks it as read but not acknowledged. Fixes the boundaries up to and
+    /// including it.
+    pub fn read_chunk(&mut self, index: u64, now: Moment) -> ChunkState {
+        let state = self.peek_chunk(index, now);
         if matches!(state, ChunkState::Ready(_)) && index >= self.read {
             self.read_ahead.insert(index);
             self.close_gaps();
@@ -194,17 +196,17 @@ impl ResultBuffer {
         }
     }
 
-    /// The same for who only wants to know whether it is there, and has not read it then.
-    pub fn look(&mut self, index: u64, now: Moment) -> ChunkState {
+    /// Returns a chunk like [`Self::read_chunk`], without marking it as read.
+    pub fn peek_chunk(&mut self, index: u64, now: Moment) -> ChunkState {
         if let Phase::Failed(reason) = &self.phase {
             return ChunkState::Failed(Arc::clone(reason));
         }
         if index < self.acknowledged {
             return ChunkState::Gone(GoneReason::Acknowledged);
         }
-        if index >= self.asked {
-            self.speed.asked(now);
-            self.asked = index.saturating_add(1);
+        if index >= self.requested {
+            self.speed.on_request(now);
+            self.requested = index.saturating_add(1);
         }
         self.fix_until(index.saturating_add(1));
         let Some(chunk) = self.fixed_chunk(index) else {
@@ -213,20 +215,20 @@ impl ResultBuffer {
                 _ => ChunkState::NotYet,
             };
         };
-        if index >= self.handed_out {
-            self.speed.handed_out(chunk.rows() as u64);
-            self.handed_out = index + 1;
+        if index >= self.delivered {
+            self.speed.on_delivery(chunk.rows() as u64);
+            self.delivered = index + 1;
         }
         ChunkState::Ready(chunk)
     }
 
-    /// What was asked for is encoded, and can be read from now on.
-    pub fn made(&mut self, now: Moment) {
-        self.speed.made(now);
+    /// Records that the requested chunks have been encoded and can be read.
+    pub fn mark_encoded(&mut self, now: Moment) {
+        self.speed.on_encoded(now);
     }
 
-    /// Once the query has finished: fixes all boundaries and says how many chunks there are. None before, or after a
-    /// failure.
+    /// Fixes all boundaries of a finished result and returns the number of chunks. Returns `None` if the query is
+    /// running or has failed.
     pub fn fix_all(&mut self) -> Option<u64> {
         if self.phase == Phase::Finished {
             self.fix_until(u64::MAX);
@@ -234,8 +236,8 @@ impl ResultBuffer {
         self.total_chunks()
     }
 
-    /// The client has all chunks up to and including this one: their memory is freed, batch by batch, and later asks
-    /// say so. An index past the chunks fixed so far counts as the last of them.
+    /// Acknowledges all chunks up to and including `index`, and frees the batches that they cover. Later requests for
+    /// them return [`GoneReason::Acknowledged`]. `index` is clamped to the last fixed chunk.
     pub fn acknowledge_through(&mut self, index: u64) {
         let chunks = index.saturating_add(1).min(self.ends.len() as u64);
         if chunks > self.acknowledged {
@@ -246,37 +248,37 @@ impl ResultBuffer {
         }
     }
 
-    /// Rows appended so far.
+    /// Returns the number of rows appended so far.
     pub fn rows_so_far(&self) -> u64 {
         self.rows.end()
     }
 
-    /// All rows of the result; known once it has finished.
+    /// Returns the total number of rows, once the result has finished.
     pub fn total_records(&self) -> Option<u64> {
         (self.phase == Phase::Finished).then(|| self.rows.end())
     }
 
-    /// All chunks of the result; known once it has finished and all boundaries are fixed.
+    /// Returns the total number of chunks, once the result has finished and all boundaries are fixed.
     pub fn total_chunks(&self) -> Option<u64> {
-        self.is_cut_to_the_end().then_some(self.ends.len() as u64)
+        self.all_boundaries_fixed().then_some(self.ends.len() as u64)
     }
 
-    /// Bytes of the rows held in memory, dictionaries counted once.
+    /// Returns the bytes of rows in memory, counting each dictionary once.
     pub fn bytes(&self) -> u64 {
         self.rows.bytes()
     }
 
-    /// Bytes of the rows held on disk.
+    /// Returns the bytes of rows on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.rows.disk_bytes()
     }
 
-    /// Finished or failed.
+    /// Returns whether the result has finished or failed.
     pub fn has_ended(&self) -> bool {
         self.phase != Phase::Running
     }
 
-    /// Why it failed, if it did.
+    /// Returns the error message, if the result has failed.
     pub fn failure(&self) -> Option<&str> {
         match &self.phase {
             Phase::Failed(reason) => Some(reason),
@@ -284,31 +286,33 @@ impl ResultBuffer {
         }
     }
 
-    /// Every chunk there is or will be has been handed out or acknowledged.
-    pub fn is_read_to_the_end(&self) -> bool {
-        self.is_cut_to_the_end() && self.read == self.ends.len() as u64
+    /// Returns whether the result is complete and every chunk has been read or acknowledged.
+    pub fn is_fully_read(&self) -> bool {
+        self.all_boundaries_fixed() && self.read == self.ends.len() as u64
     }
 
-    /// The last rows in memory of which at least so many bytes can go to disk, with the offset of their end.
-    pub(super) fn movable(&self, bytes_min: u64) -> Option<(u64, &RowSlice, Size)> {
-        self.rows.movable(bytes_min)
+    /// Returns the end offset, rows and encoded size of the last in-memory batch of at least `bytes_min` bytes.
+    pub(super) fn spill_candidate(&self, bytes_min: u64) -> Option<(u64, &RowSlice, Size)> {
+        self.rows.spill_candidate(bytes_min)
     }
 
-    /// Rows that were in memory, up to this offset, are on disk now. Nothing happens if they were let go meanwhile.
-    pub(super) fn moved(&mut self, end: u64, batch: SpilledBatch) {
-        let size = self.spooled_size(&batch);
+    /// Replaces the in-memory batch that ends at `end` with its spilled form. Does nothing if it has been freed
+    /// meanwhile.
+    pub(super) fn mark_spilled(&mut self, end: u64, batch: SpilledBatch) {
+        let size = self.spilled_size(&batch);
         self.rows.replace(end, batch, size);
     }
 
-    /// What rows on disk take in their encoding: where it sends blocks, the one that they are in.
-    fn spooled_size(&self, batch: &SpilledBatch) -> Size {
+    /// Returns the encoded size of spilled rows. For an encoding that sends whole blocks, that is the size of their
+    /// block.
+    fn spilled_size(&self, batch: &SpilledBatch) -> Size {
         match self.chunking.encoding.sends_blocks() {
             true => Size::Whole(batch.bytes()),
             false => batch.size(),
         }
     }
 
-    fn is_cut_to_the_end(&self) -> bool {
+    fn all_boundaries_fixed(&self) -> bool {
         self.phase == Phase::Finished && self.ends.last() == Some(&self.rows.end())
     }
 
@@ -316,14 +320,14 @@ impl ResultBuffer {
         index.checked_sub(1).map_or(0, |before| self.ends[before as usize])
     }
 
-    /// Fixes boundaries until there are `count`, or the next chunk is not there.
+    /// Fixes boundaries until there are `count` or the next chunk is unavailable.
     fn fix_until(&mut self, count: u64) {
-        while (self.ends.len() as u64) < count && !self.is_cut_to_the_end() {
+        while (self.ends.len() as u64) < count && !self.all_boundaries_fixed() {
             let start = self.ends.last().copied().unwrap_or(0);
             let end = self.next_end(start);
             match self.phase {
                 Phase::Finished => self.ends.push(end.min(self.rows.end())),
-                // One row more than the chunk holds: now it is known not to be the last.
+                // A row beyond the chunk proves that it is not the last.
                 Phase::Running if end < self.rows.end() => self.ends.push(end),
                 _ => return,
             }
@@ -334,18 +338,18 @@ impl ResultBuffer {
         let input = self.chunking_input();
         let strategy = &self.chunking.strategy;
         let rows = strategy.next_rows(&input);
-        assert!(rows >= 1, "{} gave a chunk without rows for {input:?}", strategy.name());
+        assert!(rows >= 1, "strategy {} returned an empty chunk for {input:?}", strategy.name());
         let bytes_max = CHUNK_BYTES_MAX.saturating_sub(self.frame_bytes);
         let fitting = |rows: usize| self.rows.end_within(start, start.saturating_add(rows as u64), bytes_max);
-        let Some(least) = strategy.rows_to_end_with_a_batch(&input) else { return fitting(rows) };
-        let Some(first) = self.rows.first_batch_end(start.saturating_add(least.min(rows) as u64)) else {
+        let Some(rows_min) = strategy.batch_aligned_rows_min(&input) else { return fitting(rows) };
+        let Some(first) = self.rows.first_batch_end(start.saturating_add(rows_min.min(rows) as u64)) else {
             return fitting(rows);
         };
         if first.is_packed {
-            let rows_max = rows.saturating_mul(WHOLE_BLOCK).min(input.chunk_rows_max);
+            let rows_max = rows.saturating_mul(BLOCK_OVERSHOOT_MAX).min(input.chunk_rows_max);
             return if first.offset <= fitting(rows_max) { first.offset } else { fitting(rows) };
         }
-        // Batches may be smaller than a reader wants: then a chunk has several.
+        // Batches may be smaller than the requested chunk size, so a chunk may span several.
         let end = fitting(rows);
         self.rows.last_batch_end(end).filter(|last| *last >= first.offset).unwrap_or(end)
     }
@@ -368,10 +372,10 @@ impl ResultBuffer {
             return None;
         }
         let (start, end) = (self.start_of(index), self.start_of(index + 1));
-        let is_last = self.is_cut_to_the_end() && index + 1 == self.ends.len() as u64;
-        let (alone, after) = self.rows.size(start, end);
-        let (bytes, bytes_after_another) = (self.frame_bytes + alone, self.frame_bytes + after);
-        Some(ChunkPlan { index, pieces: self.rows.slices(start, end), is_last, bytes, bytes_after_another })
+        let is_last = self.all_boundaries_fixed() && index + 1 == self.ends.len() as u64;
+        let (alone, incremental) = self.rows.size(start, end);
+        let (bytes, incremental_bytes) = (self.frame_bytes + alone, self.frame_bytes + incremental);
+        Some(ChunkPlan { index, fragments: self.rows.slices(start, end), is_last, bytes, incremental_bytes })
     }
 }
 

@@ -19,13 +19,13 @@ use overlay_scheduler::chunking;
 use super::{ChunkingParams, ResultBuffer};
 use crate::delivery::{ChunkPlan, ChunkState, SpillReadCache};
 
-/// A text of this length that JSON writes in more bytes, now and then.
+/// Returns a string of about `length` bytes, occasionally of characters that JSON must escape.
 fn text(random: &mut fastrand::Rng, length: usize) -> String {
     let letter = ["x", "é", "\\", "\u{1}"][if random.u8(..8) == 0 { random.usize(..4) } else { 0 }];
     letter.repeat(length / letter.len())
 }
 
-/// Mostly short, sometimes up to `longest`.
+/// Returns a random length that is usually short but can reach `longest`.
 fn length(random: &mut fastrand::Rng, longest: usize) -> usize {
     match random.u8(..20) {
         0 => random.usize(..longest),
@@ -34,7 +34,7 @@ fn length(random: &mut fastrand::Rng, longest: usize) -> usize {
     }
 }
 
-fn texts(random: &mut fastrand::Rng, rows: usize, distinct: usize, longest: usize) -> ArrayRef {
+fn string_column(random: &mut fastrand::Rng, rows: usize, distinct: usize, longest: usize) -> ArrayRef {
     let values: Vec<String> = (0..distinct)
         .map(|_| {
             let length = length(random, longest);
@@ -46,17 +46,17 @@ fn texts(random: &mut fastrand::Rng, rows: usize, distinct: usize, longest: usiz
     Arc::new(DictionaryArray::<Int32Type>::try_new(keys.into(), Arc::new(StringArray::from(values))).expect("valid"))
 }
 
-/// Columns as the table has them, and with `more` what SQL makes of them.
-fn batch(random: &mut fastrand::Rng, more: bool) -> RecordBatch {
+/// Builds a batch with table-like columns. `with_computed` adds column types that only SQL expressions produce.
+fn batch(random: &mut fastrand::Rng, with_computed: bool) -> RecordBatch {
     let rows = random.usize(1..1_500);
     let (distinct, longest) = (random.usize(1..=rows.min(200)), random.usize(40..400_000));
     let mut columns: Vec<(&str, ArrayRef)> = vec![
         ("n", Arc::new((0..rows).map(|_| Some(random.f64())).collect::<Float64Array>())),
         ("small", Arc::new((0..rows).map(|row| Some(row as i16).filter(|row| row % 3 > 0)).collect::<Int16Array>())),
-        ("site", texts(random, rows, distinct, longest)),
-        ("agency", texts(random, rows, 3, 40_000)),
+        ("site", string_column(random, rows, distinct, longest)),
+        ("agency", string_column(random, rows, 3, 40_000)),
     ];
-    if more {
+    if with_computed {
         let notes: Vec<String> = (0..rows)
             .map(|_| {
                 let length = length(random, 30_000);
@@ -75,23 +75,23 @@ fn batch(random: &mut fastrand::Rng, more: bool) -> RecordBatch {
         .expect("columns of one length")
 }
 
-fn cuts(result: &mut ResultBuffer) -> Vec<ChunkPlan> {
-    let ask = |index| match result.ask(index, Moment::after(Duration::from_micros(index))) {
-        ChunkState::Ready(cut) => Some(cut),
+fn read_all_chunks(result: &mut ResultBuffer) -> Vec<ChunkPlan> {
+    let read = |index| match result.read_chunk(index, Moment::after(Duration::from_micros(index))) {
+        ChunkState::Ready(plan) => Some(plan),
         _ => None,
     };
-    (0..).map_while(ask).collect()
+    (0..).map_while(read).collect()
 }
 
-/// Whatever the widths, every chunk of every strategy takes what was said at the most, and fits into a message; so do
-/// those that go in one message.
+/// For any row widths and strategy, each chunk stays within its size bound and fits a message. The bound also holds for
+/// two chunks in one message.
 #[test]
-fn no_chunk_takes_more_than_its_size_says() {
+fn encoded_chunks_stay_within_size_bounds() {
     for seed in 0..24 {
         let mut random = fastrand::Rng::with_seed(seed);
         let encoding: Arc<dyn Encoding> = (ENCODINGS[seed as usize % ENCODINGS.len()].make)().into();
-        let more = random.bool();
-        let rows = batch(&mut random, more);
+        let with_computed = random.bool();
+        let rows = batch(&mut random, with_computed);
         let name = chunking::STRATEGIES[random.usize(..chunking::STRATEGIES.len())].name;
         let params = ChunkingParams {
             strategy: chunking::by_name(name).expect("in the table").into(),
@@ -103,12 +103,12 @@ fn no_chunk_takes_more_than_its_size_says() {
         };
         let context = format!("seed {seed}, {}, {name}, chunk_size {}", encoding.name(), params.base);
         let mut result = ResultBuffer::new(rows.schema(), params);
-        // As it comes from another node, or from a plan.
-        let arrived = match more {
+        // Rows arrive as a batch from a local plan, or as blocks from another node.
+        let slice = match with_computed {
             true => rows.clone().into(),
             false => {
                 let parts = parts(&rows, &PackedEncoding, PORTION_BYTES).expect("measured").into_iter();
-                let blocks = parts.map(|part| RowBlock::of_batch(&rows.slice(part.start, part.len())));
+                let blocks = parts.map(|part| RowBlock::from_batch(&rows.slice(part.start, part.len())));
                 let blocks: Vec<RowBlock> = blocks.collect::<Result<_, _>>().expect("packed");
                 for block in &blocks[1..] {
                     let portions = portions(block.clone().into(), &*encoding).expect("no row is too large");
@@ -117,25 +117,32 @@ fn no_chunk_takes_more_than_its_size_says() {
                 RowSlice::from(blocks[0].clone())
             }
         };
-        let portions = portions(arrived, &*encoding).expect("no row is too large");
+        let portions = portions(slice, &*encoding).expect("no row is too large");
         portions.into_iter().for_each(|portion| result.append(portion).expect("its schema"));
         result.finish();
 
-        let cuts = cuts(&mut result);
-        assert_eq!(cuts.iter().map(ChunkPlan::rows).sum::<usize>(), rows.num_rows(), "{context}");
+        let plans = read_all_chunks(&mut result);
+        assert_eq!(plans.iter().map(ChunkPlan::rows).sum::<usize>(), rows.num_rows(), "{context}");
         let mut before: Option<(Chunk, u64)> = None;
-        for cut in cuts {
-            let (bytes, after) = (cut.bytes, cut.bytes_after_another);
-            assert!(bytes <= CHUNK_BYTES_MAX || cut.rows() == 1, "{bytes} bytes, {context}");
-            let chunk = cut.load(&mut SpillReadCache::default()).expect("all is in memory");
+        for plan in plans {
+            let (bytes, after) = (plan.bytes, plan.incremental_bytes);
+            assert!(bytes <= CHUNK_BYTES_MAX || plan.rows() == 1, "{bytes} bytes, {context}");
+            let chunk = plan.load(&mut SpillReadCache::default()).expect("all is in memory");
             let index = chunk.index;
             let schema_bytes = 4_096;
             let alone = encoding.chunk(&chunk, &rows.schema()).expect("encoded").len() as u64;
-            assert!(alone <= bytes + schema_bytes, "chunk {index} takes {alone}, not {bytes}; {context}");
+            assert!(
+                alone <= bytes + schema_bytes,
+                "chunk {index} has {alone} bytes, above its bound of {bytes}; {context}"
+            );
             if let Some((before, before_bytes)) = before {
                 let (both, _) = encoding.message(&[before, chunk.clone()], &rows.schema()).expect("encoded");
-                let said = before_bytes + after + schema_bytes;
-                assert!(both.len() as u64 <= said, "up to chunk {index} {}, not {said}; {context}", both.len());
+                let bound = before_bytes + after + schema_bytes;
+                assert!(
+                    both.len() as u64 <= bound,
+                    "the message ending with chunk {index} has {} bytes, above its bound of {bound}; {context}",
+                    both.len()
+                );
             }
             before = Some((chunk, bytes));
         }

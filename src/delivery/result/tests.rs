@@ -25,29 +25,30 @@ fn params(strategy: &str, base: usize, encoding: &str) -> ChunkingParams {
     ChunkingParams { strategy, estimate: 0, limit: None, base, chunk_rows_max: 65_536, encoding }
 }
 
-fn cut_by(strategy: &str, base: usize) -> ResultBuffer {
+fn new_result(strategy: &str, base: usize) -> ResultBuffer {
     ResultBuffer::new(schema(), params(strategy, base, "json"))
 }
 
-/// Asks for a chunk that is there, which takes no time to be encoded; its rows.
+/// Reads an available chunk, treats its encoding as instantaneous, and returns its row count.
 fn read_at(result: &mut ResultBuffer, index: u64, now: Moment) -> usize {
-    let rows = match result.ask(index, now) {
+    let rows = match result.read_chunk(index, now) {
         ChunkState::Ready(chunk) => chunk.rows(),
         other => panic!("chunk {index}: {other:?}"),
     };
-    result.made(now);
+    result.mark_encoded(now);
     rows
 }
 
-/// `first..end` and `!` for the last chunk; `-` not yet, `x` out of range, `gone`, or the failure.
-fn say(state: &ChunkState) -> String {
+/// Formats a state: `first..end` for a chunk (with `!` for the last), `-` for not yet, `x` for out of range, `gone`, or
+/// the failure.
+fn describe(state: &ChunkState) -> String {
     match state {
         ChunkState::Ready(chunk) => {
-            let values = |piece: &RowSlice| {
-                piece.to_batch().expect("readable").column(0).as_primitive::<Int64Type>().values().to_vec()
+            let values = |slice: &RowSlice| {
+                slice.to_batch().expect("readable").column(0).as_primitive::<Int64Type>().values().to_vec()
             };
             let loaded = chunk.clone().load(&mut SpillReadCache::default()).expect("all is in memory");
-            let rows: Vec<i64> = loaded.pieces.iter().flat_map(values).collect();
+            let rows: Vec<i64> = loaded.slices.iter().flat_map(values).collect();
             let first = rows.first().copied().unwrap_or(0);
             assert_eq!(rows, (first..first + rows.len() as i64).collect::<Vec<_>>());
             format!("{first}..{}{}", first + rows.len() as i64, if chunk.is_last { "!" } else { "" })
@@ -59,11 +60,11 @@ fn say(state: &ChunkState) -> String {
     }
 }
 
-/// A story of operations on a result with chunks of three rows: `+n` appends, `end`, `fail`, `all` fixes all, `ack i`
-/// acknowledges, a number asks and is followed by `=` and what is expected.
-fn check(story: &str) {
-    let mut result = cut_by("fixed", 3);
-    for step in story.split(", ") {
+/// Runs a script on a result with three rows per chunk. `+n` appends rows, `end` finishes, `fail` fails, `all=n` fixes
+/// all boundaries, `ack i` acknowledges, and `i=state` requests chunk `i` and checks its state.
+fn check(script: &str) {
+    let mut result = new_result("fixed", 3);
+    for step in script.split(", ") {
         let rows = result.rows_so_far() as i64;
         if let Some(n) = step.strip_prefix('+') {
             let n: i64 = n.parse().expect("a number of rows");
@@ -71,22 +72,22 @@ fn check(story: &str) {
         } else if let Some(index) = step.strip_prefix("ack ") {
             result.acknowledge_through(index.parse().expect("an index"));
         } else if let Some(total) = step.strip_prefix("all=") {
-            assert_eq!(result.fix_all().map_or("?".to_owned(), |n| n.to_string()), total, "{story}");
+            assert_eq!(result.fix_all().map_or("?".to_owned(), |n| n.to_string()), total, "{script}");
         } else if let Some((index, expected)) = step.split_once('=') {
-            let state = result.ask(index.parse().expect("an index"), T0);
-            assert_eq!(say(&state), expected, "{step} in {story}");
+            let state = result.read_chunk(index.parse().expect("an index"), T0);
+            assert_eq!(describe(&state), expected, "{step} in {script}");
         } else {
             match step {
                 "end" => result.finish(),
                 "fail" => result.fail("broken"),
-                _ => panic!("{step}?"),
+                _ => panic!("unknown step {step}"),
             }
         }
     }
 }
 
 #[test]
-fn chunks_come_as_soon_as_it_is_known_whether_they_are_the_last() {
+fn chunk_is_ready_once_is_last_is_known() {
     check("0=-, +2, 0=-, +1, 0=-, +1, 0=0..3, 1=-, end, 1=3..4!, 2=x2");
     check("+3, 0=-, end, 0=0..3!, 1=x1");
     check("+6, 0=0..3, 1=-, end, 1=3..6!, 2=x2");
@@ -101,28 +102,28 @@ fn an_empty_result_has_one_chunk() {
 }
 
 #[test]
-fn totals_are_said_only_when_known() {
+fn totals_are_reported_only_when_known() {
     check("all=?, +7, all=?, 0=0..3, all=?, end, all=3, 2=6..7!");
     check("+7, fail, all=?");
-    let mut result = cut_by("fixed", 3);
+    let mut result = new_result("fixed", 3);
     result.append(numbers(0, 4)).expect("same schema");
     assert_eq!((result.total_records(), result.total_chunks(), result.rows_so_far()), (None, None, 4));
     result.finish();
     assert_eq!((result.total_records(), result.total_chunks()), (Some(4), None));
-    result.ask(1, T0);
+    result.read_chunk(1, T0);
     assert_eq!(result.total_chunks(), Some(2));
 }
 
 #[test]
-fn a_chunk_is_read_again_until_acknowledged() {
+fn chunk_is_readable_until_acknowledged() {
     check("+9, 0=0..3, 0=0..3, 1=3..6, ack 0, 0=gone: acknowledged, 1=3..6, end, 2=6..9!, ack 7, 2=gone: acknowledged");
     check("ack 0, +4, ack 5, 0=0..3, ack 0, 0=gone: acknowledged, ack 0, 1=-");
 }
 
 #[test]
-fn a_failed_result_says_why_and_holds_nothing() {
+fn failed_result_reports_error_and_frees_rows() {
     check("+9, 0=0..3, fail, 0=broken, 5=broken, end, 0=broken");
-    let mut result = cut_by("fixed", 3);
+    let mut result = new_result("fixed", 3);
     result.append(numbers(0, 4)).expect("same schema");
     result.fail("broken");
     assert_eq!((result.bytes(), result.failure(), result.has_ended()), (0, Some("broken"), true));
@@ -130,44 +131,44 @@ fn a_failed_result_says_why_and_holds_nothing() {
 }
 
 #[test]
-fn batches_of_another_shape_are_refused() {
-    let mut result = cut_by("fixed", 3);
+fn rejects_batch_with_other_schema() {
+    let mut result = new_result("fixed", 3);
     let other = RecordBatch::try_from_iter([("m", Arc::new(Int64Array::from(vec![1])) as _)]).expect("one column");
-    let refused = result.append(other).expect_err("another column").to_string();
-    assert_eq!(refused, "columns are (m Int64), expected (n Int64)");
+    let message = result.append(other).expect_err("another column").to_string();
+    assert_eq!(message, "columns are (m Int64), expected (n Int64)");
     assert_eq!((result.rows_so_far(), result.bytes()), (0, 0));
 }
 
 #[test]
 fn acknowledged_batches_are_freed() {
-    let mut result = cut_by("fixed", 3);
-    let one = result.cost(&numbers(0, 3).into());
+    let mut result = new_result("fixed", 3);
+    let batch_cost = result.cost(&numbers(0, 3).into());
     for i in 0..4 {
         result.append(numbers(i * 3, i * 3 + 3)).expect("same schema");
     }
     result.finish();
-    assert_eq!((result.bytes(), result.fix_all()), (4 * one, Some(4)));
+    assert_eq!((result.bytes(), result.fix_all()), (4 * batch_cost, Some(4)));
     for acknowledged in 0..4 {
         result.acknowledge_through(acknowledged);
-        assert_eq!(result.bytes(), (3 - acknowledged) * one);
+        assert_eq!(result.bytes(), (3 - acknowledged) * batch_cost);
     }
-    assert!(result.is_read_to_the_end());
+    assert!(result.is_fully_read());
 }
 
 #[test]
-fn a_quick_reader_gets_larger_chunks_and_old_ones_stay() {
-    let mut result = cut_by("adaptive", 200);
+fn fast_reader_gets_larger_chunks() {
+    let mut result = new_result("adaptive", 200);
     result.append(numbers(0, 20_000)).expect("same schema");
     result.finish();
-    // One millisecond per chunk, whatever its size.
+    // The client takes one millisecond per chunk, regardless of size.
     let sizes: Vec<usize> = (0..5).map(|i| read_at(&mut result, i, Moment::after(Duration::from_millis(i)))).collect();
     assert_eq!(sizes, [1_000, 2_000, 4_000, 8_000, 5_000]);
 }
 
-/// Chunks end with batches, and have as many of them as their reader can take: they grow beyond small ones.
+/// Chunks end at batch boundaries and include as many small batches as the reading speed allows.
 #[test]
 fn chunks_grow_beyond_small_batches() {
-    let mut result = cut_by("adaptive", 200);
+    let mut result = new_result("adaptive", 200);
     for batch in 0..40 {
         result.append(numbers(batch * 1_024, (batch + 1) * 1_024)).expect("same schema");
     }
@@ -176,19 +177,19 @@ fn chunks_grow_beyond_small_batches() {
     assert_eq!(sizes, [1_000, 1_048, 2_048, 4_096, 8_192]);
 }
 
-/// Blocks of 3000 rows, which a reader that gets 1000 at first is given whole; not so from blocks that are too large.
+/// A client that starts with 1,000-row chunks receives 3,000-row blocks whole. Much larger blocks are split.
 #[test]
-fn chunks_end_with_blocks_if_that_is_not_much_more() {
+fn chunks_align_to_blocks_within_overshoot_limit() {
     let check = |strategy: &str, block_rows: i64, expected: &[usize]| {
-        let mut result = cut_by(strategy, 200);
+        let mut result = new_result(strategy, 200);
         result.set_estimate(100_000);
         for block in 0..4 {
             let rows = numbers(block * block_rows, (block + 1) * block_rows);
-            let bytes = RowBlock::of_batch(&rows).expect("packs").bytes().clone();
+            let bytes = RowBlock::from_batch(&rows).expect("packs").bytes().clone();
             result.append(RowBlock::open(bytes, &schema()).expect("a block")).expect("same schema");
         }
         result.finish();
-        let sizes = (0..).map_while(|index| match result.ask(index, T0) {
+        let sizes = (0..).map_while(|index| match result.read_chunk(index, T0) {
             ChunkState::Ready(chunk) => Some(chunk.rows()),
             _ => None,
         });
@@ -201,10 +202,11 @@ fn chunks_end_with_blocks_if_that_is_not_much_more() {
     check("fixed", 3_000, &[200; 60]);
 }
 
-/// Quick, then slow, then quick again: chunks grow to the largest, shrink to the smallest within four, and grow again.
+/// The client is fast, slow, then fast again. Chunks grow to the maximum, shrink to the minimum within four chunks, and
+/// grow again.
 #[test]
-fn a_reader_that_becomes_slow_gets_small_chunks_again() {
-    let mut result = cut_by("adaptive", 200);
+fn chunk_size_follows_reading_speed() {
+    let mut result = new_result("adaptive", 200);
     result.append(numbers(0, 2_000_000)).expect("same schema");
     result.finish();
     let mut now = T0;
@@ -223,18 +225,18 @@ fn a_reader_that_becomes_slow_gets_small_chunks_again() {
     let slow = read(12, Duration::from_secs(1));
     assert!(slow.windows(2).skip(1).all(|pair| pair[1] <= pair[0]), "{slow:?}");
     assert!(slow[4..].iter().all(|rows| *rows == 1_000), "{slow:?}");
-    // A second is forgotten with the eighth chunk after it.
+    // A slow sample leaves the window after eight more chunks.
     let again = read(20, Duration::from_micros(100));
     assert!(again[..7].iter().all(|rows| *rows == 1_000), "{again:?}");
     assert_eq!(again[19], 65_536, "{again:?}");
 }
 
 #[test]
-fn random_reads_see_every_row_once_and_the_same_at_every_read() {
+fn random_reads_are_repeatable_and_cover_each_row_once() {
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let strategy = chunking::STRATEGIES[random.usize(..chunking::STRATEGIES.len())].name;
-        let mut result = cut_by(strategy, random.usize(1..300));
+        let mut result = new_result(strategy, random.usize(1..300));
         let mut seen: Vec<Option<ChunkPlan>> = Vec::new();
         let total = random.i64(0..5_000);
         let mut rows = 0;
@@ -247,7 +249,9 @@ fn random_reads_see_every_row_once_and_the_same_at_every_read() {
                 result.finish();
             }
             let index = random.usize(0..=seen.len() + 1);
-            if let ChunkState::Ready(chunk) = result.ask(index as u64, Moment::after(Duration::from_micros(step))) {
+            if let ChunkState::Ready(chunk) =
+                result.read_chunk(index as u64, Moment::after(Duration::from_micros(step)))
+            {
                 seen.resize(seen.len().max(index + 1), None);
                 let before = seen[index].get_or_insert_with(|| chunk.clone());
                 assert_eq!(before.rows(), chunk.rows(), "chunk {index} moved, seed {seed}, {strategy}");
@@ -260,12 +264,12 @@ fn random_reads_see_every_row_once_and_the_same_at_every_read() {
         let chunks = result.fix_all().expect("finished");
         let mut next = 0;
         for index in 0..chunks {
-            let state = result.ask(index, T0);
-            let text = say(&state);
+            let state = result.read_chunk(index, T0);
+            let text = describe(&state);
             assert!(text.starts_with(&format!("{next}..")), "{text} after {next}, seed {seed}, {strategy}");
             assert_eq!(text.ends_with('!'), index + 1 == chunks, "seed {seed}, {strategy}");
             if let (ChunkState::Ready(chunk), Some(Some(before))) = (&state, seen.get(index as usize)) {
-                assert_eq!(say(&ChunkState::Ready(before.clone())), text, "seed {seed}, {strategy}");
+                assert_eq!(describe(&ChunkState::Ready(before.clone())), text, "seed {seed}, {strategy}");
                 next += chunk.rows() as i64;
             } else if let ChunkState::Ready(chunk) = &state {
                 next += chunk.rows() as i64;

@@ -1,37 +1,38 @@
-//! One result in the store: whose it is, what it is worth, and how long it may stay.
+//! One result in the store, with its flow, eviction priority and expiry.
 //!
-//! Two clocks: a result that was read, or failed, stays for its time to live; one that nobody has read yet, running or
-//! finished, stays as long as somebody attends to it. One whose parts were all read goes by both.
+//! Two timeouts apply. A result that has been read or has failed stays for its time to live. An unread result, running
+//! or finished, stays until the idle timeout passes without client activity. A result whose parts have all been read is
+//! subject to both.
 
 use overlay_core::moment::Moment;
 use overlay_scheduler::share::Flow;
 
-use super::eviction::FreeSpace;
-use super::{StoreLimits, Why};
+use super::eviction::StoreSpace;
+use super::{ExpiryReason, StoreLimits};
 use crate::delivery::result::ResultBuffer;
 
-/// What a result costs without rows, so that many empty ones have a bound too.
+/// The fixed cost of a result, which bounds the number of empty results.
 pub(super) const RESULT_BYTES: u64 = 1024;
 
-/// Which of the finished results go first where room is needed, the first named first.
+/// How much of a finished result has been read. Variants are listed in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Worth {
-    /// Somebody was given every chunk, whether it was acknowledged or not.
+pub(super) enum ReadProgress {
+    /// Every chunk has been delivered, whether acknowledged or not.
     Read,
-    /// Nobody has asked for a chunk: its client may never come.
+    /// No chunk has been read. The client may never return.
     Unread,
-    /// Somebody has some of its chunks, for which the others are the rest.
-    BegunToRead,
+    /// A client has read some chunks and needs the rest.
+    PartlyRead,
 }
 
 pub(super) struct ResultEntry {
     pub result: ResultBuffer,
-    /// Whom it is billed to.
+    /// The flow that is billed.
     pub flow: Flow,
-    /// When somebody last asked for a chunk or touched it; at first, when it was opened.
-    pub attended: Moment,
-    /// When a chunk was last handed out.
-    pub read: Option<Moment>,
+    /// When a client last requested a chunk or touched the result; initially, when it was opened.
+    pub last_activity: Moment,
+    /// When a chunk was last delivered.
+    pub last_read: Option<Moment>,
     /// When it finished or failed.
     pub ended: Option<Moment>,
     /// Whether it is read in parts.
@@ -39,50 +40,50 @@ pub(super) struct ResultEntry {
 }
 
 impl ResultEntry {
-    /// The empty result of a query that runs from now on.
+    /// Creates the entry for a query that has just started.
     pub fn new(result: ResultBuffer, flow: Flow, now: Moment) -> ResultEntry {
-        ResultEntry { result, flow, attended: now, read: None, ended: None, in_parts: false }
+        ResultEntry { result, flow, last_activity: now, last_read: None, ended: None, in_parts: false }
     }
 
-    /// What it costs now.
+    /// Returns the memory accounted to the result.
     pub fn bytes(&self) -> u64 {
         RESULT_BYTES + self.result.bytes()
     }
 
-    /// The same, and what it has on disk.
-    pub fn room(&self) -> FreeSpace {
-        FreeSpace { memory: self.bytes(), disk: self.result.disk_bytes() }
+    /// Returns the memory and disk space accounted to the result.
+    pub fn space(&self) -> StoreSpace {
+        StoreSpace { memory: self.bytes(), disk: self.result.disk_bytes() }
     }
 
-    /// What it is worth once it has ended.
-    pub fn worth(&self) -> Worth {
-        match self.read {
-            _ if self.result.is_read_to_the_end() => Worth::Read,
-            None => Worth::Unread,
-            Some(_) => Worth::BegunToRead,
+    /// Returns the read progress, which orders finished results for eviction.
+    pub fn progress(&self) -> ReadProgress {
+        match self.last_read {
+            _ if self.result.is_fully_read() => ReadProgress::Read,
+            None => ReadProgress::Unread,
+            Some(_) => ReadProgress::PartlyRead,
         }
     }
 
-    /// Whether it is read in parts, and each was handed out to its end.
+    /// Returns whether the result is read in parts and all of them have been delivered.
     pub fn has_all_parts_read(&self) -> bool {
-        self.in_parts && self.result.is_read_to_the_end()
+        self.in_parts && self.result.is_fully_read()
     }
 
-    /// Since when nobody read it: from its end if it never was read.
+    /// Returns the later of the last read and the end of the query.
     pub fn unread_since(&self) -> Moment {
-        self.read.max(self.ended).unwrap_or(self.attended)
+        self.last_read.max(self.ended).unwrap_or(self.last_activity)
     }
 
-    /// Why it should go now, if it should.
-    pub fn overdue(&self, limits: &StoreLimits, now: Moment) -> Option<Why> {
+    /// Returns the reason for which the result has expired, if it has.
+    pub fn overdue(&self, limits: &StoreLimits, now: Moment) -> Option<ExpiryReason> {
         let is_failed = self.result.failure().is_some();
-        let was_spare_for_long = self.has_all_parts_read() && now.since(self.attended) >= limits.idle;
-        if was_spare_for_long || (self.ended.is_some() && now.since(self.unread_since()) >= limits.ttl) {
-            return Some(Why::Ttl);
+        let is_idle_spare = self.has_all_parts_read() && now.since(self.last_activity) >= limits.idle;
+        if is_idle_spare || (self.ended.is_some() && now.since(self.unread_since()) >= limits.ttl) {
+            return Some(ExpiryReason::Ttl);
         }
-        // A failed result holds no rows and its reason is worth keeping for its time to live.
-        let is_waiting = self.ended.is_none() || (self.read.is_none() && !is_failed);
-        let unattended = now.since(self.attended.max(self.ended.unwrap_or_default()));
-        (is_waiting && unattended >= limits.idle).then_some(Why::Idle)
+        // A failed result holds no rows, so its error message stays for the full time to live.
+        let is_waiting = self.ended.is_none() || (self.last_read.is_none() && !is_failed);
+        let idle_time = now.since(self.last_activity.max(self.ended.unwrap_or_default()));
+        (is_waiting && idle_time >= limits.idle).then_some(ExpiryReason::Idle)
     }
 }

@@ -1,4 +1,4 @@
-//! Why the newest of the gone results are gone.
+//! Records why the most recently removed results were removed.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -6,7 +6,7 @@ use overlay_core::api::query_id::QueryId;
 
 use crate::delivery::GoneReason;
 
-/// A bounded memory: at the limit the oldest is forgotten, and is `unknown` from then on.
+/// A bounded map from query id to removal reason. At the limit the oldest entry is dropped and then reports `unknown`.
 pub(super) struct Tombstones {
     max: usize,
     reasons: HashMap<QueryId, GoneReason>,
@@ -18,9 +18,9 @@ impl Tombstones {
         Tombstones { max, reasons: HashMap::new(), oldest_first: VecDeque::new() }
     }
 
-    /// Remembers; a second reason for the same id replaces the first.
-    pub fn add(&mut self, id: QueryId, why: GoneReason) {
-        if self.reasons.insert(id, why).is_some() {
+    /// Records a reason, replacing any earlier one for the same id.
+    pub fn add(&mut self, id: QueryId, reason: GoneReason) {
+        if self.reasons.insert(id, reason).is_some() {
             return;
         }
         self.oldest_first.push_back(id);
@@ -31,7 +31,7 @@ impl Tombstones {
         }
     }
 
-    pub fn why(&self, id: QueryId) -> GoneReason {
+    pub fn reason(&self, id: QueryId) -> GoneReason {
         self.reasons.get(&id).copied().unwrap_or(GoneReason::Unknown)
     }
 }

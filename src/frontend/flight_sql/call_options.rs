@@ -1,5 +1,7 @@
-//! How an answer is wanted, as headers of a call say: Flight SQL has no place of its own for it. ADBC sends them with
-//! options that begin with `adbc.flight.sql.rpc.call_header.`, JDBC takes them as properties of the connection.
+//! Query options, read from call headers because Flight SQL has no fields for them.
+//!
+//! ADBC sends headers through options that start with `adbc.flight.sql.rpc.call_header.`; JDBC takes them from
+//! connection properties.
 
 use std::fmt::Display;
 use std::num::NonZeroU64;
@@ -10,7 +12,7 @@ use overlay_columnar::encoding::row_block;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::cluster_key;
 use overlay_transport::connector::Caller;
@@ -19,7 +21,7 @@ use tonic::metadata::KeyRef;
 
 const PREFIX: &str = "overlay-";
 
-/// Every header there is.
+/// All supported headers.
 const NAMES: [&str; 8] = [
     "overlay-team",
     "overlay-client",
@@ -31,21 +33,21 @@ const NAMES: [&str; 8] = [
     "overlay-max-endpoints",
 ];
 
-/// What a call may say beside its message.
+/// The options set by a call's headers.
 #[derive(Debug, Default, PartialEq)]
 pub struct CallOptions {
     /// The team that is billed.
     pub team: Option<Team>,
-    /// As the client calls itself, or else its address.
+    /// The client's self-chosen name, or else its address.
     pub client: String,
     /// The session time zone; `None` if the call has no such header.
     pub time_zone: Option<TimeZone>,
     pub time_left: Option<Duration>,
-    /// What is missing is told with the last rows, in their `app_metadata`.
+    /// Allows a partial result. Missing data is reported in the `app_metadata` of the last message.
     pub allow_partial: bool,
-    /// Texts as dictionaries, which not every client reads.
+    /// Sends strings dictionary-encoded, which not every client supports.
     pub dictionaries: bool,
-    /// Of `DoGet`: the ticket's rows from this chunk on, for a reader who comes again if its connection breaks.
+    /// For `DoGet`, the first chunk to send. It lets a client resume after a broken connection.
     pub from_chunk: Option<u64>,
     /// How many endpoints the client reads; one by default, because some drivers ignore all but the first.
     pub endpoints_max: Option<NonZeroU64>,
@@ -55,8 +57,8 @@ impl CallOptions {
     /// Reads the headers of a call.
     ///
     /// # Errors
-    /// For a value that means nothing, and for a name that there is not: who misspells one is to hear of it.
-    pub fn of<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
+    /// `QUERY` for an invalid value or an unknown `overlay-` header, so that misspellings are reported.
+    pub fn from_request<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
         let client = caller.map(|host| host.to_string()).unwrap_or_default();
         let mut options = CallOptions { client, ..CallOptions::default() };
@@ -75,13 +77,15 @@ impl CallOptions {
             match name {
                 "overlay-team" => options.team = Some(Team::from(value)),
                 "overlay-client" => options.client = value.to_owned(),
-                "overlay-tz" => options.time_zone = Some(value_of(name, value)?),
+                "overlay-tz" => options.time_zone = Some(parse_value(name, value)?),
                 "overlay-timeout" => options.time_left = Some(seconds(name, value)?),
-                "overlay-allow-partial" => options.allow_partial = value_of(name, value)?,
-                "overlay-dictionaries" => options.dictionaries = value_of(name, value)?,
-                "overlay-from-chunk" => options.from_chunk = Some(value_of(name, value)?),
-                "overlay-max-endpoints" => options.endpoints_max = Some(value_of(name, value)?),
-                other => return Err(invalid(other, value, &format!("there are {}", NAMES.join(", ")))),
+                "overlay-allow-partial" => options.allow_partial = parse_value(name, value)?,
+                "overlay-dictionaries" => options.dictionaries = parse_value(name, value)?,
+                "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
+                "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
+                other => {
+                    return Err(invalid(other, value, &format!("unknown header; expected one of {}", NAMES.join(", "))));
+                }
             }
         }
         Ok(options)
@@ -98,23 +102,23 @@ impl CallOptions {
             team: self.team.clone(),
             time_left: self.time_left,
             allow_partial: self.allow_partial,
-            ..QuerySpec::of(Ask::Sql(statement))
+            ..QuerySpec::new(QueryKind::Sql(statement))
         }
     }
 }
 
-fn value_of<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
+fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
     value.trim().parse().map_err(|error| invalid(name, value, &error))
 }
 
 fn seconds(name: &str, value: &str) -> Result<Duration, Failure> {
-    let time = Duration::try_from_secs_f64(value_of(name, value)?).ok().filter(|time| !time.is_zero());
-    time.ok_or_else(|| invalid(name, value, &"write a number of seconds above 0"))
+    let time = Duration::try_from_secs_f64(parse_value(name, value)?).ok().filter(|time| !time.is_zero());
+    time.ok_or_else(|| invalid(name, value, &"expected a number of seconds above 0"))
 }
 
-fn invalid(name: &str, value: &str, why: &dyn Display) -> Failure {
-    let shown = |text: &str| text.chars().take(64).collect::<String>();
-    Failure::new(Reason::Query, format!("header {}: {}: {why}", shown(name), shown(value)))
+fn invalid(name: &str, value: &str, reason: &dyn Display) -> Failure {
+    let truncate = |text: &str| text.chars().take(64).collect::<String>();
+    Failure::new(Reason::Query, format!("header {}: {}: {reason}", truncate(name), truncate(value)))
 }
 
 #[cfg(test)]
@@ -128,12 +132,12 @@ mod tests {
         for (name, value) in headers {
             request.metadata_mut().append(*name, MetadataValue::try_from(*value).expect("a value"));
         }
-        CallOptions::of(&request)
+        CallOptions::from_request(&request)
     }
 
     #[test]
-    fn headers_say_how_an_answer_is_wanted() {
-        let read_all = read(&[
+    fn parses_options_from_headers() {
+        let parsed = read(&[
             ("user-agent", "adbc"),
             ("overlay-team", "blue"),
             ("overlay-client", "notebook"),
@@ -154,7 +158,7 @@ mod tests {
             from_chunk: Some(7),
             endpoints_max: NonZeroU64::new(4),
         };
-        assert_eq!(read_all.expect("read"), expected);
+        assert_eq!(parsed.expect("read"), expected);
         for (name, value, part) in [
             ("overlay-tz", "Tokyo", "did you mean Asia/Tokyo?"),
             ("overlay-timeout", "0", "above 0"),

@@ -1,5 +1,7 @@
-//! `DoGet`, which has a route of its own: its messages come framed ([`super::row_message`]), and tonic's codecs would copy
-//! them once more. The protocol: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
+//! Serves `DoGet` on a dedicated route. Its messages are already framed ([`super::row_message`]), and tonic's codecs
+//! would copy them again.
+//!
+//! The wire format is specified in <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,9 +23,9 @@ use tonic_prost::ProstCodec;
 
 use super::{FlightSql, FlightStream, malformed};
 
-/// A ticket in, rows out.
+/// Streams the rows identified by the request's ticket.
 pub async fn do_get(State(flight): State<FlightSql>, request: Request) -> Response {
-    match async { flight.rows(ticket_of(request).await?).await }.await {
+    match async { flight.rows(read_ticket(request).await?).await }.await {
         Ok(messages) => {
             let mut response = Response::new(Body::new(RowsBody(Some(messages))));
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -33,15 +35,15 @@ pub async fn do_get(State(flight): State<FlightSql>, request: Request) -> Respon
     }
 }
 
-async fn ticket_of(request: Request) -> Result<tonic::Request<Ticket>, Status> {
+async fn read_ticket(request: Request) -> Result<tonic::Request<Ticket>, Status> {
     let (head, body) = request.into_parts();
     let decoder = ProstCodec::<Ticket, Ticket>::default().decoder();
     let ticket = Streaming::new_request(decoder, body, None, Some(REQUEST_BYTES_MAX)).message().await?;
-    let ticket = ticket.ok_or_else(|| malformed(&"the call has no ticket"))?;
+    let ticket = ticket.ok_or_else(|| malformed(&"the request has no ticket"))?;
     Ok(tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, ticket))
 }
 
-/// Messages, and behind them how the call ended; `None` once that was said.
+/// A response body of messages followed by status trailers; `None` once the trailers have been sent.
 struct RowsBody(Option<FlightStream<Bytes>>);
 
 impl http_body::Body for RowsBody {
@@ -57,8 +59,8 @@ impl http_body::Body for RowsBody {
         };
         self.0 = None;
         let mut trailers = HeaderMap::new();
-        // Its code goes in first, and a call that ends without one has failed too.
-        let _is_not_all_said = status.add_header(&mut trailers);
+        // Ignoring an error is safe: the code is written first, and clients treat a missing code as a failure.
+        let _ignored = status.add_header(&mut trailers);
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 

@@ -1,5 +1,5 @@
-//! What there is to ask for, as the commands of Flight SQL want it told: tables and their columns, types, and what the
-//! server can do. Tools for SQL read all of it before they show anything.
+//! Serves the Flight SQL metadata commands: tables, columns, types and server capabilities. SQL tools request all of
+//! these before they display anything.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -14,52 +14,52 @@ use arrow_flight::sql::{
     Command, Nullable, Searchable, SqlInfo, SqlNullOrdering, SqlOuterJoinsSupportLevel, SqlSupportedCaseSensitivity,
     SqlSupportedTransaction, SqlSupportsConvert, SqlTransactionIsolationLevel, XdbcDataType,
 };
-use overlay_columnar::plain_strings::with_plain_texts;
+use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_ingest::schema::meaning;
+use overlay_ingest::schema::column_description;
 
-/// What all tables are.
+/// The table type of every table.
 const TABLE: &str = "TABLE";
 
 /// Keys of field metadata that Flight SQL defines.
 const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
 const REMARKS: &str = "ARROW:FLIGHT:SQL:REMARKS";
 
-/// The rows that a command asks for; `None` if it asks for something else.
+/// Returns the result of a metadata command, or `None` for any other command.
 pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<RecordBatch>> {
     Ok(Some(match command.clone() {
-        Command::CommandGetCatalogs(asked) => {
-            let mut found = asked.into_builder();
-            found.append(CATALOG);
-            found.build()?
+        Command::CommandGetCatalogs(request) => {
+            let mut builder = request.into_builder();
+            builder.append(CATALOG);
+            builder.build()?
         }
-        Command::CommandGetDbSchemas(asked) => {
-            let mut found = asked.into_builder();
-            found.append(CATALOG, SCHEMA);
-            found.build()?
+        Command::CommandGetDbSchemas(request) => {
+            let mut builder = request.into_builder();
+            builder.append(CATALOG, SCHEMA);
+            builder.build()?
         }
-        Command::CommandGetTables(asked) => {
-            let mut found = asked.into_builder();
+        Command::CommandGetTables(request) => {
+            let mut builder = request.into_builder();
             for (name, schema) in tables {
-                found.append(CATALOG, SCHEMA, name, TABLE, &table_schema(schema))?;
+                builder.append(CATALOG, SCHEMA, name, TABLE, &table_schema(schema))?;
             }
-            found.build()?
+            builder.build()?
         }
-        Command::CommandGetTableTypes(asked) => {
-            let mut found = asked.into_builder();
-            found.append(TABLE);
-            found.build()?
+        Command::CommandGetTableTypes(request) => {
+            let mut builder = request.into_builder();
+            builder.append(TABLE);
+            builder.build()?
         }
-        Command::CommandGetSqlInfo(asked) => match &*SQL_INFO {
-            Some(known) => asked.into_builder(known).build()?,
-            None => return Err(FlightError::protocol("what the server can do could not be written")),
+        Command::CommandGetSqlInfo(request) => match &*SQL_INFO {
+            Some(info) => request.into_builder(info).build()?,
+            None => return Err(FlightError::protocol("cannot encode the server capabilities")),
         },
-        Command::CommandGetXdbcTypeInfo(asked) => match &*TYPES {
-            Some(known) => asked.into_builder(known).build()?,
-            None => return Err(FlightError::protocol("the types could not be written")),
+        Command::CommandGetXdbcTypeInfo(request) => match &*TYPES {
+            Some(types) => request.into_builder(types).build()?,
+            None => return Err(FlightError::protocol("cannot encode the type list")),
         },
-        // Rows of measurements have no keys.
+        // Tables have no primary or foreign keys.
         Command::CommandGetPrimaryKeys(_) => RecordBatch::new_empty(primary_keys()),
         Command::CommandGetExportedKeys(_)
         | Command::CommandGetImportedKeys(_)
@@ -75,7 +75,7 @@ pub fn with_type_names(schema: &Schema) -> Schema {
 
 /// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
 fn table_schema(table: &Schema) -> Schema {
-    annotated(&with_type_names(&with_plain_texts(table)), REMARKS, |field| Some(meaning(field.name())))
+    annotated(&with_type_names(&with_plain_strings(table)), REMARKS, |field| Some(column_description(field.name())))
 }
 
 fn annotated(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'static str>) -> Schema {
@@ -121,7 +121,7 @@ fn foreign_keys() -> SchemaRef {
     ])
 }
 
-/// What is so here.
+/// Boolean properties that are true for this server.
 const TRUE: [SqlInfo; 13] = [
     SqlInfo::FlightSqlServerReadOnly,
     SqlInfo::FlightSqlServerSql,
@@ -138,7 +138,7 @@ const TRUE: [SqlInfo; 13] = [
     SqlInfo::SqlCorrelatedSubqueriesSupported,
 ];
 
-/// What is not.
+/// Boolean properties that are false for this server.
 const FALSE: [SqlInfo; 19] = [
     SqlInfo::FlightSqlServerSubstrait,
     SqlInfo::FlightSqlServerBulkIngestion,
@@ -161,7 +161,7 @@ const FALSE: [SqlInfo; 19] = [
     SqlInfo::SqlStoredFunctionsUsingCallSyntaxSupported,
 ];
 
-/// Where 0 says that there is no limit, or none that is a number.
+/// Limits reported as 0, which means unlimited or not expressible as a number.
 const WITHOUT_LIMIT: [SqlInfo; 20] = [
     SqlInfo::SqlMaxBinaryLiteralLength,
     SqlInfo::SqlMaxCharLiteralLength,
@@ -185,14 +185,14 @@ const WITHOUT_LIMIT: [SqlInfo; 20] = [
     SqlInfo::SqlMaxUsernameLength,
 ];
 
-/// Numbers that stand for a choice, or whose bits do.
+/// Properties whose value is an enum variant or a bit mask.
 const CHOICES: [(SqlInfo, i32); 22] = [
     (SqlInfo::FlightSqlServerTransaction, SqlSupportedTransaction::None as i32),
-    // A handle is the statement itself, and never too old.
+    // A handle contains the statement itself, so it never expires.
     (SqlInfo::FlightSqlServerStatementTimeout, 0),
     (SqlInfo::FlightSqlServerTransactionTimeout, 0),
     (SqlInfo::SqlIdentifierCase, SqlSupportedCaseSensitivity::SqlCaseSensitivityLowercase as i32),
-    // As they are written, for which the protocol has no word.
+    // Quoted identifiers keep their case, which the protocol cannot express.
     (SqlInfo::SqlQuotedIdentifierCase, SqlSupportedCaseSensitivity::SqlCaseSensitivityUnknown as i32),
     (SqlInfo::SqlNullOrdering, SqlNullOrdering::SqlNullsSortedHigh as i32),
     (SqlInfo::SqlSupportedGroupBy, 0b11),
@@ -206,7 +206,7 @@ const CHOICES: [(SqlInfo, i32); 22] = [
     (SqlInfo::SqlSupportedUnions, 0b11),
     (SqlInfo::SqlDefaultTransactionIsolation, SqlTransactionIsolationLevel::SqlTransactionNone as i32),
     (SqlInfo::SqlSupportedTransactionsIsolationLevels, 1 << SqlTransactionIsolationLevel::SqlTransactionNone as i32),
-    // Read forwards, and read only.
+    // Result sets are forward-only and read-only.
     (SqlInfo::SqlSupportedResultSetTypes, 0b10),
     (SqlInfo::SqlSupportedConcurrenciesForResultSetForwardOnly, 0b10),
     (SqlInfo::SqlSupportedConcurrenciesForResultSetUnspecified, 0),
@@ -214,7 +214,7 @@ const CHOICES: [(SqlInfo, i32); 22] = [
     (SqlInfo::SqlSupportedConcurrenciesForResultSetScrollSensitive, 0),
 ];
 
-const TEXTS: [(SqlInfo, &str); 9] = [
+const STRINGS: [(SqlInfo, &str); 9] = [
     (SqlInfo::FlightSqlServerName, "Overlay"),
     (SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION")),
     (SqlInfo::FlightSqlServerArrowVersion, arrow::ARROW_VERSION),
@@ -226,7 +226,7 @@ const TEXTS: [(SqlInfo, &str); 9] = [
     (SqlInfo::SqlCatalogTerm, "catalog"),
 ];
 
-/// Functions that tools offer while somebody writes.
+/// Functions that tools suggest for autocompletion.
 const FUNCTIONS: [(SqlInfo, &[&str]); 5] = [
     (SqlInfo::SqlKeywords, &[]),
     (SqlInfo::SqlNumericFunctions, &["abs", "ceil", "exp", "floor", "ln", "log10", "power", "round", "sqrt"]),
@@ -238,24 +238,24 @@ const FUNCTIONS: [(SqlInfo, &[&str]); 5] = [
     (SqlInfo::SqlDatetimeFunctions, &["date_bin", "date_part", "date_trunc", "now", "to_char"]),
 ];
 
-/// JDBC's driver turns each of these into the answer of a method, and fails on one that is missing: so all are here.
+/// The values of all `SqlInfo` properties. The JDBC driver maps each to a method and fails if one is missing.
 static SQL_INFO: LazyLock<Option<SqlInfoData>> = LazyLock::new(|| {
-    let mut known = SqlInfoDataBuilder::new();
-    TRUE.iter().for_each(|name| known.append(*name, true));
-    FALSE.iter().for_each(|name| known.append(*name, false));
-    WITHOUT_LIMIT.iter().for_each(|name| known.append(*name, 0_i64));
-    CHOICES.iter().for_each(|(name, value)| known.append(*name, *value));
-    TEXTS.iter().for_each(|(name, value)| known.append(*name, *value));
-    FUNCTIONS.iter().for_each(|(name, value)| known.append(*name, *value));
+    let mut builder = SqlInfoDataBuilder::new();
+    TRUE.iter().for_each(|name| builder.append(*name, true));
+    FALSE.iter().for_each(|name| builder.append(*name, false));
+    WITHOUT_LIMIT.iter().for_each(|name| builder.append(*name, 0_i64));
+    CHOICES.iter().for_each(|(name, value)| builder.append(*name, *value));
+    STRINGS.iter().for_each(|(name, value)| builder.append(*name, *value));
+    FUNCTIONS.iter().for_each(|(name, value)| builder.append(*name, *value));
     let numbers = [SqlSupportsConvert::SqlConvertBigint as i32, SqlSupportsConvert::SqlConvertFloat as i32];
     let conversions: BTreeMap<i32, Vec<i32>> = numbers.iter().map(|from| (*from, numbers.to_vec())).collect();
-    known.append(SqlInfo::SqlSupportsConvert, conversions);
-    known.build().ok()
+    builder.append(SqlInfo::SqlSupportsConvert, conversions);
+    builder.build().ok()
 });
 
-/// The types that columns of the tables have, and those that statements make.
+/// The types of table columns and of the values that statements can compute.
 static TYPES: LazyLock<Option<XdbcTypeInfoData>> = LazyLock::new(|| {
-    let mut known = XdbcTypeInfoDataBuilder::new();
+    let mut builder = XdbcTypeInfoDataBuilder::new();
     for (name, data_type, size, quote) in [
         ("BIGINT", XdbcDataType::XdbcBigint, 19, None),
         ("BOOLEAN", XdbcDataType::XdbcBit, 1, None),
@@ -273,7 +273,7 @@ static TYPES: LazyLock<Option<XdbcTypeInfoData>> = LazyLock::new(|| {
         ("VARCHAR", XdbcDataType::XdbcVarchar, i32::MAX, Some("'")),
     ] {
         let is_number = quote.is_none() && data_type != XdbcDataType::XdbcBit;
-        known.append(XdbcTypeInfo {
+        builder.append(XdbcTypeInfo {
             type_name: name.to_owned(),
             data_type,
             column_size: Some(size),
@@ -290,7 +290,7 @@ static TYPES: LazyLock<Option<XdbcTypeInfoData>> = LazyLock::new(|| {
             ..XdbcTypeInfo::default()
         });
     }
-    known.build().ok()
+    builder.build().ok()
 });
 
 #[cfg(test)]
@@ -304,26 +304,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_the_protocol_can_ask_of_a_server_has_an_answer() {
-        let asked = Command::CommandGetSqlInfo(CommandGetSqlInfo::default());
-        let told = rows(&asked, &[]).expect("rows").expect("known");
-        let names: &UInt32Array = told.column(0).as_primitive::<UInt32Type>();
-        let told: BTreeSet<i32> = names.values().iter().map(|name| *name as i32).collect();
+    fn reports_every_sql_info_property() {
+        let command = Command::CommandGetSqlInfo(CommandGetSqlInfo::default());
+        let batch = rows(&command, &[]).expect("rows").expect("a metadata command");
+        let names: &UInt32Array = batch.column(0).as_primitive::<UInt32Type>();
+        let reported: BTreeSet<i32> = names.values().iter().map(|name| *name as i32).collect();
         let all: BTreeSet<i32> = (0..1000).filter(|name| SqlInfo::try_from(*name).is_ok()).collect();
-        // There is no Substrait here whose versions could be told.
-        let without: BTreeSet<i32> =
+        // Substrait is not supported, so it has no versions to report.
+        let omitted: BTreeSet<i32> =
             [SqlInfo::FlightSqlServerSubstraitMinVersion, SqlInfo::FlightSqlServerSubstraitMaxVersion]
                 .map(|name| name as i32)
                 .into();
-        assert_eq!(all.difference(&told).copied().collect::<BTreeSet<_>>(), without);
+        assert_eq!(all.difference(&reported).copied().collect::<BTreeSet<_>>(), omitted);
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
-        assert!(rows(&types, &[]).expect("rows").expect("known").num_rows() > 5);
+        assert!(rows(&types, &[]).expect("rows").expect("a metadata command").num_rows() > 5);
     }
 
     #[test]
     fn table_columns_have_a_listed_type_name_and_a_description() {
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
-        let types = rows(&types, &[]).expect("rows").expect("known");
+        let types = rows(&types, &[]).expect("rows").expect("a metadata command");
         let listed: Vec<&str> = types.column(0).as_string::<i32>().iter().flatten().collect();
         for field in table_schema(&overlay_ingest::observations()).fields() {
             assert!(listed.contains(&field.metadata()[TYPE_NAME].as_str()), "{field}");

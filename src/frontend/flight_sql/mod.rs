@@ -1,13 +1,18 @@
-//! Arrow Flight SQL, on the port that speaks gRPC: what ADBC and JDBC drivers ask, and with them pandas, Polars and
-//! tools for SQL.
+//! The Arrow Flight SQL frontend, served on the gRPC port. ADBC and JDBC drivers use it, and through them pandas,
+//! Polars and SQL tools.
 //!
-//! A statement starts with `GetFlightInfo`, which answers when its first rows are there: so the columns that it
-//! promises are those of the plan that runs, and what goes wrong until then is said at once. It returns one ticket, or
-//! on request several, each for a part of the result. A ticket names a stored result, so every `DoGet` of it returns
-//! the same rows until it expires. Nothing is kept here between two calls: the handle of a prepared statement is the
-//! statement.
+//! `GetFlightInfo` starts a statement and responds once the first rows are available. The schema is therefore that of
+//! the running plan, and early errors are reported immediately. The response has one ticket, or on request several,
+//! each for a part of the result. A ticket names a stored result, so every `DoGet` of it returns the same rows until it
+//! expires. The frontend keeps no state between calls: the handle of a prepared statement contains the statement.
 //!
-//! The protocol: <https://arrow.apache.org/docs/format/FlightSql.html>.
+//! - `call_options` reads query options from headers.
+//! - `metadata` serves the catalog and capability commands.
+//! - `prepared` implements prepared statements.
+//! - `do_get`, `rows` and `row_message` stream result rows.
+//! - `status` converts failures to gRPC statuses.
+//!
+//! The protocol is specified in <https://arrow.apache.org/docs/format/FlightSql.html>.
 
 mod call_options;
 mod do_get;
@@ -46,7 +51,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::AnswerHead;
+use overlay_core::api::response::ResultHeader;
 use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataValue;
@@ -54,13 +59,13 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Service;
-use super::result_rows::broken;
+use super::result_rows::conversion_failure;
 use call_options::CallOptions;
 use prepared::PreparedStatement;
 use rows::QueryTicket;
 use status::to_status;
 
-/// How long `PollFlightInfo` waits before it says that the query still runs.
+/// How long `PollFlightInfo` waits before reporting that the query is still running.
 const POLL_TIME: Duration = Duration::from_secs(1);
 
 const CANCEL_QUERY: &str = "CancelQuery";
@@ -68,21 +73,20 @@ const CANCEL_FLIGHT_INFO: &str = "CancelFlightInfo";
 const CREATE_PREPARED: &str = "CreatePreparedStatement";
 const CLOSE_PREPARED: &str = "ClosePreparedStatement";
 
-/// The actions that there are, and what each does.
+/// The supported actions and their descriptions.
 const ACTIONS: [(&str, &str); 4] = [
-    (CREATE_PREPARED, "takes a statement with parameters and gives its handle"),
-    (CLOSE_PREPARED, "forgets a handle"),
-    (CANCEL_FLIGHT_INFO, "ends the query of a FlightInfo"),
-    (CANCEL_QUERY, "the same, as older clients ask"),
+    (CREATE_PREPARED, "prepares a statement and returns its handle"),
+    (CLOSE_PREPARED, "closes a prepared statement"),
+    (CANCEL_FLIGHT_INFO, "cancels the query of a FlightInfo"),
+    (CANCEL_QUERY, "cancels a query; older form of CancelFlightInfo"),
 ];
 
-/// An answer that is there to its end is handed out in parts of so many rows at the least, which clients may read at the
-/// same time.
+/// The minimum number of rows per part when a finished result is split for parallel reading.
 const PART_ROWS: u64 = 50_000;
-/// And in so many parts at the most: more than a client has cores gain nothing.
+/// The maximum number of parts. More parts than the client has cores bring no gain.
 const PARTS_MAX: u64 = 8;
 
-/// The service's routes.
+/// Returns the routes of the Flight SQL service.
 pub fn routes(service: Service) -> Router {
     let flight = FlightSql(service);
     let rows = post(do_get::do_get).with_state(flight.clone());
@@ -104,68 +108,69 @@ struct FlightSql(Service);
 
 type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// What a command asks for.
-enum Question {
+/// A parsed Flight SQL command.
+enum FlightRequest {
     Statement(Box<QuerySpec>),
-    /// What there is, rather than what is in it.
+    /// The result of a metadata command.
     Metadata(RecordBatch),
 }
 
 impl FlightSql {
-    fn asked(&self, command: &[u8], options: &CallOptions) -> Result<Question, Status> {
+    fn parse_command(&self, command: &[u8], options: &CallOptions) -> Result<FlightRequest, Status> {
         match read_command(command)? {
-            Command::CommandStatementQuery(asked) => {
-                without_transaction(asked.transaction_id.as_deref())?;
-                Ok(Question::Statement(Box::new(options.query(asked.query))))
+            Command::CommandStatementQuery(request) => {
+                reject_transaction(request.transaction_id.as_deref())?;
+                Ok(FlightRequest::Statement(Box::new(options.query(request.query))))
             }
-            Command::CommandPreparedStatementQuery(asked) => {
-                let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
+            Command::CommandPreparedStatementQuery(request) => {
+                let prepared = PreparedStatement::read(&request.prepared_statement_handle).map_err(to_status)?;
                 let time_zone =
                     options.time_zone.or(prepared.default_time_zone().map_err(to_status)?).unwrap_or_default();
                 let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
-                Ok(Question::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
+                Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
             }
             other => {
-                let rows = metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(broken(&error)))?;
-                rows.map(Question::Metadata).ok_or_else(|| unknown(other.type_url()))
+                let rows =
+                    metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(conversion_failure(&error)))?;
+                rows.map(FlightRequest::Metadata).ok_or_else(|| unsupported(other.type_url()))
             }
         }
     }
 
-    /// What is known of an answer once its first rows are there, with its columns as the client gets them.
-    async fn head(&self, ticket: &QueryTicket) -> Result<AnswerHead, Failure> {
+    /// Waits for the first rows and returns the result's header, with the schema that the client will receive.
+    async fn head(&self, ticket: &QueryTicket) -> Result<ResultHeader, Failure> {
         let head = self.0.head(ticket.id).await?;
-        Ok(AnswerHead { schema: ticket.schema(&head.schema), ..head })
+        Ok(ResultHeader { schema: ticket.schema(&head.schema), ..head })
     }
 
-    /// Starts a query and waits for its first rows. It ends if nobody waits any more.
-    async fn start(&self, query: QuerySpec, options: &CallOptions) -> Result<(QueryTicket, AnswerHead), Failure> {
+    /// Starts a query and waits for its first rows. Dropping the future cancels the query.
+    async fn start(&self, query: QuerySpec, options: &CallOptions) -> Result<(QueryTicket, ResultHeader), Failure> {
         let id = self.0.submit(query, &options.client).await?.id;
-        let mut unwanted = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
+        let mut guard = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
         let ticket = QueryTicket { id, chunks: None, dictionaries: options.dictionaries };
         let head = self.head(&ticket).await?;
-        unwanted.is_armed = false;
+        guard.is_armed = false;
         Ok((ticket, head))
     }
 
-    /// The columns of a statement's answer, of which no row is computed.
-    async fn described(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
+    /// Returns the schema of a statement's result without computing any rows.
+    async fn describe(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
         let (ticket, head) = self.start(QuerySpec { limit: Some(0), in_parts: false, ..query }, options).await?;
-        // It may be over already.
+        // The query may have finished already.
         let _ = self.0.cancel(ticket.id).await;
         Ok(head.schema)
     }
 
     async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
-        match self.asked(&descriptor.cmd, options)? {
-            Question::Statement(query) => {
+        match self.parse_command(&descriptor.cmd, options)? {
+            FlightRequest::Statement(query) => {
                 let (ticket, head) = self.start(*query, options).await.map_err(to_status)?;
-                info_of_answer(&ticket, &head, descriptor, options)
+                result_info(&ticket, &head, descriptor, options)
             }
-            // They are cheap, and made again when they are read.
-            Question::Metadata(rows) => {
+            // Metadata is cheap, so it is computed again when the ticket is read.
+            FlightRequest::Metadata(rows) => {
                 let ticket = descriptor.cmd.clone();
-                info_of(&rows.schema(), [ticket], descriptor)
+                flight_info(&rows.schema(), [ticket], descriptor)
             }
         }
     }
@@ -179,10 +184,10 @@ impl FlightSql {
             return Ok(Schema::empty());
         }
         let inferred =
-            match self.described(QuerySpec { parameters_only: true, ..options.query(numbered) }, options).await {
+            match self.describe(QuerySpec { parameters_only: true, ..options.query(numbered) }, options).await {
                 Ok(inferred) => inferred,
                 // Some statements can be planned only with values. An invalid one fails when it is executed.
-                Err(failure) if failure.kind.is_of_query() || failure.reason == Some(Reason::Plan) => {
+                Err(failure) if failure.kind.is_caused_by_query() || failure.reason == Some(Reason::Plan) => {
                     Arc::new(Schema::empty())
                 }
                 Err(failure) => return Err(failure),
@@ -195,18 +200,18 @@ impl FlightSql {
 
     async fn prepare(
         &self,
-        asked: ActionCreatePreparedStatementRequest,
+        request: ActionCreatePreparedStatementRequest,
         options: &CallOptions,
     ) -> Result<Bytes, Status> {
-        without_transaction(asked.transaction_id.as_deref())?;
-        let parameters = self.parameters(&asked.query, options).await.map_err(to_status)?;
-        let prepared = PreparedStatement::new(asked.query, options.time_zone);
+        reject_transaction(request.transaction_id.as_deref())?;
+        let parameters = self.parameters(&request.query, options).await.map_err(to_status)?;
+        let prepared = PreparedStatement::new(request.query, options.time_zone);
         let statement = prepared.example(&*self.0, &parameters).map_err(to_status)?;
-        let columns = match self.described(options.query(statement), options).await {
+        let columns = match self.describe(options.query(statement), options).await {
             Ok(columns) => columns,
-            // It may well be answered with other values, and what is wrong otherwise is said then. A query without
-            // columns would be taken for an update.
-            Err(failure) if !parameters.fields().is_empty() && failure.kind.is_of_query() => {
+            // The statement may succeed with other values; if not, execution reports the error. Return a placeholder
+            // column, because drivers treat a statement without columns as an update.
+            Err(failure) if !parameters.fields().is_empty() && failure.kind.is_caused_by_query() => {
                 Arc::new(Schema::new(vec![Field::new("?", DataType::Null, true)]))
             }
             Err(failure) => return Err(to_status(failure)),
@@ -219,23 +224,25 @@ impl FlightSql {
         Ok(result.as_any().encode_to_vec().into())
     }
 
-    /// What a ticket is for.
+    /// Streams the rows identified by a ticket.
     async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<Bytes>, Status> {
-        let options = CallOptions::of(&request).map_err(to_status)?;
+        let options = CallOptions::from_request(&request).map_err(to_status)?;
         let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
             Command::TicketStatementQuery(_) => {
-                rows::of_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
+                rows::stream_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
             }
-            _ => match self.asked(ticket, &options)? {
-                Question::Metadata(rows) => rows::of_batch(&rows).map_err(to_status),
-                // A statement starts when its info is asked for.
-                Question::Statement(_) => Err(malformed(&"a statement is no ticket; ask for its FlightInfo")),
+            _ => match self.parse_command(ticket, &options)? {
+                FlightRequest::Metadata(rows) => rows::stream_batch(&rows).map_err(to_status),
+                // Only `GetFlightInfo` and `PollFlightInfo` start statements.
+                FlightRequest::Statement(_) => {
+                    Err(malformed(&"expected a ticket but received a statement; call GetFlightInfo first"))
+                }
             },
         }
     }
 
-    /// Ends the query that the info tells of.
+    /// Cancels the query that `info` describes.
     async fn cancel(&self, info: &FlightInfo) -> Result<CancelStatus, Status> {
         let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
         let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
@@ -244,7 +251,7 @@ impl FlightSql {
     }
 }
 
-/// Ends a query that its client never heard of.
+/// Cancels a query on drop if its client has not received the ticket.
 struct StartGuard {
     service: Service,
     id: QueryId,
@@ -260,11 +267,14 @@ impl Drop for StartGuard {
 }
 
 fn malformed(error: &dyn Display) -> Status {
-    to_status(Failure::new(Reason::Malformed, format!("no message of Flight SQL: {error}")))
+    to_status(Failure::new(Reason::Malformed, format!("invalid Flight SQL message: {error}")))
 }
 
-fn unknown(what: &str) -> Status {
-    Status::unimplemented(format!("only queries are answered, not {}", what.rsplit('.').next().unwrap_or(what)))
+fn unsupported(operation: &str) -> Status {
+    Status::unimplemented(format!(
+        "{} is not supported; this server only runs queries",
+        operation.rsplit('.').next().unwrap_or(operation)
+    ))
 }
 
 fn read_command(bytes: &[u8]) -> Result<Command, Status> {
@@ -272,29 +282,29 @@ fn read_command(bytes: &[u8]) -> Result<Command, Status> {
     Command::try_from(any).map_err(|error| malformed(&error))
 }
 
-/// The message of an action.
+/// Decodes the body of an action.
 fn unpack<M: ProstMessageExt>(body: &[u8]) -> Result<M, Status> {
     let any = Any::decode(body).map_err(|error| malformed(&error))?;
     let message = any.unpack().map_err(|error| malformed(&error))?;
-    message.ok_or_else(|| malformed(&format!("{} is no {}", any.type_url, M::type_url())))
+    message.ok_or_else(|| malformed(&format!("received {} but expected {}", any.type_url, M::type_url())))
 }
 
-fn without_transaction(id: Option<&[u8]>) -> Result<(), Status> {
+fn reject_transaction(id: Option<&[u8]>) -> Result<(), Status> {
     match id.unwrap_or_default() {
         [] => Ok(()),
-        _ => Err(unknown("a transaction")),
+        _ => Err(unsupported("a transaction")),
     }
 }
 
 fn as_ipc(schema: &Schema) -> Result<Bytes, Status> {
     let message: Result<IpcMessage, ArrowError> = SchemaAsIpc::new(schema, &IpcWriteOptions::default()).try_into();
-    message.map(|message| message.0).map_err(|error| to_status(broken(&error)))
+    message.map(|message| message.0).map_err(|error| to_status(conversion_failure(&error)))
 }
 
 /// Lists the endpoints of a result: one, or several if the client accepts them and the result is complete and long.
-fn info_of_answer(
+fn result_info(
     ticket: &QueryTicket,
-    head: &AnswerHead,
+    head: &ResultHeader,
     descriptor: FlightDescriptor,
     options: &CallOptions,
 ) -> Result<FlightInfo, Status> {
@@ -303,19 +313,19 @@ fn info_of_answer(
     let part = |part: u64| part * chunks / parts.max(1);
     let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.encoded());
     let info = match parts {
-        0 | 1 => info_of(&head.schema, [ticket.encoded()], descriptor)?,
-        _ => info_of(&head.schema, tickets, descriptor)?,
+        0 | 1 => flight_info(&head.schema, [ticket.encoded()], descriptor)?,
+        _ => flight_info(&head.schema, tickets, descriptor)?,
     };
-    // Whoever does not know it says so.
+    // Flight uses -1 for an unknown row count.
     Ok(info.with_total_records(head.total_records.and_then(|rows| i64::try_from(rows).ok()).unwrap_or(-1)))
 }
 
-fn info_of(
+fn flight_info(
     schema: &Schema,
     tickets: impl IntoIterator<Item = Bytes>,
     descriptor: FlightDescriptor,
 ) -> Result<FlightInfo, Status> {
-    let info = FlightInfo::new().try_with_schema(schema).map_err(|error| to_status(broken(&error)))?;
+    let info = FlightInfo::new().try_with_schema(schema).map_err(|error| to_status(conversion_failure(&error)))?;
     let endpoints = tickets.into_iter().map(|ticket| FlightEndpoint::new().with_ticket(Ticket { ticket }));
     Ok(endpoints.fold(info, FlightInfo::with_endpoint).with_descriptor(descriptor).with_ordered(true))
 }
@@ -328,8 +338,8 @@ fn once<T: Send + 'static>(value: T) -> FlightStream<T> {
 impl FlightService for FlightSql {
     type HandshakeStream = FlightStream<HandshakeResponse>;
 
-    /// Who may connect may ask: a name and a password are accepted, and looked at by nobody. Clients that have them
-    /// want a token.
+    /// Accepts any user name and password without checking them: a client that may connect may run queries. Clients
+    /// that send credentials expect a token in return.
     async fn handshake(
         &self,
         _: Request<Streaming<HandshakeRequest>>,
@@ -342,86 +352,89 @@ impl FlightService for FlightSql {
     type ListFlightsStream = FlightStream<FlightInfo>;
 
     async fn list_flights(&self, _: Request<Criteria>) -> Result<Response<Self::ListFlightsStream>, Status> {
-        Err(unknown("ListFlights; ask for the tables"))
+        Err(unsupported("ListFlights (use CommandGetTables)"))
     }
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
-        let options = CallOptions::of(&request).map_err(to_status)?;
+        let options = CallOptions::from_request(&request).map_err(to_status)?;
         self.info(request.into_inner(), &options).await.map(Response::new)
     }
 
-    /// For queries that take long: as long as there are no rows, the reply has a descriptor to come again with.
+    /// Starts or polls a long-running query. Until rows are available, the response contains a descriptor for the next
+    /// poll.
     async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<PollInfo>, Status> {
-        let options = CallOptions::of(&request).map_err(to_status)?;
+        let options = CallOptions::from_request(&request).map_err(to_status)?;
         let descriptor = request.into_inner();
         let ticket = match QueryTicket::read(&descriptor.cmd) {
             Ok(ticket) => ticket,
-            Err(_) => match self.asked(&descriptor.cmd, &options)? {
-                Question::Statement(query) => {
+            Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
+                FlightRequest::Statement(query) => {
                     let id = self.0.submit(*query, &options.client).await.map_err(to_status)?.id;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
-                Question::Metadata(_) => {
+                FlightRequest::Metadata(_) => {
                     let info = self.info(descriptor, &options).await?;
                     return Ok(Response::new(PollInfo::new().with_info(info)));
                 }
             },
         };
-        let again = FlightDescriptor::new_cmd(ticket.encoded());
+        let next_poll = FlightDescriptor::new_cmd(ticket.encoded());
         Ok(Response::new(match tokio::time::timeout(POLL_TIME, self.head(&ticket)).await {
             Ok(head) => {
-                PollInfo::new().with_info(info_of_answer(&ticket, &head.map_err(to_status)?, descriptor, &options)?)
+                PollInfo::new().with_info(result_info(&ticket, &head.map_err(to_status)?, descriptor, &options)?)
             }
-            Err(_) => PollInfo::new().with_info(FlightInfo::new().with_descriptor(descriptor)).with_descriptor(again),
+            Err(_) => {
+                PollInfo::new().with_info(FlightInfo::new().with_descriptor(descriptor)).with_descriptor(next_poll)
+            }
         }))
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
-        let options = CallOptions::of(&request).map_err(to_status)?;
-        let schema = match self.asked(&request.get_ref().cmd, &options)? {
-            Question::Statement(query) => self.described(*query, &options).await.map_err(to_status)?,
-            Question::Metadata(rows) => rows.schema(),
+        let options = CallOptions::from_request(&request).map_err(to_status)?;
+        let schema = match self.parse_command(&request.get_ref().cmd, &options)? {
+            FlightRequest::Statement(query) => self.describe(*query, &options).await.map_err(to_status)?,
+            FlightRequest::Metadata(rows) => rows.schema(),
         };
         Ok(Response::new(SchemaResult { schema: as_ipc(&schema)? }))
     }
 
     type DoGetStream = FlightStream<FlightData>;
 
-    /// Has a route of its own: [`do_get`].
+    /// Never called, because [`do_get`] has a dedicated route.
     async fn do_get(&self, _: Request<Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
-        Err(unknown("DoGet at this place"))
+        Err(unsupported("DoGet on this route"))
     }
 
     type DoPutStream = FlightStream<PutResult>;
 
-    /// Takes the values of a prepared statement's parameters.
+    /// Binds values to the parameters of a prepared statement.
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
         let mut messages = request.into_inner();
-        let first = messages.message().await?.ok_or_else(|| malformed(&"nothing was put"))?;
+        let first = messages.message().await?.ok_or_else(|| malformed(&"the DoPut stream is empty"))?;
         let command = first.flight_descriptor.as_ref().map(|descriptor| read_command(&descriptor.cmd)).transpose()?;
         match command {
-            Some(Command::CommandPreparedStatementQuery(asked)) => {
-                let prepared = PreparedStatement::read(&asked.prepared_statement_handle).map_err(to_status)?;
+            Some(Command::CommandPreparedStatementQuery(request)) => {
+                let prepared = PreparedStatement::read(&request.prepared_statement_handle).map_err(to_status)?;
                 let values = prepared::values(first, messages).await?;
                 let bound = prepared.bind(&*self.0, &values).map_err(to_status)?;
                 let result = DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) };
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
-            Some(other) => Err(unknown(other.type_url())),
-            None => Err(malformed(&"what was put has no descriptor")),
+            Some(other) => Err(unsupported(other.type_url())),
+            None => Err(malformed(&"the DoPut stream has no descriptor")),
         }
     }
 
     type DoExchangeStream = FlightStream<FlightData>;
 
     async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoExchangeStream>, Status> {
-        Err(unknown("DoExchange"))
+        Err(unsupported("DoExchange"))
     }
 
     type DoActionStream = FlightStream<arrow_flight::Result>;
 
     async fn do_action(&self, request: Request<Action>) -> Result<Response<Self::DoActionStream>, Status> {
-        let options = CallOptions::of(&request).map_err(to_status)?;
+        let options = CallOptions::from_request(&request).map_err(to_status)?;
         let Action { r#type: name, body } = request.into_inner();
         let result: Bytes = match name.as_str() {
             CREATE_PREPARED => self.prepare(unpack(&body)?, &options).await?,
@@ -437,11 +450,11 @@ impl FlightService for FlightSql {
             CANCEL_QUERY => {
                 let request: ActionCancelQueryRequest = unpack(&body)?;
                 let info = FlightInfo::decode(request.info).map_err(|error| malformed(&error))?;
-                // The numbers of the results are the same.
+                // `CancelStatus` and `CancelResult` use the same numeric values.
                 let result = self.cancel(&info).await? as i32;
                 ActionCancelQueryResult { result }.as_any().encode_to_vec().into()
             }
-            other => return Err(unknown(other)),
+            other => return Err(unsupported(other)),
         };
         Ok(Response::new(once(arrow_flight::Result { body: result })))
     }

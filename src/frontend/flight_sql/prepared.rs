@@ -1,5 +1,7 @@
-//! Prepared statements. Their handle is the statement itself, and once values were put into it, also the statement with
-//! them: so no node has to remember anything of a client that may never come back.
+//! Stateless prepared statements.
+//!
+//! A handle contains the statement and, after binding, also the statement with its values. Nodes therefore keep no
+//! state for clients that may never return.
 
 use std::panic::AssertUnwindSafe;
 
@@ -23,15 +25,15 @@ use prost::Message;
 use tonic::{Status, Streaming};
 
 use super::malformed;
-use crate::frontend::result_rows::broken;
+use crate::frontend::result_rows::conversion_failure;
 
-/// What a handle holds.
+/// The contents of a prepared statement handle.
 #[derive(Clone, PartialEq, Message)]
 pub struct PreparedStatement {
-    /// With its parameters.
+    /// The statement with its parameter placeholders.
     #[prost(string, tag = "1")]
     statement: String,
-    /// With values in their places.
+    /// The statement with the bound values substituted.
     #[prost(string, optional, tag = "2")]
     with_values: Option<String>,
     /// The session time zone of the call that prepared it.
@@ -45,7 +47,7 @@ impl PreparedStatement {
     }
 
     pub fn read(handle: &Bytes) -> Result<PreparedStatement, Failure> {
-        let unreadable = |error| Failure::new(Reason::Malformed, format!("no handle of a prepared statement: {error}"));
+        let unreadable = |error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}"));
         PreparedStatement::decode(handle.clone()).map_err(unreadable)
     }
 
@@ -59,7 +61,7 @@ impl PreparedStatement {
         zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
-    /// The statement with some value for each parameter, to see which columns its answer has.
+    /// Returns the statement with a sample value for each parameter, for determining its result schema.
     pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
         // Numbering puts valid constants where not every string would do, as after `AT TIME ZONE`.
         let (numbered, _) = service.number_parameters(&self.statement)?;
@@ -70,23 +72,23 @@ impl PreparedStatement {
         let values =
             parameters.fields().iter().take(count).map(|field| Ok((field.name(), example_value(field.data_type())?)));
         let row = values.collect::<Result<Vec<_>, _>>().and_then(RecordBatch::try_from_iter);
-        service.bind_parameters(&numbered, &row.map_err(|error| broken(&error))?)
+        service.bind_parameters(&numbered, &row.map_err(|error| conversion_failure(&error))?)
     }
 
-    /// The same with the values of this row.
+    /// Binds the single row of `values` to the parameters.
     pub fn bind(self, service: &dyn ClientService, values: &RecordBatch) -> Result<PreparedStatement, Failure> {
         let with_values = Some(service.bind_parameters(&self.statement, values)?);
         Ok(PreparedStatement { with_values, ..self })
     }
 
-    /// What is to be carried out. One that has parameters must have got their values.
+    /// Returns the statement to execute. Fails if it has unbound parameters.
     pub fn into_statement(self, service: &dyn ClientService) -> Result<String, Failure> {
         match self.with_values {
             Some(statement) => Ok(statement),
             None => match service.number_parameters(&self.statement)?.1 {
                 0 => Ok(self.statement),
                 count => {
-                    let message = format!("the statement has {}, and no values were given", plural(count, "parameter"));
+                    let message = format!("the statement has {}, but no values were bound", plural(count, "parameter"));
                     Err(Failure::new(Reason::Query, message))
                 }
             },
@@ -102,23 +104,23 @@ fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// The one row of values that a client puts.
+/// Reads the single row of parameter values from a `DoPut` stream.
 pub async fn values(first: FlightData, rest: Streaming<FlightData>) -> Result<RecordBatch, Status> {
     let mut bytes = 0;
     let messages = stream::iter([Ok(first)]).chain(rest).map(move |message| {
         let message = message?;
         bytes += message.data_header.len() + message.data_body.len();
         if bytes > REQUEST_BYTES_MAX {
-            return Err(malformed(&format!("the values have more than {REQUEST_BYTES_MAX} bytes")));
+            return Err(malformed(&format!("the parameter values exceed the limit of {REQUEST_BYTES_MAX} bytes")));
         }
         check_lengths(&message)?;
         Ok(message)
     });
     let messages = messages.map_err(|status: Status| FlightError::Tonic(Box::new(status)));
     let batches = FlightRecordBatchStream::new_from_flight_data(messages).try_collect::<Vec<_>>();
-    // Arrow's reader panics over some of what cannot be.
+    // Arrow's reader panics on some malformed input.
     let batches =
-        AssertUnwindSafe(batches).catch_unwind().await.map_err(|_| malformed(&"the values cannot be read"))?;
+        AssertUnwindSafe(batches).catch_unwind().await.map_err(|_| malformed(&"cannot decode the parameter values"))?;
     let batches = batches.map_err(|error| match error {
         FlightError::Tonic(status) => *status,
         other => malformed(&other),
@@ -126,28 +128,29 @@ pub async fn values(first: FlightData, rest: Streaming<FlightData>) -> Result<Re
     let mut rows = batches.into_iter().filter(|batch| batch.num_rows() > 0);
     match (rows.next(), rows.next()) {
         (Some(row), None) if row.num_rows() == 1 => Ok(row),
-        (None, _) => Err(malformed(&"there are no values")),
-        _ => Err(malformed(&"there are several rows of values; ask once for each")),
+        (None, _) => Err(malformed(&"no parameter values were sent")),
+        _ => Err(malformed(&"expected one row of parameter values; execute the statement once per row")),
     }
 }
 
-/// Whether a message has what its header says. What is compressed may be of any size once it is read.
+/// Checks that the lengths in a message's header fit its body. Rejects compressed messages, whose decompressed size is
+/// unbounded.
 fn check_lengths(message: &FlightData) -> Result<(), Status> {
     let header = root_as_message(&message.data_header).map_err(|error| malformed(&error))?;
     let dictionary = header.header_as_dictionary_batch().and_then(|dictionary| dictionary.data());
     let Some(batch) = header.header_as_record_batch().or(dictionary) else { return Ok(()) };
     if batch.compression().is_some() {
-        return Err(malformed(&"the values are compressed"));
+        return Err(malformed(&"compressed parameter values are not supported"));
     }
     let length = message.data_body.len() as i64;
     let is_within = |offset: i64, bytes: i64| offset >= 0 && bytes >= 0 && offset.saturating_add(bytes) <= length;
-    let has_room =
+    let buffers_fit =
         batch.buffers().is_none_or(|all| all.iter().all(|buffer| is_within(buffer.offset(), buffer.length())));
     let is_short = |rows: i64| (0..=length.max(1)).contains(&rows);
-    let has_rows =
+    let rows_fit =
         batch.nodes().is_none_or(|all| all.iter().all(|node| is_short(node.length()) && is_short(node.null_count())));
-    match has_room && has_rows && is_short(batch.length()) {
+    match buffers_fit && rows_fit && is_short(batch.length()) {
         true => Ok(()),
-        false => Err(malformed(&"the values have not as many bytes as their header says")),
+        false => Err(malformed(&"the parameter values are shorter than their header specifies")),
     }
 }

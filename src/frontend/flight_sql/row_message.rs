@@ -1,26 +1,28 @@
-//! `arrow.flight.protocol.FlightData` as it is sent: like the generated one, but with its body in pieces, which are the
-//! buffers of the columns. Each is copied once, by who has just made it and in its query's turn, into the bytes that the
-//! connection takes; the generated service copies every row two or three times, on the one thread that all connections share.
+//! Encodes `arrow.flight.protocol.FlightData` messages directly from column buffers.
+//!
+//! Each buffer is copied once, into the bytes passed to the connection, by the thread that produced it and in the
+//! query's time slice. The generated service would copy every row two or three times, on the single thread that all
+//! connections share.
 
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
 use bytes::{BufMut, Bytes};
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-// The numbers of the fields.
+// Protobuf field numbers.
 const HEADER: u32 = 2;
 const APP_METADATA: u32 = 3;
 const BODY: u32 = 1000;
 
-/// What stands before a message in a stream of Arrow: a mark, and the length of the header.
+/// The prefix of an Arrow IPC message: a continuation marker and the header length.
 const PREFIX_BYTES: usize = 8;
 
-/// What stands before a message of gRPC: whether it is compressed, and its length.
+/// The prefix of a gRPC message: a compression flag and the length.
 const GRPC_PREFIX_BYTES: usize = 5;
 
-/// See the module.
+/// A `FlightData` message whose header and body are lists of buffers.
 #[derive(Debug, Clone, Default)]
 pub struct RowMessage {
     header: Vec<Buffer>,
@@ -29,45 +31,45 @@ pub struct RowMessage {
 }
 
 impl RowMessage {
-    /// Cuts a stream of Arrow into its messages.
+    /// Splits an Arrow IPC stream into its messages.
     ///
     /// # Errors
-    /// For what is no such stream.
-    pub fn of_stream(pieces: Vec<Buffer>) -> Result<Vec<RowMessage>, ArrowError> {
-        let broken = |why: &str| ArrowError::IpcError(format!("a message of rows {why}"));
-        let mut pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
+    /// Fails if the buffers are not a valid IPC stream.
+    pub fn from_stream(buffers: Vec<Buffer>) -> Result<Vec<RowMessage>, ArrowError> {
+        let invalid = |detail: &str| ArrowError::IpcError(format!("invalid Arrow IPC message: {detail}"));
+        let mut buffers = buffers.into_iter().filter(|buffer| !buffer.is_empty());
         let mut messages = Vec::new();
-        while let Some(prefix) = pieces.next() {
+        while let Some(prefix) = buffers.next() {
             let length = prefix.get(4..PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
-            let header = take(&mut pieces, length.ok_or_else(|| broken("has no length"))? as usize);
-            let first = header.as_ref().and_then(|header| header.first()).ok_or_else(|| broken("has no header"))?;
-            let read = root_as_message(first).map_err(|error| broken(&error.to_string()))?;
-            let body = usize::try_from(read.bodyLength()).ok().and_then(|length| take(&mut pieces, length));
-            let (header, body) = header.zip(body).ok_or_else(|| broken("is cut off"))?;
+            let header = take(&mut buffers, length.ok_or_else(|| invalid("missing length"))? as usize);
+            let first = header.as_ref().and_then(|header| header.first()).ok_or_else(|| invalid("missing header"))?;
+            let parsed = root_as_message(first).map_err(|error| invalid(&error.to_string()))?;
+            let body = usize::try_from(parsed.bodyLength()).ok().and_then(|length| take(&mut buffers, length));
+            let (header, body) = header.zip(body).ok_or_else(|| invalid("truncated body"))?;
             messages.push(RowMessage { header, app_metadata: Bytes::new(), body });
         }
         Ok(messages)
     }
 
     fn fields(&self) -> [(u32, usize, &[Buffer]); 2] {
-        let length = |pieces: &[Buffer]| pieces.iter().map(Buffer::len).sum();
+        let length = |buffers: &[Buffer]| buffers.iter().map(Buffer::len).sum();
         [(HEADER, length(&self.header), &self.header), (BODY, length(&self.body), &self.body)]
     }
 
-    /// Bytes on the wire.
+    /// Returns the size of the protobuf encoding in bytes.
     pub fn encoded_len(&self) -> usize {
         let field = |number, length| key_len(number) + encoded_len_varint(length as u64) + length;
-        let pieces = self.fields().map(|(number, length, _)| if length > 0 { field(number, length) } else { 0 });
-        let said = self.app_metadata.len();
-        pieces.iter().sum::<usize>() + if said > 0 { field(APP_METADATA, said) } else { 0 }
+        let field_bytes = self.fields().map(|(number, length, _)| if length > 0 { field(number, length) } else { 0 });
+        let metadata_bytes = self.app_metadata.len();
+        field_bytes.iter().sum::<usize>() + if metadata_bytes > 0 { field(APP_METADATA, metadata_bytes) } else { 0 }
     }
 
-    /// As it stands in the body of a call. It must have less than 4 GiB.
+    /// Returns the message with its gRPC prefix. The message must be smaller than 4 GiB.
     pub fn framed(&self) -> Bytes {
         let length = self.encoded_len();
         let mut out = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
         out.put_u8(0);
-        out.put_u32(in_32_bits(length));
+        out.put_u32(to_u32(length));
         self.encode(&mut out);
         out.into()
     }
@@ -77,25 +79,25 @@ impl RowMessage {
             encode_key(number, WireType::LengthDelimited, out);
             encode_varint(length as u64, out);
         };
-        // What is empty is left out.
+        // Empty fields are omitted.
         if !self.app_metadata.is_empty() {
             begin(APP_METADATA, self.app_metadata.len(), out);
             out.put_slice(&self.app_metadata);
         }
-        for (number, length, pieces) in self.fields().into_iter().filter(|(_, length, _)| *length > 0) {
+        for (number, length, buffers) in self.fields().into_iter().filter(|(_, length, _)| *length > 0) {
             begin(number, length, out);
-            pieces.iter().for_each(|piece| out.put_slice(piece));
+            buffers.iter().for_each(|buffer| out.put_slice(buffer));
         }
     }
 }
 
-/// Pieces of this length together; `None` if they end elsewhere.
-fn take(pieces: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<Buffer>> {
+/// Takes buffers that total exactly `length` bytes. Returns `None` if no buffer ends at that offset.
+fn take(buffers: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<Buffer>> {
     let (mut taken, mut left) = (Vec::new(), length);
     while left > 0 {
-        let piece = pieces.next()?;
-        left = left.checked_sub(piece.len())?;
-        taken.push(piece);
+        let buffer = buffers.next()?;
+        left = left.checked_sub(buffer.len())?;
+        taken.push(buffer);
     }
     Some(taken)
 }
@@ -114,14 +116,14 @@ mod tests {
 
     use super::*;
 
-    /// Read by the libraries that clients have.
+    /// Decodes the messages with the library that clients use.
     #[tokio::test]
-    async fn others_read_what_is_written() {
-        let texts: DictionaryArray<Int32Type> = ["a", "b", "a", "c"].into_iter().collect();
+    async fn arrow_flight_decodes_encoded_messages() {
+        let strings: DictionaryArray<Int32Type> = ["a", "b", "a", "c"].into_iter().collect();
         let columns: [(&str, ArrayRef); 5] = [
             ("numbers", Arc::new(Int64Array::from(vec![Some(1), None, Some(3), Some(4)]))),
             ("texts", Arc::new(StringArray::from(vec!["x", "", "long enough", "y"]))),
-            ("coded", Arc::new(texts)),
+            ("coded", Arc::new(strings)),
             ("flags", Arc::new(BooleanArray::from(vec![true, false, false, true]))),
             ("nothing", Arc::new(NullArray::new(4))),
         ];
@@ -129,7 +131,7 @@ mod tests {
         for rows in [0..4, 1..3, 3..3] {
             let rows = batch.slice(rows.start, rows.len());
             let mut encoder = StreamEncoder::try_new(&rows.schema()).unwrap();
-            let mut messages = RowMessage::of_stream(encoder.encode(&rows).unwrap()).unwrap();
+            let mut messages = RowMessage::from_stream(encoder.encode(&rows).unwrap()).unwrap();
             messages.last_mut().unwrap().app_metadata = "the end".into();
             let written = messages.iter().map(|message| {
                 let mut bytes = Vec::new();
@@ -142,6 +144,6 @@ mod tests {
             let read = FlightRecordBatchStream::new_from_flight_data(stream::iter(written));
             assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), [rows]);
         }
-        assert!(RowMessage::of_stream(vec![Buffer::from(&[1u8, 2, 3])]).is_err());
+        assert!(RowMessage::from_stream(vec![Buffer::from(&[1u8, 2, 3])]).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The rows of an answer as messages of Flight.
+//! Encodes result rows as Flight messages, and defines the tickets that identify them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use overlay_columnar::encoding::arrow_ipc::ArrowIpc;
 use overlay_columnar::encoding::size;
 use overlay_columnar::growing_dictionaries::GrowingDictionaries;
-use overlay_columnar::plain_strings::{in_schema, plain_parts, with_plain_texts};
+use overlay_columnar::plain_strings::{cast_to_schema, plain_parts, with_plain_strings};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
@@ -31,22 +31,23 @@ use super::row_message::RowMessage;
 use super::status::to_status;
 use super::{FlightStream, malformed, read_command};
 use crate::frontend::Service;
-use crate::frontend::result_rows::{AnswerPart, AnswerRows, one_ahead};
+use crate::frontend::result_rows::{FrontendBatch, ResultRowReader, prefetch_one};
 
-/// A message has no more rows than take about this. Some clients take 4 MiB and no more; smaller ones cost each a turn.
+/// The target size of the rows in one message. Some clients accept at most 4 MiB; smaller messages need more time
+/// slices.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// What a byte is billed as, of one that goes over HTTP. Drivers take no frames of more than 16 KiB, and the thread that sends
-/// needs a third more for those (`overlay-devbench fairness --only protocols` shows what teams get by it).
+/// The billed cost of a Flight byte relative to an HTTP byte. Drivers accept frames of at most 16 KiB, which cost the
+/// sending thread a third more. `overlay-devbench fairness --only protocols` shows the effect on team shares.
 const BILLED_PERCENT: usize = 133;
 
-/// By which a client reads the rows of a query, or a part of them.
+/// Identifies the result of a query, or a part of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryTicket {
     pub id: QueryId,
-    /// Of an answer that is read in parts: which chunks are meant.
+    /// The chunks to read, if the result is split into parts.
     pub chunks: Option<Range<u64>>,
-    /// Whether texts are sent as dictionaries.
+    /// Whether strings are sent dictionary-encoded.
     pub dictionaries: bool,
 }
 
@@ -67,13 +68,13 @@ impl FromStr for QueryTicket {
     type Err = String;
 
     fn from_str(text: &str) -> Result<QueryTicket, String> {
-        let without = text.strip_suffix(WITH_DICTIONARIES);
-        let (id, chunks) = match without.unwrap_or(text).split_once(CHUNKS) {
-            Some((id, chunks)) => (id, Some(range(chunks).ok_or_else(|| format!("{chunks:?} are no chunks"))?)),
-            None => (without.unwrap_or(text), None),
+        let stripped = text.strip_suffix(WITH_DICTIONARIES);
+        let (id, chunks) = match stripped.unwrap_or(text).split_once(CHUNKS) {
+            Some((id, chunks)) => (id, Some(range(chunks).ok_or_else(|| format!("invalid chunk range {chunks:?}"))?)),
+            None => (stripped.unwrap_or(text), None),
         };
         let id = id.parse().map_err(|error: overlay_core::api::query_id::BadQueryId| error.to_string())?;
-        Ok(QueryTicket { id, chunks, dictionaries: without.is_some() })
+        Ok(QueryTicket { id, chunks, dictionaries: stripped.is_some() })
     }
 }
 
@@ -84,12 +85,12 @@ fn range(text: &str) -> Option<Range<u64>> {
 }
 
 impl QueryTicket {
-    /// As the client gets it.
+    /// Returns the ticket as sent to the client.
     pub fn encoded(&self) -> Bytes {
         TicketStatementQuery { statement_handle: self.to_string().into() }.as_any().encode_to_vec().into()
     }
 
-    /// Returns its chunks from this one on.
+    /// Returns the ticket's chunks starting at `from`.
     fn chunks_from(&self, from: u64) -> Result<Range<u64>, Failure> {
         let Range { start, end } = self.chunks.clone().unwrap_or(0..u64::MAX);
         let past = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));
@@ -98,61 +99,61 @@ impl QueryTicket {
 
     pub fn read(ticket: &[u8]) -> Result<QueryTicket, Status> {
         let Command::TicketStatementQuery(ticket) = read_command(ticket)? else {
-            return Err(malformed(&"this is no ticket of a query"));
+            return Err(malformed(&"expected a query ticket"));
         };
         let text = String::from_utf8_lossy(&ticket.statement_handle);
         text.parse().map_err(|error: String| to_status(Failure::new(Reason::BadUid, error)))
     }
 
-    /// The columns of an answer as its client gets them.
-    pub fn schema(&self, answer: &Schema) -> SchemaRef {
-        let answer = &with_type_names(answer);
+    /// Returns the schema in which the client receives the result.
+    pub fn schema(&self, result: &Schema) -> SchemaRef {
+        let result = &with_type_names(result);
         match self.dictionaries {
-            true => Arc::clone(GrowingDictionaries::new(answer).schema()),
-            false => Arc::new(with_plain_texts(answer)),
+            true => Arc::clone(GrowingDictionaries::new(result).schema()),
+            false => Arc::new(with_plain_strings(result)),
         }
     }
 }
 
-/// Writes the rows of one answer.
+/// Encodes the rows of one result.
 struct FlightWriter {
     schema: SchemaRef,
     encoder: StreamEncoder,
-    /// `None`: texts are spelled out.
+    /// `None` if strings are sent without dictionaries.
     dictionaries: Option<Box<GrowingDictionaries>>,
-    /// Of these the last one has rows.
+    /// Messages that have not been taken yet. The last one is a record batch.
     written: Vec<RowMessage>,
 }
 
 impl FlightWriter {
-    /// For rows of this schema.
-    fn new(answer: &Schema, dictionaries: bool) -> Result<FlightWriter, Failure> {
-        let dictionaries = dictionaries.then(|| Box::new(GrowingDictionaries::new(answer)));
+    /// Creates a writer for rows of the given schema.
+    fn new(result: &Schema, dictionaries: bool) -> Result<FlightWriter, Failure> {
+        let dictionaries = dictionaries.then(|| Box::new(GrowingDictionaries::new(result)));
         let schema = match &dictionaries {
-            Some(grown) => Arc::clone(grown.schema()),
-            None => Arc::new(with_plain_texts(answer)),
+            Some(growing) => Arc::clone(growing.schema()),
+            None => Arc::new(with_plain_strings(result)),
         };
-        let encoder = StreamEncoder::try_new(&schema).map_err(|error| unfit(&error))?;
+        let encoder = StreamEncoder::try_new(&schema).map_err(|error| encoding_failure(&error))?;
         Ok(FlightWriter { schema, encoder, dictionaries, written: Vec::new() })
     }
 
-    /// Writes rows in as many messages as clients need.
+    /// Writes a batch, split into messages that fit the clients' size limit.
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Failure> {
         match &mut self.dictionaries {
-            Some(grown) => {
-                let ready = grown.push(batch).map_err(|error| unfit(&error))?;
-                self.write_coded(&ready)
+            Some(growing) => {
+                let ready = growing.push(batch).map_err(|error| encoding_failure(&error))?;
+                self.write_dictionary_encoded(&ready)
             }
             None => plain_parts(batch, BATCH_BYTES).into_iter().try_for_each(|rows| {
-                let rows = in_schema(&batch.slice(rows.start, rows.len()), &self.schema);
-                self.encode(&rows.map_err(|error| unfit(&error))?)
+                let rows = cast_to_schema(&batch.slice(rows.start, rows.len()), &self.schema);
+                self.encode(&rows.map_err(|error| encoding_failure(&error))?)
             }),
         }
     }
 
-    fn write_coded(&mut self, batches: &[RecordBatch]) -> Result<(), Failure> {
+    fn write_dictionary_encoded(&mut self, batches: &[RecordBatch]) -> Result<(), Failure> {
         for batch in batches {
-            for rows in size::parts(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(|error| unfit(&error))? {
+            for rows in size::parts(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(|error| encoding_failure(&error))? {
                 self.encode(&batch.slice(rows.start, rows.len()))?;
             }
         }
@@ -160,27 +161,28 @@ impl FlightWriter {
     }
 
     fn encode(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
-        let encoded = self.encoder.encode(rows).map_err(|error| unfit(&error))?;
-        for message in RowMessage::of_stream(encoded).map_err(|error| unfit(&error))? {
+        let encoded = self.encoder.encode(rows).map_err(|error| encoding_failure(&error))?;
+        for message in RowMessage::from_stream(encoded).map_err(|error| encoding_failure(&error))? {
             let bytes = message.encoded_len();
             if bytes > CLIENT_MESSAGE_BYTES_MAX {
-                let why = format!("a row takes {bytes} bytes, and clients take {CLIENT_MESSAGE_BYTES_MAX}");
-                return Err(Failure::new(Reason::RowBytes, why));
+                let detail =
+                    format!("row of {bytes} bytes exceeds the message limit of {CLIENT_MESSAGE_BYTES_MAX} bytes");
+                return Err(Failure::new(Reason::RowBytes, detail));
             }
             self.written.push(message);
         }
         Ok(())
     }
 
-    /// Writes the rows that wait for their dictionaries.
+    /// Writes the rows that were buffered until their dictionaries were ready.
     fn flush(&mut self) -> Result<(), Failure> {
-        let Some(grown) = &mut self.dictionaries else { return Ok(()) };
-        let left = grown.finish().map_err(|error| unfit(&error))?;
-        self.write_coded(&left)
+        let Some(growing) = &mut self.dictionaries else { return Ok(()) };
+        let remaining = growing.finish().map_err(|error| encoding_failure(&error))?;
+        self.write_dictionary_encoded(&remaining)
     }
 
-    /// Says with the last rows of a chunk where a reader who has them goes on.
-    fn say_where_to_resume(&mut self, next_chunk: u64) -> Result<(), Failure> {
+    /// Attaches the chunk at which a client can resume to the last message of the preceding chunk.
+    fn attach_resume_point(&mut self, next_chunk: u64) -> Result<(), Failure> {
         self.flush()?;
         if let Some(last) = self.written.last_mut() {
             last.app_metadata = json!({ "next_chunk": next_chunk }).to_string().into();
@@ -188,7 +190,7 @@ impl FlightWriter {
         Ok(())
     }
 
-    /// Writes what still waits, and the columns if there was no row.
+    /// Writes the buffered rows, or an empty batch with the schema if there are none.
     fn finish(&mut self) -> Result<(), Failure> {
         self.flush()?;
         if self.written.is_empty() {
@@ -197,42 +199,44 @@ impl FlightWriter {
         Ok(())
     }
 
-    /// Says with the last rows how the answer ended. Clients that know us read it; to others it is no part of the rows.
-    fn say_how_it_ended(&mut self, footer: &Footer) {
+    /// Attaches the footer to the last message as `app_metadata`. Overlay's clients read it; others ignore it.
+    fn attach_footer(&mut self, footer: &Footer) {
         let end = json!({ "status": footer.state, "rows": footer.rows, "coverage": footer.coverage });
         if let Some(last) = self.written.last_mut() {
             last.app_metadata = end.to_string().into();
         }
     }
 
-    /// What was written since the last time, framed.
+    /// Returns the framed messages written since the last call.
     fn take(&mut self) -> Vec<Bytes> {
         self.written.drain(..).map(|message| message.framed()).collect()
     }
 }
 
-fn unfit(error: &ArrowError) -> Failure {
+fn encoding_failure(error: &ArrowError) -> Failure {
     Failure::new(Reason::Execution, error.to_string())
 }
 
-/// A batch that was made here.
-pub fn of_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> {
+/// Streams a locally built batch.
+pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> {
     let mut writer = FlightWriter::new(&rows.schema(), false)?;
     writer.write(rows)?;
     writer.finish()?;
     Ok(stream::iter(writer.take().into_iter().map(Ok)).boxed())
 }
 
-/// The answer to a query, or a part of it. What goes wrong after the first rows is the status that the stream ends with,
-/// so no client takes them for all. With `from_chunk` it says on its way where it can be resumed.
-pub fn of_query(
+/// Streams the result of a query, or a part of it. With `from_chunk`, messages also carry resume points.
+///
+/// An error after the first rows becomes the stream's final status, so clients cannot mistake a truncated result for a
+/// complete one.
+pub fn stream_query(
     service: &Service,
     ticket: QueryTicket,
     from_chunk: Option<u64>,
 ) -> Result<FlightStream<Bytes>, Failure> {
     let resumed = from_chunk.map(|from| ticket.chunks_from(from)).transpose()?;
     let is_resumable = resumed.is_some();
-    let start = Some((AnswerRows::open(service, ticket.id, resumed.or(ticket.chunks)), None));
+    let start = Some((ResultRowReader::open(service, ticket.id, resumed.or(ticket.chunks)), None));
     let messages = stream::unfold(start, move |state| async move {
         let (mut rows, writer) = state?;
         Some(match next_messages(&mut rows, writer, ticket.dictionaries, is_resumable).await {
@@ -244,17 +248,17 @@ pub fn of_query(
             Err(failure) => ([Err(to_status(failure))].into(), None),
         })
     });
-    Ok(one_ahead(messages.boxed()).flat_map(stream::iter).boxed())
+    Ok(prefetch_one(messages.boxed()).flat_map(stream::iter).boxed())
 }
 
-/// Some messages, and their writer unless they are the last.
+/// Returns the next messages, and the writer if more will follow.
 async fn next_messages(
-    rows: &mut AnswerRows,
+    rows: &mut ResultRowReader,
     writer: Option<FlightWriter>,
     dictionaries: bool,
     is_resumable: bool,
 ) -> Result<(Vec<Bytes>, Option<FlightWriter>), Failure> {
-    let write = move |part: AnswerPart| {
+    let write = move |part: FrontendBatch| {
         let mut writer =
             writer.map_or_else(|| FlightWriter::new(&with_type_names(part.rows.schema_ref()), dictionaries), Ok)?;
         if part.rows.num_rows() > 0 {
@@ -263,10 +267,10 @@ async fn next_messages(
         if part.is_last {
             writer.finish()?;
         } else if let Some(next_chunk) = part.next_chunk.filter(|_| is_resumable) {
-            writer.say_where_to_resume(next_chunk)?;
+            writer.attach_resume_point(next_chunk)?;
         }
         if let Some(footer) = &part.footer {
-            writer.say_how_it_ended(footer);
+            writer.attach_footer(footer);
         }
         Ok((writer.take(), Some(writer).filter(|_| !part.is_last)))
     };
@@ -278,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_read_as_it_was_written() {
+    fn ticket_round_trips_and_rejects_malformed_input() {
         for dictionaries in [false, true] {
             for chunks in [None, Some(3..17)] {
                 let ticket = QueryTicket { id: QueryId(7), chunks, dictionaries };
@@ -286,9 +290,9 @@ mod tests {
             }
         }
         let id = QueryId(7);
-        for made_up in ["", "SELECT 1", &format!("{id} with more"), &format!("{id} chunks 3..3"), " chunks 1..2"] {
-            let ticket = TicketStatementQuery { statement_handle: made_up.to_owned().into() };
-            assert!(QueryTicket::read(&ticket.as_any().encode_to_vec()).is_err(), "{made_up}");
+        for invalid in ["", "SELECT 1", &format!("{id} with more"), &format!("{id} chunks 3..3"), " chunks 1..2"] {
+            let ticket = TicketStatementQuery { statement_handle: invalid.to_owned().into() };
+            assert!(QueryTicket::read(&ticket.as_any().encode_to_vec()).is_err(), "{invalid}");
         }
         assert!(QueryTicket::read(b"\xff\xff").is_err());
     }

@@ -1,5 +1,7 @@
-//! Failures in the words of Flight SQL: drivers show the message of a status and nothing else, so it says all that is
-//! known, and what to do. Who knows us finds the parts in the status' details, as over our own protocol.
+//! Converts failures to Flight SQL statuses.
+//!
+//! Drivers display only the status message, so it includes the reason, node, route and a hint. The status details carry
+//! the structured fields, as in Overlay's own protocol.
 
 use std::fmt::Write as _;
 
@@ -9,11 +11,11 @@ use overlay_core::api::reason::Reason;
 use overlay_transport;
 use tonic::Status;
 
-/// The failure as the status of a call.
+/// Converts a failure to a gRPC status.
 pub fn to_status(failure: Failure) -> Status {
     let mut message: String = failure.message.chars().take(2000).collect();
     if let Some(reason) = failure.reason {
-        let _ = write!(message, "\n{}", reason.row().word);
+        let _ = write!(message, "\n{}", reason.row().code);
     }
     if let Some(node) = &failure.node {
         let _ = write!(message, " at {node}");
@@ -28,13 +30,13 @@ pub fn to_status(failure: Failure) -> Status {
     Status::with_details(status.code(), message, Bytes::copy_from_slice(status.details()))
 }
 
-/// What to do about it, for who has no command line of ours.
+/// Returns a remedy that does not require Overlay's command line.
 fn hint(failure: &Failure) -> Option<String> {
     let reason = failure.reason?;
     Some(match (reason, failure.retry_after) {
-        (Reason::Deadline | Reason::Timeout, _) => "give it more time with the header overlay-timeout".to_owned(),
+        (Reason::Deadline | Reason::Timeout, _) => "increase the timeout with the header overlay-timeout".to_owned(),
         (Reason::MissingPartitions | Reason::NeverAnnounced, _) => {
-            "start the missing nodes, or take what there is with the header overlay-allow-partial: true".to_owned()
+            "start the missing nodes, or accept a partial result with the header overlay-allow-partial: true".to_owned()
         }
         (_, Some(after)) => format!("try again in about {:.1} s", after.as_secs_f64()),
         (_, None) => reason.row().hint.filter(|hint| !hint.contains("{after}"))?.to_owned(),
@@ -50,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_says_all_that_is_known() {
+    fn message_includes_reason_route_and_hint() {
         let route = ["A", "E", "F"].map(Into::into);
-        let missing = Failure::new(Reason::MissingPartitions, "20200901 is missing").at(&"F".into()).by(&route);
+        let missing = Failure::new(Reason::MissingPartitions, "20200901 is missing").at(&"F".into()).with_route(&route);
         let status = to_status(missing);
-        let words = "20200901 is missing\nMISSING_PARTITIONS at F (route A → E → F)\nhint: start the missing nodes";
-        assert!(status.message().starts_with(words), "{}", status.message());
+        let expected = "20200901 is missing\nMISSING_PARTITIONS at F (route A → E → F)\nhint: start the missing nodes";
+        assert!(status.message().starts_with(expected), "{}", status.message());
         let info = status.get_details_error_info().expect("details");
         assert_eq!((info.reason.as_str(), info.metadata["route"].as_str()), ("MISSING_PARTITIONS", "A E F"));
         let full = Failure { retry_after: Some(Duration::from_millis(400)), ..Failure::new(Reason::QueueFull, "full") };

@@ -24,7 +24,7 @@ use parquet::file::metadata::ParquetMetaDataReader;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::formats::AnswerFormat;
+use super::formats::HttpFormat;
 
 /// Clients that are remembered. A forgotten client has to open the result again.
 const READERS_MAX: usize = 1024;
@@ -46,7 +46,7 @@ pub enum ByteSelection {
         first: usize,
         end: Option<usize>,
     },
-    /// This many bytes at the end.
+    /// The given number of bytes at the end.
     Last(usize),
 }
 
@@ -55,22 +55,22 @@ impl ByteSelection {
     ///
     /// # Errors
     /// `BYTE_RANGE` for anything but one valid range, and for `bytes=N-` without a validator.
-    pub fn of(request: &Parts) -> Result<ByteSelection, Failure> {
+    pub fn from_request(request: &Parts) -> Result<ByteSelection, Failure> {
         if request.method == Method::HEAD {
             return Ok(ByteSelection::Length);
         }
         let mut ranges = request.headers.get_all(header::RANGE).iter();
         let Some(range) = ranges.next() else { return Ok(ByteSelection::All) };
-        let wanted = range.to_str().ok().filter(|_| ranges.next().is_none()).and_then(ByteSelection::of_range);
-        match wanted {
-            Some(wanted) if has_validator(&request.headers) => Ok(wanted),
+        let selection = range.to_str().ok().filter(|_| ranges.next().is_none()).and_then(ByteSelection::parse_range);
+        match selection {
+            Some(selection) if has_validator(&request.headers) => Ok(selection),
             Some(ByteSelection::Part { first: 0, end: None }) => Ok(ByteSelection::All),
             // The client has the start of a stream, whose rows were in no fixed order. The status must be neither 200
             // nor 416: wget takes both for success.
             Some(ByteSelection::Part { first, end: None }) => Err(inexact(&format!(
                 "a download cannot be resumed at byte {first} without If-Range; delete the partial file and start again"
             ))),
-            Some(wanted) => Ok(wanted),
+            Some(selection) => Ok(selection),
             None => {
                 let shown: String = String::from_utf8_lossy(range.as_bytes()).chars().take(64).collect();
                 Err(inexact(&format!("Range {shown:?} is not supported; send one range, such as bytes=0-1023")))
@@ -78,7 +78,7 @@ impl ByteSelection {
         }
     }
 
-    fn of_range(range: &str) -> Option<ByteSelection> {
+    fn parse_range(range: &str) -> Option<ByteSelection> {
         let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
         Some(match (first.trim(), last.trim()) {
             ("", last) => ByteSelection::Last(last.parse().ok()?),
@@ -115,8 +115,8 @@ fn has_validator(headers: &HeaderMap) -> bool {
 }
 
 /// Builds the error for a range that cannot be served exactly.
-pub fn inexact(why: &str) -> Failure {
-    Failure::new(Reason::ByteRange, why)
+pub fn inexact(message: &str) -> Failure {
+    Failure::new(Reason::ByteRange, message)
 }
 
 /// Identifies an encoded result after its bytes have been evicted.
@@ -129,8 +129,8 @@ pub struct FileLayout {
 }
 
 impl FileLayout {
-    pub fn new(tag: u64, format: AnswerFormat, body: &Bytes) -> FileLayout {
-        let footer = (format == AnswerFormat::Parquet).then(|| ParquetMetaDataReader::new().parse_and_finish(body));
+    pub fn new(tag: u64, format: HttpFormat, body: &Bytes) -> FileLayout {
+        let footer = (format == HttpFormat::Parquet).then(|| ParquetMetaDataReader::new().parse_and_finish(body));
         let footer = footer.and_then(Result::ok);
         let chunks = footer.iter().flat_map(|footer| footer.row_groups()).flat_map(|group| group.columns());
         let chunks = chunks.map(|chunk| chunk.byte_range()).map(|(start, length)| start..start + length);
@@ -139,8 +139,8 @@ impl FileLayout {
 
     /// Returns whether a reader of this result would request the range: it ends with the result, or consists of whole
     /// column chunks. A reader of another result does so only by coincidence.
-    fn is_aligned(&self, wanted: ByteSelection) -> bool {
-        let ByteSelection::Part { first, end: Some(end) } = wanted else { return false };
+    fn is_aligned(&self, selection: ByteSelection) -> bool {
+        let ByteSelection::Part { first, end: Some(end) } = selection else { return false };
         let chunks = || self.column_chunks.iter();
         end == self.length
             || (chunks().any(|chunk| chunk.start == first as u64) && chunks().any(|chunk| chunk.end == end as u64))
@@ -152,8 +152,8 @@ impl FileLayout {
 pub struct ReaderKey(u128);
 
 impl ReaderKey {
-    pub fn new(host: Option<IpAddr>, headers: &HeaderMap, question: &str) -> ReaderKey {
-        ReaderKey(xxh3_128(format!("{host:?} {:?} {question}", headers.get(header::USER_AGENT)).as_bytes()))
+    pub fn new(host: Option<IpAddr>, headers: &HeaderMap, request: &str) -> ReaderKey {
+        ReaderKey(xxh3_128(format!("{host:?} {:?} {request}", headers.get(header::USER_AGENT)).as_bytes()))
     }
 }
 
@@ -185,26 +185,26 @@ impl RangeReaders {
     }
 
     /// Returns whether the request starts a read. After a HEAD, a range at the start or end continues that read.
-    pub fn opens(&self, key: ReaderKey, wanted: ByteSelection, headers: &HeaderMap) -> bool {
-        match wanted {
+    pub fn opens(&self, key: ReaderKey, selection: ByteSelection, headers: &HeaderMap) -> bool {
+        match selection {
             ByteSelection::Length => true,
             ByteSelection::Part { first: 0, .. } | ByteSelection::Last(_) if !has_validator(headers) => {
-                self.active_opener(key).is_none_or(|opener| opener == discriminant(&wanted))
+                self.active_opener(key).is_none_or(|opener| opener == discriminant(&selection))
             }
             _ => false,
         }
     }
 
     /// Records that the client opened this result.
-    pub fn open(&self, key: ReaderKey, wanted: ByteSelection, result: &Arc<FileLayout>) {
+    pub fn open(&self, key: ReaderKey, selection: ByteSelection, result: &Arc<FileLayout>) {
         let mut readers = self.0.lock();
-        let before = readers.iter().position(|reader| reader.key == key).and_then(|place| readers.remove(place));
+        let before = readers.iter().position(|reader| reader.key == key).and_then(|index| readers.remove(index));
         let superseded = before.into_iter().flat_map(|before| before.opened.into_iter().chain(before.superseded));
         let superseded = superseded.filter(|earlier| earlier.tag != result.tag).take(SUPERSEDED_MAX).collect();
         if readers.len() == READERS_MAX {
             readers.pop_front();
         }
-        let (opener, opened) = (discriminant(&wanted), Some(Arc::clone(result)));
+        let (opener, opened) = (discriminant(&selection), Some(Arc::clone(result)));
         readers.push_back(RangeReader { key, opener, active_at: Instant::now(), opened, superseded });
     }
 
@@ -222,26 +222,26 @@ impl RangeReaders {
     pub fn check(
         &self,
         key: ReaderKey,
-        wanted: ByteSelection,
+        selection: ByteSelection,
         headers: &HeaderMap,
         current: &FileLayout,
     ) -> Result<(), Failure> {
-        if has_validator(headers) || wanted.within(current.length).is_none_or(|range| range == (0..current.length)) {
+        if has_validator(headers) || selection.within(current.length).is_none_or(|range| range == (0..current.length)) {
             return Ok(());
         }
         let mut readers = self.0.lock();
-        let Some(place) = readers.iter().position(|reader| reader.key == key && reader.opened.is_some()) else {
+        let Some(index) = readers.iter().position(|reader| reader.key == key && reader.opened.is_some()) else {
             return Err(inexact("the result that this range continues is unknown; send HEAD first, or If-Range"));
         };
-        let reader = &mut readers[place];
+        let reader = &mut readers[index];
         let is_of_earlier_result =
-            !current.is_aligned(wanted) && reader.superseded.iter().any(|earlier| earlier.is_aligned(wanted));
+            !current.is_aligned(selection) && reader.superseded.iter().any(|earlier| earlier.is_aligned(selection));
         if is_of_earlier_result || reader.opened.as_ref().is_some_and(|opened| opened.tag != current.tag) {
             let message = "the result has changed since this read began; read it again, starting with HEAD";
             return Err(Failure::new(Reason::ResultChanged, message));
         }
         reader.active_at = Instant::now();
-        let used = readers.remove(place);
+        let used = readers.remove(index);
         readers.extend(used);
         Ok(())
     }
@@ -262,14 +262,14 @@ mod tests {
             ("bytes=0-1,3-4", None),
             ("rows=0-1", None),
         ] {
-            assert_eq!(ByteSelection::of_range(range), expected, "{range}");
+            assert_eq!(ByteSelection::parse_range(range), expected, "{range}");
         }
     }
 
     #[tokio::test]
     async fn rejects_ranges_of_a_client_that_was_evicted() {
         let (readers, headers) = (RangeReaders::default(), HeaderMap::new());
-        let result = Arc::new(FileLayout::new(1, AnswerFormat::Csv, &Bytes::from_static(b"n\n1\n")));
+        let result = Arc::new(FileLayout::new(1, HttpFormat::Csv, &Bytes::from_static(b"n\n1\n")));
         for client in 0..=READERS_MAX {
             readers.open(ReaderKey(client as u128), ByteSelection::Length, &result);
         }

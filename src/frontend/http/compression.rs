@@ -1,4 +1,4 @@
-//! Bodies in fewer bytes, for clients that say that they read them: text shrinks to a tenth. Parquet is small already.
+//! Compresses response bodies for clients that accept it. Text shrinks to about a tenth; Parquet is already compressed.
 
 use std::io::{self, Write};
 
@@ -6,12 +6,12 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use zstd::stream::write::Encoder as ZstdEncoder;
 
-use super::formats::AnswerFormat;
+use super::formats::HttpFormat;
 
-/// For an answer that is read once the quickest is best.
+/// The fastest level, which suits a response that is read only once.
 const ZSTD_LEVEL: i32 = 1;
 
-/// How a body is coded.
+/// The content coding of a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyCoding {
     Identity,
@@ -20,24 +20,24 @@ pub enum BodyCoding {
 }
 
 impl BodyCoding {
-    /// The one that a client wants, by its `Accept-Encoding`; of those that it takes alike the one that is quicker.
-    pub fn accepted(accept: &str, format: AnswerFormat) -> BodyCoding {
+    /// Selects the coding that `Accept-Encoding` prefers, or the faster one in case of a tie.
+    pub fn accepted(accept: &str, format: HttpFormat) -> BodyCoding {
         let quality = |name: &str| {
             let mut found =
-                accept.split(',').filter(|one| one.split(';').next().is_some_and(|word| word.trim() == name));
+                accept.split(',').filter(|entry| entry.split(';').next().is_some_and(|token| token.trim() == name));
             let parameters = found.next()?.split(';').nth(1);
             parameters.map_or(Some(1.0), |q| q.trim().strip_prefix("q=")?.parse::<f32>().ok()).filter(|q| *q > 0.0)
         };
-        let known = [(BodyCoding::Zstd, "zstd"), (BodyCoding::Gzip, "gzip")];
-        let taken = known.into_iter().filter_map(|(coding, name)| Some((coding, quality(name)?)));
-        let best = taken.reduce(|best, next| if next.1 > best.1 { next } else { best });
+        let supported = [(BodyCoding::Zstd, "zstd"), (BodyCoding::Gzip, "gzip")];
+        let acceptable = supported.into_iter().filter_map(|(coding, name)| Some((coding, quality(name)?)));
+        let best = acceptable.reduce(|best, next| if next.1 > best.1 { next } else { best });
         match (format, best) {
-            (AnswerFormat::Parquet, _) | (_, None) => BodyCoding::Identity,
+            (HttpFormat::Parquet, _) | (_, None) => BodyCoding::Identity,
             (_, Some((coding, _))) => coding,
         }
     }
 
-    /// What stands in `Content-Encoding`.
+    /// Returns the value of the `Content-Encoding` header, if one is needed.
     pub fn name(self) -> Option<&'static str> {
         match self {
             BodyCoding::Identity => None,
@@ -47,7 +47,7 @@ impl BodyCoding {
     }
 }
 
-/// Codes one body, piece by piece.
+/// Compresses one body incrementally.
 pub enum BodyEncoder {
     Identity,
     Gzip(GzEncoder<Vec<u8>>),
@@ -55,8 +55,10 @@ pub enum BodyEncoder {
 }
 
 impl BodyEncoder {
+    /// Creates an encoder.
+    ///
     /// # Errors
-    /// None that is not a fault of the library.
+    /// Fails only on an internal error of the compression library.
     pub fn new(coding: BodyCoding) -> io::Result<BodyEncoder> {
         Ok(match coding {
             BodyCoding::Identity => BodyEncoder::Identity,
@@ -65,13 +67,13 @@ impl BodyEncoder {
         })
     }
 
-    /// The next piece, which can be read without those that follow.
-    pub fn code(&mut self, piece: Vec<u8>, is_last: bool) -> io::Result<Vec<u8>> {
+    /// Compresses and flushes the next fragment, so that it can be decoded before later ones arrive.
+    pub fn encode(&mut self, fragment: Vec<u8>, is_last: bool) -> io::Result<Vec<u8>> {
         match self {
-            _ if piece.is_empty() && !is_last => Ok(piece),
-            BodyEncoder::Identity => Ok(piece),
+            _ if fragment.is_empty() && !is_last => Ok(fragment),
+            BodyEncoder::Identity => Ok(fragment),
             BodyEncoder::Gzip(encoder) => {
-                encoder.write_all(&piece)?;
+                encoder.write_all(&fragment)?;
                 if is_last {
                     encoder.try_finish()?
                 } else {
@@ -80,7 +82,7 @@ impl BodyEncoder {
                 Ok(std::mem::take(encoder.get_mut()))
             }
             BodyEncoder::Zstd(encoder) => {
-                encoder.write_all(&piece)?;
+                encoder.write_all(&fragment)?;
                 if is_last {
                     encoder.do_finish()?
                 } else {
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_gets_what_it_reads_best() {
+    fn selects_coding_preferred_by_client() {
         use BodyCoding::{Gzip, Identity, Zstd};
         for (accept, expected) in [
             ("", Identity),
@@ -110,23 +112,27 @@ mod tests {
             ("gzip;q=1.0, zstd;q=0.5", Gzip),
             ("gzip;q=0", Identity),
         ] {
-            assert_eq!(BodyCoding::accepted(accept, AnswerFormat::Csv), expected, "{accept}");
-            assert_eq!(BodyCoding::accepted(accept, AnswerFormat::Parquet), Identity, "{accept}");
+            assert_eq!(BodyCoding::accepted(accept, HttpFormat::Csv), expected, "{accept}");
+            assert_eq!(BodyCoding::accepted(accept, HttpFormat::Parquet), Identity, "{accept}");
         }
     }
 
     #[test]
-    fn every_piece_can_be_read_when_it_comes() {
+    fn each_fragment_decodes_on_arrival() {
         let text = "utc,parameter\n".repeat(100);
         let mut encoder = BodyEncoder::new(BodyCoding::Gzip).expect("an encoder");
-        let first = encoder.code(text.clone().into_bytes(), false).expect("coded");
+        let first = encoder.encode(text.clone().into_bytes(), false).expect("encoding succeeds");
         assert!(first.len() < text.len() / 5, "{} bytes", first.len());
-        let mut begun = vec![0; text.len()];
-        flate2::read::GzDecoder::new(first.as_slice()).read_exact(&mut begun).expect("readable alone");
-        assert_eq!(begun, text.as_bytes());
-        let last = encoder.code(b"end".to_vec(), true).expect("coded");
+        let mut prefix = vec![0; text.len()];
+        flate2::read::GzDecoder::new(first.as_slice())
+            .read_exact(&mut prefix)
+            .expect("the first fragment decodes on its own");
+        assert_eq!(prefix, text.as_bytes());
+        let last = encoder.encode(b"end".to_vec(), true).expect("encoding succeeds");
         let mut all = String::new();
-        flate2::read::GzDecoder::new([first, last].concat().as_slice()).read_to_string(&mut all).expect("whole");
+        flate2::read::GzDecoder::new([first, last].concat().as_slice())
+            .read_to_string(&mut all)
+            .expect("the complete body decodes");
         assert_eq!(all, text + "end");
     }
 }

@@ -1,4 +1,5 @@
-//! Rows in the formats that others read. Texts are plain, because not everybody knows dictionaries.
+//! Encodes rows as CSV, JSON, JSON Lines, Arrow or Parquet. Arrow output has plain strings, because not every client
+//! supports dictionaries.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +14,7 @@ use arrow::ipc::writer::StreamWriter;
 use arrow::json::writer::LineDelimited;
 use bytes::Bytes;
 use overlay_columnar::parquet_writer::ParquetRows;
-use overlay_columnar::plain_strings::{in_schema, with_plain_texts};
+use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_columnar::text::csv::CsvRows;
 use overlay_columnar::text::json::JsonRows;
 use overlay_core::api::failure::Failure;
@@ -24,18 +25,18 @@ use serde_json::json;
 
 use super::compression::{BodyCoding, BodyEncoder};
 
-/// What is written before it is sent, about. Less: more turns on the cores. More: it waits in memory for a reader that
-/// is slow.
-const BYTES_AT_A_TIME: usize = 4 << 20;
-const ROWS_AT_A_TIME: usize = 16_384;
-/// Of which nobody knows how long they are. A single row has at most 3 MiB.
+/// The approximate number of bytes encoded before sending. A smaller value needs more time slices; a larger one holds
+/// more memory for slow clients.
+const STEP_BYTES: usize = 4 << 20;
+const STEP_ROWS_MAX: usize = 16_384;
+/// The rows encoded in the first step, while their size is unknown. A single row has at most 3 MiB.
 const FIRST_ROWS: usize = 16;
-/// The most that may be written and not sent.
+/// The limit on bytes that are encoded but not yet sent.
 const WRITTEN_BYTES_MAX: usize = 64 << 20;
 
-/// How rows are written.
+/// The format of a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AnswerFormat {
+pub enum HttpFormat {
     Csv,
     Json,
     JsonLines,
@@ -43,75 +44,79 @@ pub enum AnswerFormat {
     Parquet,
 }
 
-/// Name, media type, and what else clients call it.
-const FORMATS: [(AnswerFormat, &str, &str, &[&str]); 5] = [
-    (AnswerFormat::Csv, "csv", "text/csv; charset=utf-8", &["text/csv"]),
-    (AnswerFormat::Json, "json", "application/json", &["application/json"]),
-    (AnswerFormat::JsonLines, "jsonl", "application/x-ndjson", &["application/x-ndjson", "application/jsonl"]),
-    (AnswerFormat::Arrow, "arrow", "application/vnd.apache.arrow.stream", &["application/vnd.apache.arrow.stream"]),
-    (AnswerFormat::Parquet, "parquet", "application/vnd.apache.parquet", &["application/vnd.apache.parquet"]),
+/// Each format's name, its media type, and the media types that select it in `Accept`.
+const FORMATS: [(HttpFormat, &str, &str, &[&str]); 5] = [
+    (HttpFormat::Csv, "csv", "text/csv; charset=utf-8", &["text/csv"]),
+    (HttpFormat::Json, "json", "application/json", &["application/json"]),
+    (HttpFormat::JsonLines, "jsonl", "application/x-ndjson", &["application/x-ndjson", "application/jsonl"]),
+    (HttpFormat::Arrow, "arrow", "application/vnd.apache.arrow.stream", &["application/vnd.apache.arrow.stream"]),
+    (HttpFormat::Parquet, "parquet", "application/vnd.apache.parquet", &["application/vnd.apache.parquet"]),
 ];
 
-impl AnswerFormat {
-    /// The first that a client says it accepts; CSV where it says nothing that is known here.
-    pub fn accepted(accept: Option<&str>) -> AnswerFormat {
-        let wanted = accept.unwrap_or_default().split(',').map(|one| one.split(';').next().unwrap_or_default().trim());
-        let known = |name: &str| FORMATS.iter().find(|(.., names)| names.contains(&name)).map(|(format, ..)| *format);
-        wanted.filter_map(known).next().unwrap_or(AnswerFormat::Csv)
+impl HttpFormat {
+    /// Returns the first supported format in an `Accept` header, or CSV if there is none.
+    pub fn accepted(accept: Option<&str>) -> HttpFormat {
+        let media_types =
+            accept.unwrap_or_default().split(',').map(|entry| entry.split(';').next().unwrap_or_default().trim());
+        let lookup = |name: &str| FORMATS.iter().find(|(.., names)| names.contains(&name)).map(|(format, ..)| *format);
+        media_types.filter_map(lookup).next().unwrap_or(HttpFormat::Csv)
     }
 
-    /// What they are called.
+    /// Returns the names of all formats.
     pub fn names() -> impl Iterator<Item = &'static str> {
         FORMATS.iter().map(|(_, name, ..)| *name)
     }
 
-    /// What stands in `Content-Type`.
+    /// Returns the value of the `Content-Type` header.
     pub fn media_type(self) -> &'static str {
         FORMATS.iter().find(|(format, ..)| *format == self).map_or("", |(_, _, media_type, _)| media_type)
     }
 }
 
-impl FromStr for AnswerFormat {
+impl FromStr for HttpFormat {
     type Err = String;
 
-    fn from_str(name: &str) -> Result<AnswerFormat, String> {
-        let found = FORMATS.iter().find(|(_, known, ..)| *known == name);
-        let names = || AnswerFormat::names().collect::<Vec<_>>().join(", ");
-        found.map(|(format, ..)| *format).ok_or_else(|| format!("there are {}", names()))
+    fn from_str(name: &str) -> Result<HttpFormat, String> {
+        let found = FORMATS.iter().find(|(_, candidate, ..)| *candidate == name);
+        let names = || HttpFormat::names().collect::<Vec<_>>().join(", ");
+        found.map(|(format, ..)| *format).ok_or_else(|| format!("expected one of {}", names()))
     }
 }
 
-/// Writes the rows of one answer. What is written can be taken at any time.
+/// Encodes the rows of one result. The output can be taken at any time.
 pub struct RowEncoder {
-    /// Of the rows as they are written.
-    written: SchemaRef,
-    out: Drain,
-    form: Form,
+    /// The schema of the output.
+    output_schema: SchemaRef,
+    out: DrainableBuffer,
+    writer: FormatWriter,
     body: BodyEncoder,
     is_finished: bool,
     has_rows: bool,
-    /// Rows that are written at once.
-    rows_fitting: usize,
+    /// The number of rows to encode in the next step.
+    rows_per_step: usize,
 }
 
-enum Form {
-    Csv(CsvRows<Drain>),
-    Json(Box<JsonRows<Drain>>),
-    JsonLines(Box<JsonRows<Drain, LineDelimited>>),
-    Arrow(Box<StreamWriter<Drain>>),
-    Parquet(Option<Box<ParquetRows<Drain>>>),
+enum FormatWriter {
+    Csv(CsvRows<DrainableBuffer>),
+    Json(Box<JsonRows<DrainableBuffer>>),
+    JsonLines(Box<JsonRows<DrainableBuffer, LineDelimited>>),
+    Arrow(Box<StreamWriter<DrainableBuffer>>),
+    Parquet(Option<Box<ParquetRows<DrainableBuffer>>>),
 }
 
-/// Bytes that are taken away while somebody still writes.
+/// An output buffer that can be drained while a writer still holds it.
 #[derive(Clone, Default)]
-struct Drain(Arc<Mutex<Vec<u8>>>);
+struct DrainableBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Drain {
+impl Write for DrainableBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut written = self.0.lock();
         if written.len() + bytes.len() > WRITTEN_BYTES_MAX {
-            let why = format!("a part of the answer takes more than {} MiB as text", WRITTEN_BYTES_MAX >> 20);
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+            let message = format!(
+                "a part of the result exceeds the limit of {} MiB when encoded as text",
+                WRITTEN_BYTES_MAX >> 20
+            );
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         written.extend_from_slice(bytes);
         Ok(bytes.len())
@@ -123,36 +128,48 @@ impl Write for Drain {
 }
 
 impl RowEncoder {
-    /// For rows of this schema. Fails if the format has no form for them.
-    pub fn new(format: AnswerFormat, coding: BodyCoding, schema: &SchemaRef) -> Result<RowEncoder, Failure> {
-        let written = written_schema(schema, format);
-        let out = Drain::default();
-        let form = match format {
-            AnswerFormat::Csv => {
+    /// Creates an encoder for rows of `schema`. Fails if the format cannot represent them.
+    pub fn new(format: HttpFormat, coding: BodyCoding, schema: &SchemaRef) -> Result<RowEncoder, Failure> {
+        let output_schema = schema_for_format(schema, format);
+        let out = DrainableBuffer::default();
+        let writer = match format {
+            HttpFormat::Csv => {
                 if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
                     let (name, kind) = (field.name(), field.data_type());
-                    return Err(unfit(&format!("CSV has no form for column {name:?}, a {kind}; take json")));
+                    return Err(encoding_failure(&format!(
+                        "CSV cannot represent column {name:?} of type {kind}; use format=json"
+                    )));
                 }
-                Form::Csv(CsvRows::new(out.clone(), &written).map_err(|error| unfit(&error))?)
+                FormatWriter::Csv(CsvRows::new(out.clone(), &output_schema).map_err(|error| encoding_failure(&error))?)
             }
-            AnswerFormat::Json => Form::Json(Box::new(JsonRows::new(out.clone()))),
-            AnswerFormat::JsonLines => Form::JsonLines(Box::new(JsonRows::new(out.clone()))),
-            AnswerFormat::Arrow => {
-                Form::Arrow(Box::new(StreamWriter::try_new(out.clone(), &written).map_err(|error| unfit(&error))?))
-            }
-            AnswerFormat::Parquet => {
-                Form::Parquet(Some(Box::new(ParquetRows::new(out.clone(), schema).map_err(|error| unfit(&error))?)))
-            }
+            HttpFormat::Json => FormatWriter::Json(Box::new(JsonRows::new(out.clone()))),
+            HttpFormat::JsonLines => FormatWriter::JsonLines(Box::new(JsonRows::new(out.clone()))),
+            HttpFormat::Arrow => FormatWriter::Arrow(Box::new(
+                StreamWriter::try_new(out.clone(), &output_schema).map_err(|error| encoding_failure(&error))?,
+            )),
+            HttpFormat::Parquet => FormatWriter::Parquet(Some(Box::new(
+                ParquetRows::new(out.clone(), schema).map_err(|error| encoding_failure(&error))?,
+            ))),
         };
-        let body = BodyEncoder::new(coding).map_err(|error| unfit(&error))?;
-        Ok(RowEncoder { written, out, form, body, is_finished: false, has_rows: false, rows_fitting: FIRST_ROWS })
+        let body = BodyEncoder::new(coding).map_err(|error| encoding_failure(&error))?;
+        Ok(RowEncoder {
+            output_schema,
+            out,
+            writer,
+            body,
+            is_finished: false,
+            has_rows: false,
+            rows_per_step: FIRST_ROWS,
+        })
     }
 
-    /// Writes rows until a few megabytes can be taken, and leaves the others. How many fit shows only when some are
-    /// written: what is small in memory, because it shares a long text, may be large when each row has its own.
+    /// Encodes rows from `batches` until a few megabytes of output are ready, and leaves the rest in the queue.
+    ///
+    /// The step size adapts to the measured output per row: rows that share a long dictionary string are small in
+    /// memory but large once encoded.
     pub fn write_some(&mut self, batches: &mut VecDeque<RecordBatch>) -> Result<(), Failure> {
         while let Some(batch) = batches.pop_front() {
-            let rows = batch.num_rows().min(self.rows_fitting);
+            let rows = batch.num_rows().min(self.rows_per_step);
             if rows < batch.num_rows() {
                 batches.push_front(batch.slice(rows, batch.num_rows() - rows));
             }
@@ -160,8 +177,8 @@ impl RowEncoder {
             self.write(&batch.slice(0, rows))?;
             let written = self.out.0.lock().len();
             let row_bytes = ((written - before) / rows.max(1)).max(1);
-            self.rows_fitting = (BYTES_AT_A_TIME / row_bytes).clamp(1, (self.rows_fitting * 8).min(ROWS_AT_A_TIME));
-            if written >= BYTES_AT_A_TIME {
+            self.rows_per_step = (STEP_BYTES / row_bytes).clamp(1, (self.rows_per_step * 8).min(STEP_ROWS_MAX));
+            if written >= STEP_BYTES {
                 break;
             }
         }
@@ -173,61 +190,61 @@ impl RowEncoder {
             return Ok(());
         }
         self.has_rows = true;
-        let batch = in_schema(batch, &self.written).map_err(|error| unfit(&error))?;
-        let written = match &mut self.form {
-            Form::Csv(rows) => rows.write(&batch),
-            Form::Json(rows) => rows.write(&batch),
-            Form::JsonLines(rows) => rows.write(&batch),
-            Form::Arrow(rows) => rows.write(&batch),
-            Form::Parquet(rows) => match rows {
+        let batch = cast_to_schema(batch, &self.output_schema).map_err(|error| encoding_failure(&error))?;
+        let written = match &mut self.writer {
+            FormatWriter::Csv(rows) => rows.write(&batch),
+            FormatWriter::Json(rows) => rows.write(&batch),
+            FormatWriter::JsonLines(rows) => rows.write(&batch),
+            FormatWriter::Arrow(rows) => rows.write(&batch),
+            FormatWriter::Parquet(rows) => match rows {
                 Some(rows) => rows.write(&batch).map_err(ArrowError::from),
                 None => Ok(()),
             },
         };
-        written.map_err(|error| unfit(&error))
+        written.map_err(|error| encoding_failure(&error))
     }
 
-    /// The answer is whole, or says what is missing.
+    /// Completes the output. JSON Lines ends with a line that reports the status and coverage.
     pub fn finish(&mut self, footer: &Footer) -> Result<(), Failure> {
-        let finished = match &mut self.form {
-            Form::Csv(_) => Ok(()),
-            Form::Json(rows) => rows.finish().and_then(|()| Ok(self.out.write_all(b"\n")?)),
-            Form::JsonLines(rows) => rows.finish().and_then(|()| {
+        let finished = match &mut self.writer {
+            FormatWriter::Csv(_) => Ok(()),
+            FormatWriter::Json(rows) => rows.finish().and_then(|()| Ok(self.out.write_all(b"\n")?)),
+            FormatWriter::JsonLines(rows) => rows.finish().and_then(|()| {
                 let (status, rows_sent) = (footer.state, footer.rows);
-                let remark = rows.remark();
+                let remark = rows.warning();
                 let end = json!({ "status": status, "rows": rows_sent, "coverage": footer.coverage, "remark": remark });
                 Ok(self.out.write_all(format!("{end}\n").as_bytes())?)
             }),
-            // Readers take an answer without a batch for a broken one.
-            Form::Arrow(rows) => {
-                let none = (!self.has_rows).then(|| RecordBatch::new_empty(Arc::clone(&self.written)));
+            // Arrow readers treat a stream without any batch as corrupt.
+            FormatWriter::Arrow(rows) => {
+                let none = (!self.has_rows).then(|| RecordBatch::new_empty(Arc::clone(&self.output_schema)));
                 none.map_or(Ok(()), |none| rows.write(&none)).and_then(|()| rows.finish())
             }
-            Form::Parquet(rows) => match rows.take() {
+            FormatWriter::Parquet(rows) => match rows.take() {
                 Some(rows) => rows.finish().map(|_| ()).map_err(ArrowError::from),
                 None => Ok(()),
             },
         };
         self.is_finished = true;
-        finished.map_err(|error| unfit(&error))
+        finished.map_err(|error| encoding_failure(&error))
     }
 
-    /// What was written since the last time.
+    /// Returns the output produced since the last call.
     pub fn take(&mut self) -> Result<Bytes, Failure> {
         let written = std::mem::take(&mut *self.out.0.lock());
-        self.body.code(written, self.is_finished).map(Bytes::from).map_err(|error| unfit(&error))
+        self.body.encode(written, self.is_finished).map(Bytes::from).map_err(|error| encoding_failure(&error))
     }
 }
 
-fn unfit(why: &dyn fmt::Display) -> Failure {
-    Failure::new(Reason::Execution, why.to_string())
+fn encoding_failure(error: &dyn fmt::Display) -> Failure {
+    Failure::new(Reason::Execution, error.to_string())
 }
 
-/// Text for people keeps its dictionaries, which are read quickly, and what writes Parquet takes rows as they are.
-/// Arrow gets plain texts.
-fn written_schema(schema: &SchemaRef, format: AnswerFormat) -> SchemaRef {
+/// Returns the schema to encode. Arrow output needs plain strings; the text and Parquet writers handle dictionaries
+/// efficiently.
+fn schema_for_format(schema: &SchemaRef, format: HttpFormat) -> SchemaRef {
     match format {
-        AnswerFormat::Arrow => Arc::new(with_plain_texts(schema)),
+        HttpFormat::Arrow => Arc::new(with_plain_strings(schema)),
         _ => Arc::clone(schema),
     }
 }

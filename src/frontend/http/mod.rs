@@ -1,9 +1,12 @@
-//! Queries over HTTP, on the port that speaks gRPC: `GET` or `POST /api/v1/query`, `/api/v1/status`, `/metrics`,
-//! `/healthz`, `/readyz`.
+//! The HTTP frontend. It serves `GET` and `POST /api/v1/query`, `/api/v1/status`, `/metrics`, `/healthz` and `/readyz`.
 //!
-//! An answer begins only when its first rows are there, so that what goes wrong until then has its status code. What
-//! goes wrong later breaks the body off: its last chunk never comes, and every client takes that for an error. Nothing
-//! short looks whole.
+//! A response starts only once the first rows are available, so that early errors get a proper status code. A later
+//! error aborts the body without its final HTTP chunk, which every client reports as an error. A truncated result
+//! therefore never looks complete.
+//!
+//! - `parameters` parses query requests.
+//! - `formats` and `compression` encode response bodies.
+//! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 
 mod byte_ranges;
 mod compression;
@@ -31,51 +34,51 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::prometheus::{self, ScrapeFormat};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_core::api::request::{Ask, QuerySpec};
-use overlay_core::api::response::{Footer, LeftOutDays};
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::response::{Footer, UnassignedDays};
 use overlay_transport::REQUEST_BYTES_MAX;
 use overlay_transport::connector::Caller;
-use overlay_transport::grpc_status::failure_behind;
+use overlay_transport::grpc_status::find_failure;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::Service;
-use super::result_rows::{AnswerPart, AnswerRows, broken, one_ahead};
+use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, inexact};
 use compression::BodyCoding;
-use formats::{AnswerFormat, RowEncoder};
+use formats::{HttpFormat, RowEncoder};
 use parameters::Parameters;
-use retained_results::{KEPT_BYTES_MAX, KeptAnswers, WholeAnswer};
+use retained_results::{RETAINED_BYTES_MAX, RetainedResult, RetainedResults};
 
 const QUERY: &str = "/api/v1/query";
 
-/// All of this for programs.
+/// The OpenAPI description of these routes.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// Of an answer that is read in parts.
+/// Rows per batch in a result that is served in byte ranges.
 const SLICE_ROWS: usize = 16_384;
 
-/// Answers that are read in parts and are computed at the same time.
+/// The maximum number of results computed concurrently for HEAD and Range requests.
 const COLLECTING_MAX: usize = 2;
 
-/// What all requests share.
-struct HttpFront {
+/// The state shared by all requests.
+struct HttpFrontend {
     service: Service,
-    kept: KeptAnswers,
+    retained: RetainedResults,
     readers: RangeReaders,
     collecting: Semaphore,
 }
 
 /// Builds the router.
 pub fn routes(service: Service) -> Router {
-    let front = Arc::new(HttpFront {
+    let frontend = Arc::new(HttpFrontend {
         service,
-        kept: KeptAnswers::default(),
+        retained: RetainedResults::default(),
         readers: RangeReaders::default(),
         collecting: Semaphore::new(COLLECTING_MAX),
     });
     let router = handlers().fold(Router::new(), |router, (path, handler)| router.route(&path, handler));
-    router.layer(middleware::from_fn_with_state(Arc::clone(&front), expire_results)).with_state(front)
+    router.layer(middleware::from_fn_with_state(Arc::clone(&frontend), expire_results)).with_state(frontend)
 }
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
@@ -83,7 +86,7 @@ pub fn paths() -> impl Iterator<Item = String> {
     handlers().map(|(path, _)| path)
 }
 
-fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFront>>)> {
+fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)> {
     let fixed = [
         (QUERY, get(query).post(query)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
@@ -92,107 +95,110 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFront>>)> {
         ("/healthz", get(|| async { "ok\n" })),
         ("/readyz", get(ready)),
     ];
-    // Some programs go by the end of a name.
-    let named = AnswerFormat::names().map(|name| (format!("{QUERY}.{name}"), get(query).post(query)));
+    // Some programs infer the format from the file extension.
+    let named = HttpFormat::names().map(|name| (format!("{QUERY}.{name}"), get(query).post(query)));
     fixed.into_iter().map(|(path, handler)| (path.to_owned(), handler)).chain(named)
 }
 
-/// Only ready is ready: what a balancer may send queries to.
-async fn ready(State(front): State<Arc<HttpFront>>) -> (StatusCode, String) {
-    let state = front.service.node_status().state;
+/// Returns 200 only in the `ready` state, in which a load balancer may send queries to the node.
+async fn ready(State(frontend): State<Arc<HttpFrontend>>) -> (StatusCode, String) {
+    let state = frontend.service.node_status().state;
     let code = if state == "ready" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, state + "\n")
 }
 
-async fn status(State(front): State<Arc<HttpFront>>) -> Response {
-    as_json(&front.service.node_status())
+async fn status(State(frontend): State<Arc<HttpFrontend>>) -> Response {
+    as_json(&frontend.service.node_status())
 }
 
-async fn metrics(State(front): State<Arc<HttpFront>>, headers: HeaderMap) -> Response {
+async fn metrics(State(frontend): State<Arc<HttpFrontend>>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    let format = ScrapeFormat::accepted(accept.unwrap_or_default());
-    let text = prometheus::exposition(&[front.service.metrics()], format);
+    let format = ScrapeFormat::from_accept_header(accept.unwrap_or_default());
+    let text = prometheus::exposition(&[frontend.service.metrics()], format);
     ([(header::CONTENT_TYPE, format.media_type())], text).into_response()
 }
 
 fn as_json(value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
-        Err(error) => refused(&Failure::new(Reason::Encoding, error.to_string())),
+        Err(error) => error_response(&Failure::new(Reason::Encoding, error.to_string())),
     }
 }
 
-async fn query(State(front): State<Arc<HttpFront>>, request: Request) -> Response {
-    let asked = request.uri().clone();
-    let answered = answer(&front, request).await;
-    answered.unwrap_or_else(|failure| front.sent_on(&failure, &asked).unwrap_or_else(|| refused(&failure)))
+async fn query(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+    let uri = request.uri().clone();
+    let response = serve_query(&frontend, request).await;
+    response.unwrap_or_else(|failure| {
+        frontend.redirect_to_leader(&failure, &uri).unwrap_or_else(|| error_response(&failure))
+    })
 }
 
-async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure> {
+async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Response, Failure> {
     if request.version() < Version::HTTP_11 {
-        let message = "HTTP/1.0 cannot tell an answer that breaks off from a whole one: use HTTP/1.1";
+        let message = "HTTP/1.0 is not supported because it cannot signal a truncated response; use HTTP/1.1";
         return Err(Failure::new(Reason::Malformed, message));
     }
     let (head, body) = request.into_parts();
-    let body = whole(body).await?;
-    let asked = head.uri.query().unwrap_or_default();
-    let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let parameters = Parameters::read(asked, text(header::CONTENT_TYPE), &body)?;
-    let named: Option<AnswerFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
-    if parameters.format.zip(named).is_some_and(|(given, named)| given != named) {
+    let body = read_body(body).await?;
+    let query_string = head.uri.query().unwrap_or_default();
+    let header_value = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+    let parameters = Parameters::read(query_string, header_value(header::CONTENT_TYPE), &body)?;
+    let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
+    if parameters.format.zip(path_format).is_some_and(|(given, named)| given != named) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
         return Err(Failure::new(Reason::Query, message));
     }
-    let format = parameters.format.or(named).unwrap_or_else(|| AnswerFormat::accepted(text(header::ACCEPT)));
-    if parameters.spec.allow_partial && format != AnswerFormat::JsonLines {
+    let format =
+        parameters.format.or(path_format).unwrap_or_else(|| HttpFormat::accepted(header_value(header::ACCEPT)));
+    if parameters.spec.allow_partial && format != HttpFormat::JsonLines {
         let message = "allow_partial needs format=jsonl, whose last line names what is missing";
         return Err(Failure::new(Reason::Query, message));
     }
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
-    let wanted = ByteSelection::of(&head)?;
-    let question = format!("{} {asked} {}", format.media_type(), String::from_utf8_lossy(&body));
-    let reader = ReaderKey::new(caller, &head.headers, &question);
+    let selection = ByteSelection::from_request(&head)?;
+    let request_key = format!("{} {query_string} {}", format.media_type(), String::from_utf8_lossy(&body));
+    let reader = ReaderKey::new(caller, &head.headers, &request_key);
     // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
-    let is_file = wanted != ByteSelection::All || has_if_match(&head.headers) || front.readers.is_active(reader);
+    let is_file = selection != ByteSelection::All || has_if_match(&head.headers) || frontend.readers.is_active(reader);
     if is_file && !parameters.spec.allow_partial {
-        let opens = front.readers.opens(reader, wanted, &head.headers);
+        let opens = frontend.readers.opens(reader, selection, &head.headers);
         // A new read runs the query again, because its result may also depend on the time.
-        let may_reuse = wanted.is_range() && !opens;
-        if let Some(file) = front.file(question, &parameters.spec, &client, format, may_reuse).await? {
+        let may_reuse = selection.is_range() && !opens;
+        if let Some(file) = frontend.file(request_key, &parameters.spec, &client, format, may_reuse).await? {
             if opens {
-                front.readers.open(reader, wanted, &file.layout);
+                frontend.readers.open(reader, selection, &file.layout);
             }
-            front.readers.check(reader, wanted, &head.headers, &file.layout)?;
-            return Ok(front.described(file.part(wanted, &head.headers)?, file.id, format));
+            frontend.readers.check(reader, selection, &head.headers, &file.layout)?;
+            return Ok(frontend.with_headers(file.part(selection, &head.headers)?, file.id, format));
         }
     }
-    if wanted.is_range() || has_if_match(&head.headers) {
+    if selection.is_range() || has_if_match(&head.headers) {
         return Err(inexact(&format!(
             "Range and If-Match need a result of at most {} MiB, without allow_partial; download it with a plain GET",
-            KEPT_BYTES_MAX >> 20
+            RETAINED_BYTES_MAX >> 20
         )));
     }
-    front.readers.close(reader);
-    if wanted == ByteSelection::Length {
-        // An empty body would say 0, and who asks before reading would take it for an empty answer.
+    frontend.readers.close(reader);
+    if selection == ByteSelection::Length {
+        // An empty body would send `Content-Length: 0`, which the client would take for an empty result.
         let body = Body::from_stream(stream::empty::<Result<Bytes, Failure>>());
         return Ok(([(header::CONTENT_TYPE, format.media_type())], body).into_response());
     }
-    let coding = BodyCoding::accepted(text(header::ACCEPT_ENCODING).unwrap_or_default(), format);
-    let id = front.service.submit(parameters.spec, &client).await?.id;
-    let mut answer = EncodedAnswer::open(&front.service, id, format, coding);
-    // What can go wrong with the rows' types goes wrong with the first of them.
-    let first = answer.next().await;
+    let coding = BodyCoding::accepted(header_value(header::ACCEPT_ENCODING).unwrap_or_default(), format);
+    let id = frontend.service.submit(parameters.spec, &client).await?.id;
+    let mut result = EncodedResult::open(&frontend.service, id, format, coding);
+    // Type errors surface with the first rows, so encode those before sending the status.
+    let first = result.next().await;
     let first = first.transpose()?;
-    let rest = stream::unfold(Some(answer), |answer| async move {
-        let mut answer = answer?;
-        let next = answer.next().await?;
-        let goes_on = next.is_ok();
-        Some((next, goes_on.then_some(answer)))
+    let rest = stream::unfold(Some(result), |result| async move {
+        let mut result = result?;
+        let next = result.next().await?;
+        let continues = next.is_ok();
+        Some((next, continues.then_some(result)))
     });
-    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(one_ahead(rest.boxed())));
-    let mut response = front.described(body.into_response(), id, format);
+    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(prefetch_one(rest.boxed())));
+    let mut response = frontend.with_headers(body.into_response(), id, format);
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
     }
@@ -200,170 +206,171 @@ async fn answer(front: &HttpFront, request: Request) -> Result<Response, Failure
     Ok(response)
 }
 
-impl HttpFront {
-    /// Where to ask instead, if this node does not lead and knows who does.
-    fn sent_on(&self, failure: &Failure, asked: &Uri) -> Option<Response> {
+impl HttpFrontend {
+    /// Returns a redirect to the Leader if this node is not the Leader and has its address.
+    fn redirect_to_leader(&self, failure: &Failure, uri: &Uri) -> Option<Response> {
         if failure.reason != Some(Reason::NotTheLeader) {
             return None;
         }
         let status = self.service.node_status();
         let leader = status.members.iter().find(|member| member.process_id == status.leader)?;
-        // Without a port the address is not known.
+        // An address without a port is unknown.
         let (_, port) = leader.address.rsplit_once(':')?;
-        let place = format!("http://{}{}", leader.address, asked.path_and_query()?);
-        let location = HeaderValue::try_from(place).ok().filter(|_| port.parse::<u16>().is_ok())?;
-        let mut response = refused(failure);
+        let url = format!("http://{}{}", leader.address, uri.path_and_query()?);
+        let location = HeaderValue::try_from(url).ok().filter(|_| port.parse::<u16>().is_ok())?;
+        let mut response = error_response(failure);
         *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
         response.headers_mut().insert(header::LOCATION, location);
         Some(response)
     }
 
-    /// Returns the complete, sorted result over the current data; `None` if it exceeds [`KEPT_BYTES_MAX`]. Only a few
+    /// Returns the complete, sorted result over the current data; `None` if it exceeds [`RETAINED_BYTES_MAX`]. Only a few
     /// are computed at a time, since each is held in memory.
     async fn file(
         &self,
-        question: String,
+        request_key: String,
         spec: &QuerySpec,
         client: &str,
-        format: AnswerFormat,
+        format: HttpFormat,
         may_reuse: bool,
-    ) -> Result<Option<WholeAnswer>, Failure> {
-        if may_reuse && let Some(kept) = self.kept_if_current(&question, spec, client).await? {
-            return Ok(Some(kept));
+    ) -> Result<Option<RetainedResult>, Failure> {
+        if may_reuse && let Some(retained) = self.retained_if_current(&request_key, spec, client).await? {
+            return Ok(Some(retained));
         }
-        let _one_of_few = self.collecting.acquire().await;
+        let _permit = self.collecting.acquire().await;
         // Another range of the same read may have computed it meanwhile.
-        if may_reuse && let Some(kept) = self.kept_if_current(&question, spec, client).await? {
-            return Ok(Some(kept));
+        if may_reuse && let Some(retained) = self.retained_if_current(&request_key, spec, client).await? {
+            return Ok(Some(retained));
         }
         let id = self.service.submit(QuerySpec { fixed_order: true, ..spec.clone() }, client).await?.id;
-        let mut answer = EncodedAnswer::open(&self.service, id, format, BodyCoding::Identity).in_equal_slices();
-        let (mut pieces, mut bytes) = (Vec::new(), 0);
-        while let Some(piece) = answer.next().await.transpose()? {
-            bytes += piece.len();
-            if bytes > KEPT_BYTES_MAX {
+        let mut result = EncodedResult::open(&self.service, id, format, BodyCoding::Identity).in_equal_slices();
+        let (mut fragments, mut bytes) = (Vec::new(), 0);
+        while let Some(fragment) = result.next().await.transpose()? {
+            bytes += fragment.len();
+            if bytes > RETAINED_BYTES_MAX {
                 return Ok(None);
             }
-            pieces.push(piece);
+            fragments.push(fragment);
         }
-        let whole = WholeAnswer::new(id, answer.data_version, format, pieces.concat().into());
-        self.kept.keep(question, whole.clone());
-        Ok(Some(whole))
+        let complete = RetainedResult::new(id, result.data_version, format, fragments.concat().into());
+        self.retained.insert(request_key, complete.clone());
+        Ok(Some(complete))
     }
 
     /// Returns the cached result if no table has changed since it was computed.
     ///
     /// The current version comes from a trivial query, so it is exactly as fresh as a query's: this node's own catalog
     /// may lag behind the Leader's.
-    async fn kept_if_current(
+    async fn retained_if_current(
         &self,
-        question: &str,
+        request_key: &str,
         spec: &QuerySpec,
         client: &str,
-    ) -> Result<Option<WholeAnswer>, Failure> {
-        let Some(kept) = self.kept.find(question) else { return Ok(None) };
-        let probe = QuerySpec { ask: Ask::Sql("SELECT 1".to_owned()), ..spec.without_ask() };
-        let mut rows = AnswerRows::open(&self.service, self.service.submit(probe, client).await?.id, None);
+    ) -> Result<Option<RetainedResult>, Failure> {
+        let Some(retained) = self.retained.find(request_key) else { return Ok(None) };
+        let probe = QuerySpec { kind: QueryKind::Sql("SELECT 1".to_owned()), ..spec.options_only() };
+        let mut rows = ResultRowReader::open(&self.service, self.service.submit(probe, client).await?.id, None);
         loop {
             if let Some(footer) = rows.next().await?.footer {
-                return Ok((footer.coverage.manifest_version == kept.data_version).then_some(kept));
+                return Ok((footer.coverage.manifest_version == retained.data_version).then_some(retained));
             }
         }
     }
 
-    /// The answer with what its headers say of it.
-    fn described(&self, mut answer: Response, id: QueryId, format: AnswerFormat) -> Response {
+    /// Adds the headers that describe a result to `response`.
+    fn with_headers(&self, mut response: Response, id: QueryId, format: HttpFormat) -> Response {
         let value = |text: String| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
         headers.insert(UID, value(id.to_string()));
-        // A proxy cannot know when the data changes.
+        // A proxy cannot detect data changes, so it must revalidate.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
-        // Complete answers do not have these rows, and most formats have no other place to say so.
-        let left_out = self.service.left_out();
-        if !left_out.is_empty() {
-            let named = |days: &LeftOutDays| {
+        // Even a complete result lacks the rows of unassigned days, and most formats cannot report that in the body.
+        let unassigned = self.service.unassigned_days();
+        if !unassigned.is_empty() {
+            let format_range = |days: &UnassignedDays| {
                 let table = days.table.as_ref().map(|table| format!("{table} ")).unwrap_or_default();
                 format!("{table}{}-{}", days.from, days.to)
             };
-            let days = left_out.iter().map(named).collect::<Vec<_>>().join(", ");
-            headers.insert(LEFT_OUT, value(days));
+            let days = unassigned.iter().map(format_range).collect::<Vec<_>>().join(", ");
+            headers.insert(UNASSIGNED_DAYS, value(days));
         }
-        answer
+        response
     }
 }
 
-/// The body of a request, which is a statement or a form.
-async fn whole(body: Body) -> Result<Vec<u8>, Failure> {
-    let mut pieces = body.into_data_stream();
-    let mut whole = Vec::new();
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|error| {
-            failure_behind(&error).unwrap_or_else(|| Failure::new(Reason::Malformed, format!("the body: {error}")))
+/// Reads the request body, which is a statement or a form.
+async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
+    let mut fragments = body.into_data_stream();
+    let mut bytes = Vec::new();
+    while let Some(fragment) = fragments.next().await {
+        let fragment = fragment.map_err(|error| {
+            find_failure(&error)
+                .unwrap_or_else(|| Failure::new(Reason::Malformed, format!("cannot read the request body: {error}")))
         })?;
-        if whole.len() + piece.len() > REQUEST_BYTES_MAX {
-            let message = format!("the body has more than {REQUEST_BYTES_MAX} bytes");
+        if bytes.len() + fragment.len() > REQUEST_BYTES_MAX {
+            let message = format!("request body exceeds the limit of {REQUEST_BYTES_MAX} bytes");
             return Err(Failure::new(Reason::RequestBytes, message));
         }
-        whole.extend_from_slice(&piece);
+        bytes.extend_from_slice(&fragment);
     }
-    Ok(whole)
+    Ok(bytes)
 }
 
 const UID: header::HeaderName = header::HeaderName::from_static("overlay-query-id");
-/// Days that the data set has and no node can be given.
-const LEFT_OUT: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
+/// Lists the days that exist in a dataset but cannot be assigned to any node.
+const UNASSIGNED_DAYS: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
 
-async fn expire_results(State(front): State<Arc<HttpFront>>, request: Request, next: Next) -> Response {
-    front.kept.forget_old();
+async fn expire_results(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
+    frontend.retained.remove_expired();
     next.run(request).await
 }
 
-/// The rows of an answer in their format, as they come.
-struct EncodedAnswer {
-    format: AnswerFormat,
+/// Encodes the rows of a result as they arrive.
+struct EncodedResult {
+    format: HttpFormat,
     coding: BodyCoding,
-    rows: AnswerRows,
-    /// Until the first message says which columns there are.
+    rows: ResultRowReader,
+    /// `None` until the first message provides the schema.
     encoder: Option<RowEncoder>,
-    /// Where the same rows are to be the same bytes: what they are written in goes by their number alone.
+    /// Whether rows are regrouped into batches of a fixed size, so that equal rows produce equal bytes.
     is_in_slices: bool,
     slices: Option<BatchCoalescer>,
-    /// Rows that are not written yet.
+    /// Rows that have not been encoded yet.
     batches: VecDeque<RecordBatch>,
     footer: Option<Footer>,
     /// From the footer, once the last rows have arrived.
     data_version: String,
-    is_whole: bool,
+    is_finished: bool,
 }
 
-impl EncodedAnswer {
-    fn open(service: &Service, id: QueryId, format: AnswerFormat, coding: BodyCoding) -> EncodedAnswer {
-        EncodedAnswer {
+impl EncodedResult {
+    fn open(service: &Service, id: QueryId, format: HttpFormat, coding: BodyCoding) -> EncodedResult {
+        EncodedResult {
             format,
             coding,
-            rows: AnswerRows::open(service, id, None),
+            rows: ResultRowReader::open(service, id, None),
             encoder: None,
             is_in_slices: false,
             slices: None,
             batches: VecDeque::new(),
             footer: None,
             data_version: String::new(),
-            is_whole: false,
+            is_finished: false,
         }
     }
 
-    /// The same rows in the same order are then the same bytes, however they come.
-    fn in_equal_slices(self) -> EncodedAnswer {
-        EncodedAnswer { is_in_slices: true, ..self }
+    /// Makes the output depend only on the rows and their order, not on how they are batched on arrival.
+    fn in_equal_slices(self) -> EncodedResult {
+        EncodedResult { is_in_slices: true, ..self }
     }
 
-    /// The next bytes; `None` after the last. After an error there is nothing more.
+    /// Returns the next bytes, or `None` after the last. Must not be called after an error.
     async fn next(&mut self) -> Option<Result<Bytes, Failure>> {
-        while !self.is_whole {
+        while !self.is_finished {
             match self.step().await {
-                // Rows may wait in the encoder for more.
+                // The encoder may buffer rows without producing output.
                 Ok(bytes) if bytes.is_empty() => {}
                 other => return Some(other),
             }
@@ -371,7 +378,7 @@ impl EncodedAnswer {
         None
     }
 
-    /// Writes rows that are here, or takes the next message; ends with the footer, and only with it.
+    /// Encodes buffered rows or receives the next message. Only the footer finishes the output.
     async fn step(&mut self) -> Result<Bytes, Failure> {
         if let Some(encoder) = self.encoder.take_if(|_| !self.batches.is_empty()) {
             let mut batches = std::mem::take(&mut self.batches);
@@ -389,23 +396,23 @@ impl EncodedAnswer {
         {
             self.data_version.clone_from(&footer.coverage.manifest_version);
             let (end, ()) = self.write(encoder, move |encoder| encoder.finish(&footer)).await?;
-            self.is_whole = true;
+            self.is_finished = true;
             return Ok(end);
         }
-        let AnswerPart { rows, footer, .. } = self.rows.next().await?;
+        let FrontendBatch { rows, footer, .. } = self.rows.next().await?;
         if self.encoder.is_none() {
             self.encoder = Some(RowEncoder::new(self.format, self.coding, rows.schema_ref())?);
         }
         self.batches = match self.is_in_slices {
-            true => self.sliced(rows, footer.is_some()).await?,
+            true => self.regroup(rows, footer.is_some()).await?,
             false => [rows].into(),
         };
         self.footer = footer;
         Ok(Bytes::new())
     }
 
-    /// The rows in batches of one length, but for the last; what does not fill one waits for more.
-    async fn sliced(&mut self, rows: RecordBatch, are_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
+    /// Regroups rows into batches of [`SLICE_ROWS`]. The remainder is buffered until more rows or the last rows arrive.
+    async fn regroup(&mut self, rows: RecordBatch, are_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
         let slices = self.slices.take();
         let cut = move || {
             let mut slices = slices.unwrap_or_else(|| BatchCoalescer::new(rows.schema(), SLICE_ROWS));
@@ -416,8 +423,8 @@ impl EncodedAnswer {
             let ready: VecDeque<RecordBatch> = std::iter::from_fn(|| slices.next_completed_batch()).collect();
             Ok::<_, ArrowError>((slices, ready))
         };
-        let cut = self.rows.in_turn(cut).await?;
-        let (slices, ready) = cut.map_err(|error| broken(&error))?;
+        let cut = self.rows.run_on_cpu_pool(cut).await?;
+        let (slices, ready) = cut.map_err(|error| conversion_failure(&error))?;
         self.slices = Some(slices);
         Ok(ready)
     }
@@ -427,21 +434,21 @@ impl EncodedAnswer {
         mut encoder: RowEncoder,
         write: impl FnOnce(&mut RowEncoder) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(Bytes, T), Failure> {
-        let written = self.rows.in_turn(move || {
-            let left = write(&mut encoder)?;
+        let written = self.rows.run_on_cpu_pool(move || {
+            let output = write(&mut encoder)?;
             let bytes = encoder.take()?;
-            Ok::<_, Failure>((encoder, bytes, left))
+            Ok::<_, Failure>((encoder, bytes, output))
         });
-        let (encoder, bytes, left) = written.await??;
+        let (encoder, bytes, output) = written.await??;
         self.encoder = Some(encoder);
         self.rows.bill_sent(bytes.len());
-        Ok((bytes, left))
+        Ok((bytes, output))
     }
 }
 
-/// The failure with its status code, for people and programs.
-pub(super) fn refused(failure: &Failure) -> Response {
-    // Without a reason it is a connection to the Leader that failed.
+/// Builds the JSON error response for a failure, with the matching status code.
+pub(super) fn error_response(failure: &Failure) -> Response {
+    // A failure without a reason code comes from the connection to the Leader.
     let code = failure.reason.map_or_else(
         || match failure.kind {
             FailureKind::Unavailable => 503,
@@ -452,7 +459,7 @@ pub(super) fn refused(failure: &Failure) -> Response {
     );
     let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let error = json!({
-        "reason": failure.word(),
+        "reason": failure.reason_code(),
         "code": failure.kind.name(),
         "message": failure.message,
         "node": failure.node,
@@ -467,7 +474,7 @@ pub(super) fn refused(failure: &Failure) -> Response {
     response
 }
 
-/// The header knows no parts of a second, and who comes early is refused again.
+/// Rounds up, because `Retry-After` takes whole seconds and an early retry would be rejected again.
 fn whole_seconds(time: Duration) -> u64 {
     time.as_secs() + u64::from(time.subsec_nanos() > 0)
 }

@@ -1,5 +1,5 @@
-//! What stands in a request: a statement or a range, and how the answer is wanted. The names are those of the command
-//! line.
+//! Parses an HTTP query request: a SQL statement or range filter, and its options. Parameter names match the
+//! command-line options.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use overlay_columnar::encoding::row_block;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Team};
 
-use super::formats::AnswerFormat;
+use super::formats::HttpFormat;
 
-/// Every name there is.
+/// All supported parameters.
 const NAMES: [&str; 20] = [
     "sql",
     "table",
@@ -39,17 +39,17 @@ const NAMES: [&str; 20] = [
     "format",
 ];
 
-/// Those that say what is asked for, where no statement does.
+/// The parameters that define a range query. They cannot be combined with `sql`.
 const RANGE_NAMES: [&str; 12] =
     ["table", "parameter", "min", "max", "from", "to", "bbox", "agency", "site_contains", "hour", "aqi_min", "columns"];
 
-/// A request, read.
+/// A parsed query request.
 #[derive(Debug)]
 pub struct Parameters {
     pub spec: QuerySpec,
-    /// As the client calls itself.
+    /// The client's self-chosen name.
     pub client: Option<String>,
-    pub format: Option<AnswerFormat>,
+    pub format: Option<HttpFormat>,
 }
 
 impl Parameters {
@@ -67,43 +67,43 @@ impl Parameters {
         let pairs = query.split('&').chain(form.split('&')).filter(|pair| !pair.is_empty()).map(decode_pair);
         let (mut filter, mut sql) = (RangeFilter::default(), None);
         let (mut from, mut to) = (None, None);
-        let mut read = Parameters { spec: QuerySpec::of(Ask::Sql(String::new())), client: None, format: None };
+        let mut parsed = Parameters { spec: QuerySpec::new(QueryKind::Sql(String::new())), client: None, format: None };
         let (mut is_range, mut seen) = (false, BTreeSet::new());
         for pair in pairs.chain(statement) {
             let (name, value) = pair?;
             if !seen.insert(name.clone()) {
-                return Err(invalid(&name, &value, &"the parameter is given twice, in the URL or body; give it once"));
+                return Err(invalid(&name, &value, &"the parameter appears twice in the URL or body; specify it once"));
             }
             if value.is_empty() && NAMES.contains(&&*name) {
-                return Err(invalid(&name, "", &"the value is empty; give a value or omit the parameter"));
+                return Err(invalid(&name, "", &"the value is empty; specify a value or omit the parameter"));
             }
             is_range |= RANGE_NAMES.contains(&&*name);
             match &*name {
                 "sql" => sql = Some(value),
                 "table" => filter.table = Some(value),
                 "parameter" => filter.parameter = Some(value),
-                "min" => filter.min = Some(value_of("min", &value)?),
-                "max" => filter.max = Some(value_of("max", &value)?),
-                "from" => from = Some(value_of::<Date>("from", &value)?),
-                "to" => to = Some(value_of::<Date>("to", &value)?),
-                "bbox" => filter.bbox = Some(value_of("bbox", &value)?),
+                "min" => filter.min = Some(parse_value("min", &value)?),
+                "max" => filter.max = Some(parse_value("max", &value)?),
+                "from" => from = Some(parse_value::<Date>("from", &value)?),
+                "to" => to = Some(parse_value::<Date>("to", &value)?),
+                "bbox" => filter.bbox = Some(parse_value("bbox", &value)?),
                 "agency" => filter.agency = Some(value),
                 "site_contains" => filter.site_contains = Some(value),
                 "hour" => filter.hour = Some(hour(&value)?),
-                "aqi_min" => filter.aqi_min = Some(value_of("aqi_min", &value)?),
+                "aqi_min" => filter.aqi_min = Some(parse_value("aqi_min", &value)?),
                 "columns" => filter.columns = value.split(',').map(str::to_owned).collect(),
-                "limit" => read.spec.limit = Some(value_of("limit", &value)?),
-                "tz" => read.spec.time_zone = time_zone(&value)?,
-                "as" => read.spec.team = Some(Team::from(&*value)),
-                "client" => read.client = Some(value),
-                "timeout" => read.spec.time_left = Some(seconds(&value)?),
-                "allow_partial" => read.spec.allow_partial = value_of("allow_partial", &value)?,
-                "format" => read.format = Some(value_of("format", &value)?),
+                "limit" => parsed.spec.limit = Some(parse_value("limit", &value)?),
+                "tz" => parsed.spec.time_zone = time_zone(&value)?,
+                "as" => parsed.spec.team = Some(Team::from(&*value)),
+                "client" => parsed.client = Some(value),
+                "timeout" => parsed.spec.time_left = Some(seconds(&value)?),
+                "allow_partial" => parsed.spec.allow_partial = parse_value("allow_partial", &value)?,
+                "format" => parsed.format = Some(parse_value("format", &value)?),
                 other => {
                     let shown: String = other.chars().take(64).collect();
                     return Err(Failure::new(
                         Reason::Query,
-                        format!("there is no {shown:?}; there are {}", NAMES.join(", ")),
+                        format!("unknown parameter {shown:?}; expected one of {}", NAMES.join(", ")),
                     ));
                 }
             }
@@ -112,18 +112,21 @@ impl Parameters {
             filter.dates =
                 Some(DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
         }
-        let ask = match sql {
+        let kind = match sql {
             Some(_) if is_range => {
-                return Err(Failure::new(Reason::Query, "sql says all that is asked: leave out the names of a range"));
+                return Err(Failure::new(
+                    Reason::Query,
+                    "sql cannot be combined with range parameters; remove them or use a WHERE clause",
+                ));
             }
-            Some(sql) => Ask::Sql(sql),
-            None => Ask::Range(filter),
+            Some(sql) => QueryKind::Sql(sql),
+            None => QueryKind::Range(filter),
         };
-        read.spec.ask = ask;
-        read.spec.encoding = row_block::NAME;
-        // Who goes away does not come back for the rest.
-        read.spec.cancel_on_disconnect = true;
-        Ok(read)
+        parsed.spec.kind = kind;
+        parsed.spec.encoding = row_block::NAME;
+        // An HTTP client cannot resume a stream after disconnecting.
+        parsed.spec.cancel_on_disconnect = true;
+        Ok(parsed)
     }
 }
 
@@ -145,11 +148,11 @@ fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     // An encoder never leaves a space, so this is raw text, as from `curl -d`: `a + b` would silently become `a b`.
     if value.contains(' ') && value.contains('+') {
-        let why = "`+` means a space in a form; write %2B for a plus sign, or use curl --data-urlencode";
-        return Err(invalid(name, value, &why));
+        let reason = "`+` means a space in a form; write %2B for a plus sign, or use curl --data-urlencode";
+        return Err(invalid(name, value, &reason));
     }
-    let why = "invalid percent-encoding; escapes must be UTF-8, and a percent sign is written %25";
-    percent_decode(name).zip(percent_decode(value)).ok_or_else(|| invalid(name, value, &why))
+    let reason = "invalid percent-encoding; escapes must be UTF-8, and a percent sign is written %25";
+    percent_decode(name).zip(percent_decode(value)).ok_or_else(|| invalid(name, value, &reason))
 }
 
 fn percent_decode(text: &str) -> Option<String> {
@@ -165,31 +168,31 @@ fn percent_decode(text: &str) -> Option<String> {
     String::from_utf8(decoded).ok()
 }
 
-fn value_of<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
+fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
     value.trim().parse().map_err(|error| invalid(name, value, &error))
 }
 
 fn hour(value: &str) -> Result<u8, Failure> {
-    let hour: u8 = value_of("hour", value)?;
-    Some(hour).filter(|hour| *hour < 24).ok_or_else(|| invalid("hour", value, &"write an hour from 0 to 23"))
+    let hour: u8 = parse_value("hour", value)?;
+    Some(hour).filter(|hour| *hour < 24).ok_or_else(|| invalid("hour", value, &"expected an hour from 0 to 23"))
 }
 
 fn time_zone(value: &str) -> Result<TimeZone, Failure> {
-    value_of("tz", value).map_err(|failure| match value.replace(' ', "+").parse::<TimeZone>() {
+    parse_value("tz", value).map_err(|failure| match value.replace(' ', "+").parse::<TimeZone>() {
         Ok(_) => invalid("tz", value, &"`+` means a space in a URL; write %2B for a plus sign"),
         Err(_) => failure,
     })
 }
 
 fn seconds(value: &str) -> Result<Duration, Failure> {
-    let seconds: f64 = value_of("timeout", value)?;
+    let seconds: f64 = parse_value("timeout", value)?;
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| !time.is_zero());
-    time.ok_or_else(|| invalid("timeout", value, &"write a number of seconds above 0"))
+    time.ok_or_else(|| invalid("timeout", value, &"expected a number of seconds above 0"))
 }
 
-fn invalid(name: &str, value: &str, why: &dyn Display) -> Failure {
-    let shown = |text: &str| text.chars().take(64).collect::<String>();
-    Failure::new(Reason::Query, format!("{}={}: {why}", shown(name), shown(value)))
+fn invalid(name: &str, value: &str, reason: &dyn Display) -> Failure {
+    let truncate = |text: &str| text.chars().take(64).collect::<String>();
+    Failure::new(Reason::Query, format!("{}={}: {reason}", truncate(name), truncate(value)))
 }
 
 #[cfg(test)]
@@ -197,13 +200,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_and_a_statement_are_read_from_every_place() {
+    fn parses_query_from_url_form_and_body() {
         let range = Parameters::read(
             "table=other&parameter=PM2.5&min=5&max=35&from=2020-08-15&bbox=30,-125,50,-110",
             None,
             b"",
         );
-        let Ask::Range(filter) = range.expect("read").spec.ask else { panic!("a range") };
+        let QueryKind::Range(filter) = range.expect("read").spec.kind else { panic!("a range") };
         assert_eq!(filter.table.as_deref(), Some("other"));
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("PM2.5"), Some(5.0), Some(35.0)));
         assert_eq!(filter.dates.map(|dates| dates.from.to_string()).as_deref(), Some("20200815"));
@@ -211,12 +214,12 @@ mod tests {
         let sql = "SELECT 1 + 1";
         for (query, body) in [("sql=SELECT%201+%2B+1", ""), ("", "sql=SELECT+1+%2B+1"), ("format=csv", sql)] {
             let read = Parameters::read(query, None, body.as_bytes()).expect("read");
-            assert_eq!(read.spec.ask, Ask::Sql(sql.to_owned()), "{query} {body}");
+            assert_eq!(read.spec.kind, QueryKind::Sql(sql.to_owned()), "{query} {body}");
         }
     }
 
     #[test]
-    fn the_description_for_programs_has_every_name() {
+    fn openapi_lists_every_parameter() {
         let described: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).expect("JSON");
         let parameters = described["paths"]["/api/v1/query"]["get"]["parameters"].as_array().expect("parameters");
         let names: Vec<&str> = parameters.iter().filter_map(|parameter| parameter["name"].as_str()).collect();
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_named() {
+    fn errors_name_the_invalid_parameter() {
         for (query, part) in [
             ("min=x", "min=x"),
             ("minimum=5", "there is no \"minimum\""),
@@ -242,6 +245,6 @@ mod tests {
             assert!(failure.kind == overlay_core::api::reason::FailureKind::InvalidArgument, "{query}");
             assert!(failure.message.contains(part), "{query}: {failure}");
         }
-        assert!(Parameters::read("", None, &[0xff]).is_err(), "bytes are no statement");
+        assert!(Parameters::read("", None, &[0xff]).is_err(), "a body that is not UTF-8 is rejected");
     }
 }

@@ -1,8 +1,8 @@
-//! The Leader's book of queries: who waits, who runs, what came of each, and the results they are read from.
+//! The Leader's registry of queued, running and ended queries and their results.
 //!
-//! accepted → running → ready | partial | cancelled | expired | failed. Every way to an end goes through
-//! [`QueryRegistry::end`], which frees the permit and says what is left. Plain state; the tasks that run queries are in
-//! `node`.
+//! A query's state moves from accepted to running, and then to ready, partial, cancelled, expired or failed. Every
+//! query ends through [`QueryRegistry::end`], which releases its permit and records the outcome. `billing` charges
+//! queries for their costs. The registry only holds state; the tasks that run queries are in `node`.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{Footer, QueryState, QueryStatus};
 use overlay_core::moment::Moment;
-use overlay_scheduler::admission::{Admission, AdmissionCounters, ExpiredQuery, Refusal};
-use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::admission::{Admission, AdmissionCounters, AdmissionRejection, ExpiredQuery};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::fairness::{Cost, Share};
 use overlay_scheduler::meter::Meter;
 use overlay_scheduler::share::Flow;
@@ -27,38 +27,38 @@ use tokio::sync::watch;
 
 use crate::delivery::result::ChunkingParams;
 use crate::delivery::spill::SpilledBatch;
-use crate::delivery::store::{ResultStore, RowPlacement, StoreCounters, StoreError, ToMove, Why};
+use crate::delivery::store::{ExpiryReason, ResultStore, RowPlacement, SpillCandidate, StoreCounters, StoreError};
 use crate::delivery::{ChunkPlan, ChunkState, GoneReason};
 
 mod billing;
 
-/// Ended queries that are remembered; beyond that the oldest is forgotten with its result.
+/// The number of ended queries to retain. Beyond it, the oldest is removed with its result.
 const ENDED_MAX: usize = 10_000;
 
-/// How long after its deadline a running query may still tell what is missing. Its task ends it within half a
-/// second; this is for one that computes and does not hear.
+/// The grace period after its deadline in which a running query may still report missing data. Its task normally ends
+/// it within half a second; this limit covers a task that is busy computing.
 const OVERDUE_MAX: Duration = Duration::from_millis(800);
 
 /// One query.
 pub struct Query {
     pub spec: Arc<QuerySpec>,
-    /// Whom it is billed to.
+    /// The share that is billed.
     pub share: Share,
-    /// What its nodes spend, once it is planned.
+    /// Measures the query's costs on all nodes, once it is planned.
     meter: Option<Arc<Meter>>,
     pub state: QueryState,
-    pub stop: Stop,
-    /// When its time is over.
+    pub cancel_token: CancelToken,
+    /// When the query times out.
     pub deadline: Moment,
     submitted: Moment,
     started: Option<Moment>,
     failure: Option<Failure>,
     footer: Option<Footer>,
-    /// A gap is known.
+    /// Whether some data is known to be missing.
     partial: bool,
     /// See [`QueryRegistry::planned`].
     tables_version: Option<u128>,
-    /// Of a result that was read to its end and let go.
+    /// The chunk count, retained after a fully read result has been released.
     total_chunks: Option<u64>,
     changed: watch::Sender<()>,
 }
@@ -69,56 +69,56 @@ pub struct QueryRegistry {
     results: ResultStore,
     queries: HashMap<QueryId, Query>,
     ended: VecDeque<QueryId>,
-    refused: u64,
+    rejected: u64,
     admitted: u64,
-    /// Up to when results were charged for being held.
-    held_until: Moment,
+    /// The time up to which results have been charged for memory.
+    memory_charged_until: Moment,
 }
 
-/// What to do with somebody who asks for chunks.
+/// The outcome of a request for chunks.
 pub enum ChunkLookup {
     Ready(Box<ReadyChunks>),
-    /// Wait for a change.
+    /// The chunk is not available yet; wait on `changed` and retry.
     NotYet {
         changed: watch::Receiver<()>,
     },
     Failed(Failure),
 }
 
-/// Chunks for one message, with all that is needed to make it.
+/// The chunks of one message, with the metadata needed to encode it.
 pub struct ReadyChunks {
-    /// At least one, in a row.
+    /// One or more consecutive chunks.
     pub chunks: Vec<ChunkPlan>,
-    /// About how many bytes they take.
+    /// The estimated encoded size.
     pub bytes: u64,
     pub schema: SchemaRef,
     pub encoding: Arc<dyn Encoding>,
-    /// By which they are encoded in turn with other work.
+    /// The share under which the encoding is scheduled.
     pub share: Share,
-    /// A gap is known.
+    /// Whether some data is known to be missing.
     pub partial: bool,
     pub tables_version: Option<u128>,
     pub total_chunks: Option<u64>,
-    /// With the last chunk.
+    /// Present only with the last chunk.
     pub footer: Option<Footer>,
 }
 
 impl QueryRegistry {
-    /// An empty book.
+    /// Creates an empty registry.
     pub fn new(admission: Admission, results: ResultStore) -> QueryRegistry {
         QueryRegistry {
             admission,
             results,
             queries: HashMap::new(),
             ended: VecDeque::new(),
-            refused: 0,
+            rejected: 0,
             admitted: 0,
-            held_until: Moment::START,
+            memory_charged_until: Moment::START,
         }
     }
 
-    /// A query arrives. It is refused, or waits for [`QueryRegistry::start_next`]. In a full queue it may take the
-    /// place of another, which then is refused.
+    /// Offers a new query, which is either rejected or queued for [`QueryRegistry::start_next`]. If the queue is full,
+    /// it may displace another query, which is then rejected.
     pub fn offer(
         &mut self,
         id: QueryId,
@@ -130,12 +130,12 @@ impl QueryRegistry {
         match self.admission.offer(id, share.clone(), deadline, now) {
             Ok(None) => {}
             Ok(Some(displaced)) => {
-                self.refused += 1;
-                self.end(displaced.id, Err(refusal(&displaced.why)), now);
+                self.rejected += 1;
+                self.end(displaced.id, Err(rejection_failure(&displaced.rejection)), now);
             }
-            Err(refused) => {
-                self.refused += 1;
-                return Err(refusal(&refused));
+            Err(error) => {
+                self.rejected += 1;
+                return Err(rejection_failure(&error));
             }
         }
         self.admitted += 1;
@@ -144,7 +144,7 @@ impl QueryRegistry {
             share,
             meter: None,
             state: QueryState::Accepted,
-            stop: Stop::default(),
+            cancel_token: CancelToken::default(),
             deadline,
             submitted: now,
             started: None,
@@ -159,7 +159,7 @@ impl QueryRegistry {
         Ok(())
     }
 
-    /// The next query that may start, in the order of the queue; it holds its permit until it ends.
+    /// Starts the next eligible query in queue order. It holds a permit until it ends.
     pub fn start_next(&mut self, now: Moment) -> Option<QueryId> {
         let id = self.admission.start_next(now)?;
         if let Some(query) = self.queries.get_mut(&id) {
@@ -170,14 +170,16 @@ impl QueryRegistry {
         Some(id)
     }
 
-    /// What the task that runs a query needs.
-    pub fn running(&self, id: QueryId) -> Option<(Arc<QuerySpec>, Stop, Moment)> {
+    /// Returns the specification, cancellation token and deadline of a running query.
+    pub fn running(&self, id: QueryId) -> Option<(Arc<QuerySpec>, CancelToken, Moment)> {
         let query = self.queries.get(&id).filter(|query| query.state == QueryState::Running)?;
-        Some((Arc::clone(&query.spec), query.stop.clone(), query.deadline))
+        Some((Arc::clone(&query.spec), query.cancel_token.clone(), query.deadline))
     }
 
-    /// The query was planned: chunks can be cut. Not any more for one that has ended meanwhile: its task hears of that
-    /// at its next pause only, and nobody would come for what it began.
+    /// Creates the result of a planned query.
+    ///
+    /// Fails if the query has ended meanwhile. Its task notices that only when it next yields, and no client would read
+    /// the result.
     pub fn open_result(
         &mut self,
         id: QueryId,
@@ -188,65 +190,67 @@ impl QueryRegistry {
         let Some(query) = self.queries.get(&id).filter(|query| !query.state.has_ended()) else {
             return Err(self.unknown(id));
         };
-        self.results.open(id, &query.share.flow, schema, chunking, now).map_err(|error| out_of_room(&error))
+        self.results.open(id, &query.share.flow, schema, chunking, now).map_err(|error| store_failure(&error))
     }
 
-    /// Rows of any result that should go to disk before this query keeps more; see [`ResultStore::to_move`].
-    pub fn to_move(&mut self, id: QueryId) -> Option<ToMove> {
-        self.results.to_move(&self.queries.get(&id)?.share.flow)
+    /// Returns rows, of any result, that should be spilled before this query stores more; see
+    /// [`ResultStore::next_spill`].
+    pub fn next_spill(&mut self, id: QueryId) -> Option<SpillCandidate> {
+        self.results.next_spill(&self.queries.get(&id)?.share.flow)
     }
 
-    /// Rows that were in memory are on disk now.
-    pub fn moved(&mut self, id: QueryId, end: u64, batch: SpilledBatch) {
-        self.results.moved(id, end, batch);
+    /// Records that in-memory rows are now on disk.
+    pub fn mark_spilled(&mut self, id: QueryId, end: u64, batch: SpilledBatch) {
+        self.results.mark_spilled(id, end, batch);
     }
 
-    /// Somebody is connected who waits for this query or reads its result: it stays until
-    /// [`QueryRegistry::reader_went`].
-    pub fn reader_came(&mut self, id: QueryId) {
-        self.results.reader_came(id);
+    /// Registers a client that is waiting for this query or reading its result. The query is retained until
+    /// [`QueryRegistry::remove_reader`].
+    pub fn add_reader(&mut self, id: QueryId) {
+        self.results.add_reader(id);
     }
 
-    /// One of those has gone.
-    pub fn reader_went(&mut self, id: QueryId) {
-        self.results.reader_went(id);
+    /// Unregisters a reader.
+    pub fn remove_reader(&mut self, id: QueryId) {
+        self.results.remove_reader(id);
     }
 
-    /// Rows were accepted. Gives them back if they are to be written to disk, and [`QueryRegistry::append_spooled`]
-    /// then.
+    /// Appends rows to a result. If they belong on disk, returns them instead; the caller then writes them and calls
+    /// [`QueryRegistry::append_spilled`].
     pub fn append(&mut self, id: QueryId, portion: Portion, partial: bool) -> Result<Option<Portion>, Failure> {
         self.charge_spent(id);
         if let Some(query) = self.queries.get_mut(&id) {
             query.partial |= partial;
         }
-        match self.results.place(id, &portion.rows).map_err(|error| out_of_room(&error))? {
+        match self.results.choose_placement(id, &portion.rows).map_err(|error| store_failure(&error))? {
             RowPlacement::Memory => self.append_in_memory(id, portion).map(|()| None),
             RowPlacement::Disk => Ok(Some(portion)),
         }
     }
 
-    /// Rows that the disk had no room for after all.
+    /// Appends rows in memory, for example because the disk turned out to be full.
     pub fn append_in_memory(&mut self, id: QueryId, portion: Portion) -> Result<(), Failure> {
-        self.results.append(id, portion).map_err(|error| out_of_room(&error))?;
+        self.results.append(id, portion).map_err(|error| store_failure(&error))?;
         self.notify(id);
         Ok(())
     }
 
-    /// Rows were accepted and written to disk.
-    pub fn append_spooled(&mut self, id: QueryId, batch: SpilledBatch) -> Result<(), Failure> {
-        self.results.append_spooled(id, batch).map_err(|error| out_of_room(&error))?;
+    /// Appends rows that were written to disk.
+    pub fn append_spilled(&mut self, id: QueryId, batch: SpilledBatch) -> Result<(), Failure> {
+        self.results.append_spilled(id, batch).map_err(|error| store_failure(&error))?;
         self.notify(id);
         Ok(())
     }
 
-    /// The one end of every query: gives the permit back, keeps what is left to be read. Only the first end counts.
-    pub fn end(&mut self, id: QueryId, end: Result<Footer, Failure>, now: Moment) {
+    /// Ends a query: releases its permit and retains its result or failure for reading. Only the first call has an
+    /// effect.
+    pub fn end(&mut self, id: QueryId, outcome: Result<Footer, Failure>, now: Moment) {
         self.charge_spent(id);
         if !self.admission.finish(id, now) {
             self.admission.withdraw(id);
         }
         let Some(query) = self.queries.get_mut(&id).filter(|query| !query.state.has_ended()) else { return };
-        match end {
+        match outcome {
             Ok(mut footer) => {
                 footer.elapsed = now.since(query.submitted);
                 footer.queued = query.started.unwrap_or(now).since(query.submitted);
@@ -256,7 +260,7 @@ impl QueryRegistry {
                 query.footer = Some(footer);
                 self.results.finish(id, now);
                 if query.spec.wait || query.spec.in_parts {
-                    // The client wants totals, so the boundaries are all asked for now.
+                    // The client needs the total chunk count, so fix all boundaries now.
                     self.results.fix_all(id);
                 }
                 if query.spec.in_parts {
@@ -269,8 +273,8 @@ impl QueryRegistry {
                     FailureKind::DeadlineExceeded => QueryState::Expired,
                     _ => QueryState::Failed,
                 };
-                // What still runs for it has no reader any more.
-                query.stop.set(StopReason::Cancelled);
+                // Stop the remaining work, whose output would not be read.
+                query.cancel_token.cancel(CancelReason::Cancelled);
                 if failure.kind == FailureKind::Cancelled {
                     self.results.cancel(id);
                 } else {
@@ -279,36 +283,35 @@ impl QueryRegistry {
                 query.failure = Some(failure);
             }
         }
-        // Thousands of ended ones are remembered, and statements may be long.
-        query.spec = Arc::new(query.spec.without_ask());
+        // Drop the statement: it may be long, and thousands of ended queries are retained.
+        query.spec = Arc::new(query.spec.options_only());
         query.changed.send_replace(());
         self.ended.push_back(id);
-        // One that is being read stays, however many end meanwhile; there are no more such than connections.
+        // Skip queries that are being read. Their number is bounded by the number of connections.
         while self.ended.len() > ENDED_MAX {
             let unread = self.ended.iter().position(|id| !self.results.has_reader(*id));
-            let Some(oldest) = unread.and_then(|place| self.ended.remove(place)) else { break };
+            let Some(oldest) = unread.and_then(|index| self.ended.remove(index)) else { break };
             self.results.cancel(oldest);
             self.queries.remove(&oldest);
         }
     }
 
-    /// Ends a query on a client's word, or frees its result; gives the state before.
-    pub fn cancel(&mut self, id: QueryId, why: &str, now: Moment) -> Result<QueryState, Failure> {
+    /// Cancels a query at a client's request, or frees its result. Returns the previous state.
+    pub fn cancel(&mut self, id: QueryId, message: &str, now: Moment) -> Result<QueryState, Failure> {
         let Some(query) = self.queries.get(&id) else { return Err(self.unknown(id)) };
         let before = query.state;
         if before.has_ended() {
             self.results.cancel(id);
         } else {
-            query.stop.set(StopReason::Cancelled);
-            self.end(id, Err(Failure::new(Reason::Cancelled, why)), now);
+            query.cancel_token.cancel(CancelReason::Cancelled);
+            self.end(id, Err(Failure::new(Reason::Cancelled, message)), now);
         }
         Ok(before)
     }
 
-    /// Somebody asks for the chunk with this index, and for those behind it, up to `until`, that are ready and fit into
-    /// the same message.
+    /// Returns the chunk at `index` and the following ones, before `until`, that are ready and fit in the same message.
     pub fn next_chunks(&mut self, id: QueryId, index: u64, until: Option<u64>, now: Moment) -> ChunkLookup {
-        let first = match self.chunk(id, index, now, ResultStore::ask) {
+        let first = match self.chunk(id, index, now, ResultStore::read_chunk) {
             Ok(chunk) => chunk,
             Err(other) => return other,
         };
@@ -320,8 +323,8 @@ impl QueryRegistry {
             && packing.add(last.estimate(&*encoding))
             && !(last.is_last || until == Some(last.index + 1))
         {
-            let Ok(next) = self.chunk(id, last.index + 1, now, ResultStore::ask) else { break };
-            bytes_max = bytes_max.saturating_add(next.bytes_after_another);
+            let Ok(next) = self.chunk(id, last.index + 1, now, ResultStore::read_chunk) else { break };
+            bytes_max = bytes_max.saturating_add(next.incremental_bytes);
             if bytes_max > CHUNK_BYTES_MAX {
                 break;
             }
@@ -334,7 +337,7 @@ impl QueryRegistry {
             bytes: packing.bytes(),
             schema,
             encoding,
-            share: self.turn_share(id),
+            share: self.scheduling_share(id),
             partial: query.is_some_and(|query| query.partial),
             tables_version: query.and_then(|query| query.tables_version),
             total_chunks: self.results.get(id).ok().and_then(|result| result.total_chunks()),
@@ -342,88 +345,90 @@ impl QueryRegistry {
         }))
     }
 
-    /// The columns of an answer, once its first rows are there.
+    /// Returns the schema of a result once its first rows are available.
     pub fn columns(&mut self, id: QueryId, now: Moment) -> Result<SchemaRef, ChunkLookup> {
-        self.chunk(id, 0, now, ResultStore::look)?;
+        self.chunk(id, 0, now, ResultStore::peek_chunk)?;
         self.results
             .get(id)
             .map(|result| Arc::clone(result.schema()))
             .map_err(|_| ChunkLookup::Failed(self.unknown(id)))
     }
 
-    /// One chunk, or what else there is to say. The last one is there only with the verdict on coverage: before that it
-    /// is open whether this is an answer.
+    /// Returns one chunk, or the reason that it is unavailable. The last chunk is withheld until coverage has been
+    /// verified, because the result may still turn out to be invalid.
     fn chunk(
         &mut self,
         id: QueryId,
         index: u64,
         now: Moment,
-        ask: impl Fn(&mut ResultStore, QueryId, u64, Moment) -> ChunkState,
+        fetch: impl Fn(&mut ResultStore, QueryId, u64, Moment) -> ChunkState,
     ) -> Result<ChunkPlan, ChunkLookup> {
         let Some(query) = self.queries.get(&id) else { return Err(ChunkLookup::Failed(self.unknown(id))) };
         if let Some(failure) = &query.failure {
             return Err(ChunkLookup::Failed(failure.clone()));
         }
         let not_yet = || Err(ChunkLookup::NotYet { changed: query.changed.subscribe() });
-        let failure = match ask(&mut self.results, id, index, now) {
+        let failure = match fetch(&mut self.results, id, index, now) {
             ChunkState::Ready(chunk) if chunk.is_last && query.footer.is_none() => return not_yet(),
             ChunkState::Ready(chunk) => return Ok(chunk),
             ChunkState::NotYet => return not_yet(),
             ChunkState::OutOfRange { total_chunks } => {
-                let message = format!("there is no chunk {index}: the result has {total_chunks}");
+                let message = format!("chunk {index} is out of range: the result's chunk count is {total_chunks}");
                 Failure::new(Reason::PastTheEnd, message)
             }
             ChunkState::Failed(reason) => Failure::new(Reason::ResultState, reason.to_string()),
-            // Before the plan is made there is no result yet.
+            // The result does not exist until the query is planned.
             ChunkState::Gone(GoneReason::Unknown) if !query.state.has_ended() => return not_yet(),
-            ChunkState::Gone(GoneReason::Unknown) if query.total_chunks.is_some() => gone(id, GoneReason::Acknowledged),
-            ChunkState::Gone(why) => gone(id, why),
+            ChunkState::Gone(GoneReason::Unknown) if query.total_chunks.is_some() => {
+                unavailable(id, GoneReason::Acknowledged)
+            }
+            ChunkState::Gone(reason) => unavailable(id, reason),
         };
         Err(ChunkLookup::Failed(failure))
     }
 
-    /// The end of a query that has one, for a reader who has every chunk.
+    /// Returns the footer of a query that has finished.
     pub fn footer(&self, id: QueryId) -> Option<Footer> {
         self.queries.get(&id).and_then(|query| query.footer.clone())
     }
 
-    /// How many chunks a finished result has, once every boundary is fixed, or had before it was let go.
+    /// Returns the chunk count of a finished result once all boundaries are fixed, even after the result is released.
     pub fn total_chunks(&self, id: QueryId) -> Option<u64> {
-        let held = self.results.get(id).ok().and_then(|result| result.total_chunks());
-        held.or_else(|| self.queries.get(&id).and_then(|query| query.total_chunks))
+        let stored = self.results.get(id).ok().and_then(|result| result.total_chunks());
+        stored.or_else(|| self.queries.get(&id).and_then(|query| query.total_chunks))
     }
 
-    /// The query as it was opened; once it has ended, without what was asked.
+    /// Returns the query's specification. Its statement is cleared once the query has ended.
     pub fn spec(&self, id: QueryId) -> Result<Arc<QuerySpec>, Failure> {
         self.queries.get(&id).map(|query| Arc::clone(&query.spec)).ok_or_else(|| self.unknown(id))
     }
 
-    /// Somebody has read all of a result that has ended well, and nobody will ask for any of it again.
-    pub fn read_to_the_end(&mut self, id: QueryId) {
+    /// Releases a successful result that has been read completely and will not be requested again.
+    pub fn release_result(&mut self, id: QueryId) {
         let total_chunks = self.total_chunks(id);
         if let Some(query) = self.queries.get_mut(&id).filter(|query| query.footer.is_some()) {
             query.total_chunks = total_chunks;
-            self.results.let_go(id);
+            self.results.release(id);
         }
     }
 
-    /// These chunks will not be asked for again.
+    /// Frees the chunks up to and including `through`.
     pub fn acknowledge(&mut self, id: QueryId, through: u64, now: Moment) {
         self.results.acknowledge_through(id, through, now);
     }
 
-    /// The chunks that were asked for last are encoded, which cost so much, and can be read from now on.
+    /// Records that the last requested chunks have been encoded, and charges the query for it.
     pub fn encoded(&mut self, id: QueryId, cost: Cost, now: Moment) {
         self.charge(id, cost, 0);
-        self.results.made(id, now);
+        self.results.mark_encoded(id, now);
     }
 
-    /// Somebody waits for this query.
+    /// Resets the query's idle timeout, because a client is waiting for it.
     pub fn touch(&mut self, id: QueryId, now: Moment) {
         self.results.touch(id, now);
     }
 
-    /// How far a query is.
+    /// Returns the progress of a query.
     pub fn status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
         let query = self.queries.get(&id).ok_or_else(|| self.unknown(id))?;
         let result = self.results.get(id).ok();
@@ -438,49 +443,50 @@ impl QueryRegistry {
         })
     }
 
-    /// Why a query failed, if it did.
+    /// Returns the query's failure, if it has failed.
     pub fn failure(&self, id: QueryId) -> Option<Failure> {
         self.queries.get(&id).and_then(|query| query.failure.clone())
     }
 
-    /// The running query whose plan holds most memory at this node, and how much; none if no plan holds any.
-    pub fn holds_most(&self) -> Option<(QueryId, usize)> {
-        let held = self.held_by_plans().map(|(id, _, bytes)| (id, bytes));
-        held.filter(|(_, bytes)| *bytes > 0).max_by_key(|(_, bytes)| *bytes)
+    /// Returns the running query whose plan uses the most memory on this node, with its bytes; `None` if no plan uses
+    /// any.
+    pub fn largest_memory_user(&self) -> Option<(QueryId, usize)> {
+        let usage = self.plan_memory().map(|(id, _, bytes)| (id, bytes));
+        usage.filter(|(_, bytes)| *bytes > 0).max_by_key(|(_, bytes)| *bytes)
     }
 
-    /// Whether the plans of no other flow hold more than those of this one.
-    pub fn is_flow_with_most(&self, flow: &Flow) -> bool {
+    /// Returns whether this flow's plans use at least as much memory as those of any other flow.
+    pub fn uses_most_memory(&self, flow: &Flow) -> bool {
         let mut by_flow: BTreeMap<&Flow, usize> = BTreeMap::new();
-        self.held_by_plans().for_each(|(_, flow, bytes)| *by_flow.entry(flow).or_default() += bytes);
+        self.plan_memory().for_each(|(_, flow, bytes)| *by_flow.entry(flow).or_default() += bytes);
         let own = by_flow.get(flow).copied().unwrap_or(0);
         by_flow.values().all(|bytes| *bytes <= own)
     }
 
-    /// Running queries, and what their plans hold at this node.
-    fn held_by_plans(&self) -> impl Iterator<Item = (QueryId, &Flow, usize)> {
+    /// Returns each running query with its flow and the memory that its plan uses on this node.
+    fn plan_memory(&self) -> impl Iterator<Item = (QueryId, &Flow, usize)> {
         let running = self.queries.iter().filter(|(_, query)| query.state == QueryState::Running);
         running.map(|(id, query)| (*id, &query.share.flow, query.meter.as_ref().map_or(0, |meter| meter.bytes_held())))
     }
 
-    /// Follows a query's progress.
+    /// Subscribes to changes in a query's progress.
     pub fn changes(&self, id: QueryId) -> Option<watch::Receiver<()>> {
         self.queries.get(&id).map(|query| query.changed.subscribe())
     }
 
-    /// Ends what waited or ran past its deadline and what nobody attends to; to be called a few times a second, from
-    /// where no plan can be in the way.
+    /// Ends queries that are past their deadline or idle. Call a few times per second, from a thread that plan
+    /// execution cannot block.
     pub fn expire(&mut self, now: Moment) {
         self.charge_all_spent();
         self.charge_for_holding(now);
-        for ExpiredQuery { id, why } in self.admission.expired(now) {
-            let failure = match &why {
-                Some(why) => {
-                    self.refused += 1;
-                    refusal(why)
+        for ExpiredQuery { id, rejection } in self.admission.remove_expired(now) {
+            let failure = match &rejection {
+                Some(cause) => {
+                    self.rejected += 1;
+                    rejection_failure(cause)
                 }
                 None => {
-                    let message = "the deadline came while the query waited in the queue";
+                    let message = "query deadline exceeded while waiting in the queue";
                     Failure::new(Reason::Deadline, message)
                 }
             };
@@ -495,20 +501,20 @@ impl QueryRegistry {
             .collect();
         for (id, deadline) in overdue {
             if let Some(query) = self.queries.get(&id) {
-                query.stop.set(StopReason::Deadline);
+                query.cancel_token.cancel(CancelReason::Deadline);
             }
             if now >= deadline + OVERDUE_MAX {
-                let message = "the query's time was over before it ended";
+                let message = "query deadline exceeded during execution";
                 self.end(id, Err(Failure::new(Reason::Deadline, message)), now);
             }
         }
-        for (id, why) in self.results.expire(now) {
-            match why {
-                Why::Idle => {
-                    let message = "nobody attended to the query: abandoned";
+        for (id, expiry) in self.results.expire(now) {
+            match expiry {
+                ExpiryReason::Idle => {
+                    let message = "query abandoned: no client waited for or read it within limits.idle_s";
                     self.end(id, Err(Failure::new(Reason::Unattended, message)), now);
                 }
-                Why::Ttl => {}
+                ExpiryReason::Ttl => {}
             }
             self.forget(id);
         }
@@ -521,33 +527,33 @@ impl QueryRegistry {
         }
     }
 
-    /// Ends everything; the node stops.
-    pub fn end_all(&mut self, why: &str, now: Moment) {
+    /// Ends all queries because the node is shutting down.
+    pub fn end_all(&mut self, message: &str, now: Moment) {
         let running: Vec<QueryId> =
             self.queries.iter().filter(|(_, query)| !query.state.has_ended()).map(|(id, _)| *id).collect();
         for id in running {
-            self.end(id, Err(Failure::new(Reason::Draining, why)), now);
+            self.end(id, Err(Failure::new(Reason::Draining, message)), now);
         }
     }
 
-    /// How many queries run, and how many wait.
+    /// Returns the numbers of running and queued queries.
     pub fn load(&self) -> (usize, usize) {
         self.admission.load()
     }
 
-    /// Admission's figures.
+    /// Returns the admission counters.
     pub fn admission(&self) -> AdmissionCounters {
         self.admission.counters()
     }
 
-    /// The store's figures.
+    /// Returns the result store's counters.
     pub fn results(&self) -> StoreCounters {
         self.results.counters()
     }
 
-    /// Queries let in, and refused, since the start.
+    /// Returns the numbers of queries admitted and rejected since startup.
     pub fn totals(&self) -> (u64, u64) {
-        (self.admitted, self.refused)
+        (self.admitted, self.rejected)
     }
 
     fn notify(&self, id: QueryId) {
@@ -557,15 +563,15 @@ impl QueryRegistry {
     }
 
     fn unknown(&self, id: QueryId) -> Failure {
-        gone(id, self.results.get(id).err().unwrap_or(GoneReason::Unknown))
+        unavailable(id, self.results.get(id).err().unwrap_or(GoneReason::Unknown))
     }
 }
 
-fn gone(id: QueryId, why: GoneReason) -> Failure {
-    Failure::new(why.reason(), format!("the result of query {id} is not here: {why}"))
+fn unavailable(id: QueryId, cause: GoneReason) -> Failure {
+    Failure::new(cause.reason(), format!("the result of query {id} is not available: {cause}"))
 }
 
-fn out_of_room(error: &StoreError) -> Failure {
+fn store_failure(error: &StoreError) -> Failure {
     match error {
         StoreError::OverBudget { .. } => Failure::new(Reason::ResultBytes, error.to_string()),
         StoreError::Gone(_) => Failure::new(Reason::Cancelled, error.to_string()),
@@ -573,13 +579,15 @@ fn out_of_room(error: &StoreError) -> Failure {
     }
 }
 
-fn refusal(refused: &Refusal) -> Failure {
-    let reason = match refused {
-        Refusal::QueueFull { .. } => Reason::QueueFull,
-        Refusal::Displaced { .. } => Reason::Displaced,
-        Refusal::DeadlineCannotBeMet { .. } | Refusal::TooLate { .. } => Reason::DeadlineCannotBeMet,
+fn rejection_failure(rejection: &AdmissionRejection) -> Failure {
+    let reason = match rejection {
+        AdmissionRejection::QueueFull { .. } => Reason::QueueFull,
+        AdmissionRejection::Displaced { .. } => Reason::Displaced,
+        AdmissionRejection::DeadlineCannotBeMet { .. } | AdmissionRejection::TooLate { .. } => {
+            Reason::DeadlineCannotBeMet
+        }
     };
-    Failure { retry_after: Some(refused.retry_after()), ..Failure::new(reason, refused.to_string()) }
+    Failure { retry_after: Some(rejection.retry_after()), ..Failure::new(reason, rejection.to_string()) }
 }
 
 #[cfg(test)]

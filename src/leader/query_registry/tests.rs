@@ -1,5 +1,5 @@
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_core::api::request::Ask;
+use overlay_core::api::request::QueryKind;
 use overlay_core::api::response::CoverageSummary;
 use overlay_scheduler::admission::AdmissionLimits;
 use overlay_scheduler::fairness::{self, Flow};
@@ -16,7 +16,7 @@ fn registry() -> QueryRegistry {
 }
 
 fn spec() -> QuerySpec {
-    QuerySpec { encoding: "json", ..QuerySpec::of(Ask::Sql("SELECT 1".into())) }
+    QuerySpec { encoding: "json", ..QuerySpec::new(QueryKind::Sql("SELECT 1".into())) }
 }
 
 fn params() -> ChunkingParams {
@@ -42,7 +42,7 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
     for (spent, expected) in [(500, 500), (0, 500), (250, 750)] {
         meter.add(Usage { cpu: Duration::from_millis(spent), ..Usage::default() });
         registry.expire(at(100));
-        assert_eq!(charged(&registry), Duration::from_millis(expected), "no row has come yet");
+        assert_eq!(charged(&registry), Duration::from_millis(expected), "costs are charged before any row is produced");
     }
     meter.add(Usage { cpu: Duration::from_millis(50), ..Usage::default() });
     registry.cancel(id, "on purpose", at(200)).unwrap();
@@ -50,7 +50,7 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
 }
 
 #[test]
-fn a_running_query_that_does_not_hear_its_deadline_is_ended_all_the_same() {
+fn unresponsive_query_is_ended_after_grace_period() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let mut registry = registry();
     let (first, second) = (QueryId(1), QueryId(2));
@@ -60,23 +60,23 @@ fn a_running_query_that_does_not_hear_its_deadline_is_ended_all_the_same() {
     let (_, stop, _) = registry.running(first).unwrap();
     for (now, state, reason) in [
         (999, QueryState::Running, None),
-        (1000, QueryState::Running, Some(StopReason::Deadline)),
-        (1799, QueryState::Running, Some(StopReason::Deadline)),
-        (1800, QueryState::Expired, Some(StopReason::Deadline)),
+        (1000, QueryState::Running, Some(CancelReason::Deadline)),
+        (1799, QueryState::Running, Some(CancelReason::Deadline)),
+        (1800, QueryState::Expired, Some(CancelReason::Deadline)),
     ] {
         registry.expire(at(now));
         assert_eq!((registry.status(first).unwrap().state, stop.reason()), (state, reason), "at {now} ms");
     }
     assert_eq!(registry.failure(first).unwrap().kind, FailureKind::DeadlineExceeded);
     assert_eq!(registry.start_next(at(2500)), Some(second), "its permit is free");
-    // What its task says later changes nothing.
+    // A later outcome from the query's task is ignored.
     registry.end(first, Err(Failure::new(Reason::Panic, "late")), at(9000));
     assert_eq!(registry.status(first).unwrap().state, QueryState::Expired);
 }
 
-/// Every way to an end, before the plan is made and after: the permit is free, and no result is left or begun.
+/// However a query ends, before or after planning, its permit is released and no result remains or can be opened.
 #[test]
-fn whatever_ends_a_query_nothing_is_left_of_it() {
+fn ended_query_leaks_no_permit_or_result() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let schema: SchemaRef = Arc::new(arrow::datatypes::Schema::empty());
     type End = fn(&mut QueryRegistry, QueryId);
@@ -99,8 +99,12 @@ fn whatever_ends_a_query_nothing_is_left_of_it() {
             }
             end(&mut registry, id);
             assert_eq!(registry.load(), (0, 0), "{name}");
-            assert_eq!(registry.spec(id).unwrap().ask, Ask::Sql(String::new()), "{name}: its statement is kept");
-            // Its task has not heard of it yet.
+            assert_eq!(
+                registry.spec(id).unwrap().kind,
+                QueryKind::Sql(String::new()),
+                "{name}: the statement must be cleared"
+            );
+            // The query's task has not noticed the end yet.
             assert!(registry.open_result(id, Arc::clone(&schema), params(), at(20)).is_err() || is_planned, "{name}");
             registry.end(id, Err(Failure::new(Reason::Cancelled, "late")), at(30));
             registry.expire(at(2_000_000));
@@ -110,15 +114,15 @@ fn whatever_ends_a_query_nothing_is_left_of_it() {
     }
 }
 
-/// Who reads a stream to its end and will not come back leaves nothing but the totals.
+/// Only the totals remain after a client has read a stream completely and will not return.
 #[test]
-fn what_was_read_to_its_end_is_let_go() {
+fn fully_read_result_is_released() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let (mut registry, id) = (registry(), QueryId(1));
     registry.offer(id, spec(), share(id), at(60_000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(id));
     registry.open_result(id, Arc::new(arrow::datatypes::Schema::empty()), params(), at(1)).unwrap();
-    registry.read_to_the_end(id);
+    registry.release_result(id);
     assert_eq!(registry.results().results, 1, "it has not ended");
     let (none, coverage) = (Duration::ZERO, CoverageSummary::default());
     let (state, work, adopted) = (QueryState::Ready, Vec::new(), Vec::new());
@@ -139,22 +143,23 @@ fn what_was_read_to_its_end_is_let_go() {
         at(2),
     );
     assert!(matches!(registry.next_chunks(id, 0, None, at(3)), ChunkLookup::Ready(ready) if ready.footer.is_some()));
-    // A second reader may come to the end as well.
+    // A second reader may also reach the end.
     for _ in 0..2 {
-        registry.read_to_the_end(id);
+        registry.release_result(id);
     }
     assert_eq!((registry.results().results, registry.results().bytes), (0, 0));
     let status = registry.status(id).unwrap();
     assert_eq!((status.state, status.total_chunks, status.total_records), (QueryState::Ready, Some(1), Some(0)));
     assert!(
-        matches!(registry.next_chunks(id, 0, None, at(4)), ChunkLookup::Failed(gone) if gone.kind == FailureKind::NotFound
-        && gone.reason == Some(Reason::Acknowledged))
+        matches!(registry.next_chunks(id, 0, None, at(4)), ChunkLookup::Failed(failure) if failure.kind == FailureKind::NotFound
+        && failure.reason == Some(Reason::Acknowledged))
     );
 }
 
-/// Told before its deadline that it will not end in time is a refusal with a hint; told at its deadline it has expired.
+/// A query dropped before its deadline because it cannot finish in time is rejected with a retry hint. One dropped at
+/// its deadline has expired.
 #[test]
-fn a_query_that_is_sent_away_from_the_queue_is_refused() {
+fn queued_query_that_cannot_meet_deadline_is_rejected() {
     let at = |seconds| Moment::after(Duration::from_secs(seconds));
     let mut registry = registry();
     let ids = [1, 2, 3].map(QueryId);
@@ -164,15 +169,15 @@ fn a_query_that_is_sent_away_from_the_queue_is_refused() {
     assert_eq!(registry.start_next(at(0)), Some(ids[0]));
     registry.end(ids[0], Err(Failure::new(Reason::Panic, "after 10 s")), at(10));
     registry.expire(at(10));
-    let told = |id| registry.failure(id).and_then(|failure| Some((failure.reason?, failure.retry_after.is_some())));
-    let refused = (Reason::DeadlineCannotBeMet, true);
-    assert_eq!(told(ids[1]), Some(refused), "9 s were left of 19, and the last took 10");
-    assert_eq!(told(ids[2]), Some((Reason::Deadline, false)));
+    let outcome = |id| registry.failure(id).and_then(|failure| Some((failure.reason?, failure.retry_after.is_some())));
+    let rejected = (Reason::DeadlineCannotBeMet, true);
+    assert_eq!(outcome(ids[1]), Some(rejected), "9 s of 19 remain, and the previous query took 10 s");
+    assert_eq!(outcome(ids[2]), Some((Reason::Deadline, false)));
     assert_eq!(registry.totals(), (3, 1));
 }
 
 #[test]
-fn it_is_known_whose_plans_hold_most() {
+fn finds_query_and_flow_using_most_memory() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let limits = AdmissionLimits { queue_capacity: 9, concurrent_max: 9, team_concurrent_max: 9, cores: 9 };
     let results = ResultStore::new(StoreLimits {
@@ -182,18 +187,18 @@ fn it_is_known_whose_plans_hold_most() {
     });
     let mut registry = QueryRegistry::new(Admission::new(limits, fairness::by_name("strict").unwrap()), results);
     let flows = ["green", "pink"].map(|team| Flow(Some(team.into())));
-    assert_eq!(registry.holds_most(), None);
-    assert!(registry.is_flow_with_most(&flows[0]), "nobody's do");
+    assert_eq!(registry.largest_memory_user(), None);
+    assert!(registry.uses_most_memory(&flows[0]), "no flow uses more");
     for (query, flow, bytes) in [(1, &flows[0], 50), (2, &flows[0], 40), (3, &flows[1], 70)] {
         let id = QueryId(query);
         registry.offer(id, spec(), Share { flow: flow.clone(), ..share(id) }, at(9000), at(0)).unwrap();
         assert_eq!(registry.start_next(at(0)), Some(id));
         let meter = Arc::new(Meter::default());
         registry.planned(id, 1000, Arc::clone(&meter), None);
-        meter.hold(bytes);
+        meter.record_allocation(bytes);
     }
-    assert_eq!(registry.holds_most(), Some((QueryId(3), 70)));
-    assert_eq!(flows.each_ref().map(|flow| registry.is_flow_with_most(flow)), [true, false]);
+    assert_eq!(registry.largest_memory_user(), Some((QueryId(3), 70)));
+    assert_eq!(flows.each_ref().map(|flow| registry.uses_most_memory(flow)), [true, false]);
     registry.cancel(QueryId(3), "on purpose", at(1)).unwrap();
-    assert_eq!(registry.holds_most(), Some((QueryId(1), 50)), "what has ended does not count");
+    assert_eq!(registry.largest_memory_user(), Some((QueryId(1), 50)), "ended queries do not count");
 }

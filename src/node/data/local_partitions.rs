@@ -1,14 +1,14 @@
-//! Which partitions of a data set this host knows, and getting them into memory.
+//! Lists and loads the partitions of one dataset on this host.
 //!
-//! With a fresh Parquet cache the names come from its manifest and the rows from its files. Where the cache has none of
-//! the dates, the CSV files are read instead: their digests give the same names at the start, and a date is parsed when
-//! it is placed here, which gives the same rows. A host with a cache and no CSV files of the dates serves the cache as
-//! it is. A cache that is older than its CSV is refused by name when a node starts: it would answer with yesterday's
-//! rows.
+//! With an up-to-date Parquet cache, the partition ids come from its manifest and the rows from its files. If the cache
+//! has none of the dates, the CSV files are used instead: their digests yield the same ids at startup, and a date is
+//! parsed into the same rows when it is placed here. A host with a cache but no CSV files for the dates serves the
+//! cache as it is. A cache older than its CSV files would return stale rows, so the node rejects it at startup and
+//! names the file.
 //!
-//! While the node runs, only the commit of a cache's manifest says that data changed. A tree of CSV files has no such
-//! point: a file that is being copied looks like one that is done. So a node without a cache keeps to the files as they
-//! were at its start, until it is started again or a cache is committed in the place it is configured for.
+//! While the node runs, only the commit of a cache's manifest signals a data change. CSV files have no commit point: a
+//! file that is still being copied looks complete. A node without a cache therefore keeps the file list from its
+//! startup until it restarts or a cache is committed at the configured location.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,50 +19,51 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::{DateRange, PartitionId};
 use overlay_ingest::manifest::FILE_NAME;
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Error, Partition, PartitionCopy, identify_date, parse_date};
+use overlay_ingest::{Cache, Dataset, Error, Partition, PartitionReplica, identify_date, parse_date};
 use parking_lot::{Mutex, RwLock};
 use rayon::prelude::*;
 
-pub use super::source::{DataSource, LocalDates, days_here};
+pub use super::source::{DataSource, LocalDates, local_row_counts};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 
-use super::read_partitions::RowFiles;
+use super::read_partitions::PartitionFiles;
 use super::source::{RowSource, check_name};
 use crate::config::DatasetConfig;
 
-/// A data set's days of some dates, as they lie on this host. Which data set of the configuration it is,
-/// [`super::local_datasets`] knows.
+/// One dataset's partitions on this host, for a date range. [`super::local_datasets`] maps it to its configured
+/// dataset.
 pub struct LocalData {
     config: DatasetConfig,
     range: DateRange,
-    /// What is in use.
-    view: RwLock<Arc<View>>,
-    /// The manifest that was looked at last, taken over or not.
+    /// The snapshot currently in use.
+    view: RwLock<Arc<LocalSnapshot>>,
+    /// The manifest that was last checked, whether or not it was adopted.
     seen: Mutex<Option<FileStamp>>,
 }
 
-/// The partitions of one moment.
-pub(crate) struct View {
+/// A snapshot of the dataset's partitions.
+pub(crate) struct LocalSnapshot {
     source: RowSource,
-    known: Arc<Vec<KnownPartition>>,
-    others: Vec<KnownPartition>,
+    in_range: Arc<Vec<KnownPartition>>,
+    out_of_range: Vec<KnownPartition>,
     csv_files: BTreeMap<PartitionId, u64>,
 }
 
-/// What tells one committed manifest from another without reading it: every commit makes a new file.
+/// The modification time and size of a manifest. Every commit creates a new file, so this detects a commit without
+/// reading it.
 type FileStamp = (Option<SystemTime>, u64);
 
 /// A cache that was committed after the one in use.
-pub struct NewerData(View);
+pub struct NewerData(LocalSnapshot);
 
 impl NewerData {
-    /// The partitions of the range, with their statistics.
-    pub fn known(&self) -> &[KnownPartition] {
-        &self.0.known
+    /// Returns the partitions in the range, with their statistics.
+    pub fn partitions(&self) -> &[KnownPartition] {
+        &self.0.in_range
     }
 
-    pub(crate) fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &LocalSnapshot {
         &self.0
     }
 }
@@ -72,78 +73,83 @@ impl LocalData {
     pub fn open(config: &DatasetConfig, range: DateRange) -> Result<LocalData, Error> {
         let seen = stamp(&config.cache);
         let view = match RowSource::find(config, range)? {
-            RowSource::Cache { cache, checked } => View::cached(cache, range, checked),
-            RowSource::Csv { dataset, is_fallback } => View::listed(dataset, range, is_fallback)?,
-            RowSource::Absent => View::absent(),
+            RowSource::Cache { cache, checked } => LocalSnapshot::from_cache(cache, range, checked),
+            RowSource::Csv { dataset, is_fallback } => LocalSnapshot::from_csv(dataset, range, is_fallback)?,
+            RowSource::Absent => LocalSnapshot::absent(),
         };
-        Ok(LocalData::with(config, range, view, seen))
+        Ok(LocalData::new(config, range, view, seen))
     }
 
-    /// A data set that is not on this host, until a cache of it is committed here.
+    /// Creates an entry for a dataset that is absent from this host until a cache is committed here.
     pub fn absent(config: &DatasetConfig, range: DateRange) -> LocalData {
-        LocalData::with(config, range, View::absent(), None)
+        LocalData::new(config, range, LocalSnapshot::absent(), None)
     }
 
-    fn with(config: &DatasetConfig, range: DateRange, view: View, seen: Option<FileStamp>) -> LocalData {
+    fn new(config: &DatasetConfig, range: DateRange, view: LocalSnapshot, seen: Option<FileStamp>) -> LocalData {
         let (view, seen) = (RwLock::new(Arc::new(view)), Mutex::new(seen));
         LocalData { config: config.clone(), range, view, seen }
     }
 
-    pub(crate) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<LocalSnapshot> {
         Arc::clone(&self.view.read())
     }
 
-    /// The data set's name.
+    /// Returns the dataset's name.
     pub fn name(&self) -> &str {
         &self.config.name
     }
 
-    /// Whether neither its files nor a cache are on this host.
+    /// Returns whether this host has neither the CSV files nor a cache.
     pub fn is_absent(&self) -> bool {
-        self.source() == DataSource::Copies
+        self.source() == DataSource::Replicas
     }
 
-    /// Where the rows come from.
+    /// Returns the source of the rows.
     pub fn source(&self) -> DataSource {
         self.view().source.kind()
     }
 
-    /// What a person should know of where the rows come from; `None` if all is as usual.
+    /// Returns a note for the operator if the data source is unusual.
     pub fn remark(&self) -> Option<String> {
         self.source().remark(&self.config)
     }
 
-    /// The partitions of the range by date, with their statistics where they are known before the rows are read.
-    pub fn known(&self) -> Arc<Vec<KnownPartition>> {
-        Arc::clone(&self.view().known)
+    /// Returns the partitions in the range, ordered by date, with statistics if those are available before loading.
+    pub fn partitions(&self) -> Arc<Vec<KnownPartition>> {
+        Arc::clone(&self.view().in_range)
     }
 
-    /// Every day of the data set on this host, by id: beside the partitions of the range all others, of which nothing
-    /// is said but rows and bytes. A node tells of them although they are not its own, because some may be nobody's.
-    pub fn all_days(&self) -> Vec<KnownPartition> {
+    /// Returns all of the dataset's partitions on this host, ordered by id. Those outside the range have only row and
+    /// byte counts. The node reports them because some may be unassigned.
+    pub fn all_partitions(&self) -> Vec<KnownPartition> {
         let view = self.view();
-        let mut all: Vec<KnownPartition> = view.known.iter().chain(&view.others).cloned().collect();
+        let mut all: Vec<KnownPartition> = view.in_range.iter().chain(&view.out_of_range).cloned().collect();
         all.sort_by_key(|known| known.id);
         all
     }
 
-    /// CSV files behind the partitions.
+    /// Returns the number of CSV files from which these partitions are built.
     pub fn csv_files(&self, ids: &[PartitionId]) -> u64 {
         let view = self.view();
         ids.iter().filter_map(|id| view.csv_files.get(id)).sum()
     }
 
-    /// The rows of a known partition; `None` if this host does not know it. [`Error::FilesChanged`] if its CSV files
-    /// are not those that were listed.
+    /// Loads a partition's rows. Returns `None` if this host does not have it.
+    ///
+    /// # Errors
+    /// [`Error::FilesChanged`] if its CSV files have changed since they were listed.
     pub fn load(&self, id: &PartitionId) -> Result<Option<Partition>, Error> {
         self.view().load(id)
     }
 
-    /// The cache, if one was committed since the last look; each commit is given once. Cheap where there is none: one
-    /// look at one file. That its CSV files may be newer still is no matter here: it is newer than what is in use.
+    /// Returns the cache if a new one has been committed since the last call. Each commit is returned once, and a call
+    /// without one costs a single `stat`.
     ///
-    /// Errors: the manifest cannot be used. The next commit will be given again.
-    pub fn newer(&self) -> Result<Option<NewerData>, Error> {
+    /// The cache is not compared with its CSV files: even if they are newer still, it is newer than the data in use.
+    ///
+    /// # Errors
+    /// Fails if the manifest is unusable. Later commits are still returned.
+    pub fn poll_newer(&self) -> Result<Option<NewerData>, Error> {
         let stamp = stamp(&self.config.cache);
         {
             let mut seen = self.seen.lock();
@@ -158,23 +164,23 @@ impl LocalData {
             Err(error) => return Err(error),
         };
         check_name(&cache, &self.config)?;
-        // Another team's dates were ingested: nothing changes for those that were parsed here.
-        let is_parsing = self.source().is_parsed() && !self.known().is_empty();
+        // If only another team's dates were ingested, keep using the CSV files for this range.
+        let is_parsing = self.source().is_parsed() && !self.partitions().is_empty();
         if is_parsing && cache.manifest().partitions(self.range).next().is_none() {
             return Ok(None);
         }
-        let checked = self.source() != DataSource::CacheAlone;
-        Ok(Some(NewerData(View::cached(Arc::new(cache), self.range, checked))))
+        let checked = self.source() != DataSource::CacheOnly;
+        Ok(Some(NewerData(LocalSnapshot::from_cache(Arc::new(cache), self.range, checked))))
     }
 
-    /// Uses this from now on.
-    pub fn take_over(&self, newer: NewerData) {
+    /// Switches to the newer data.
+    pub fn adopt(&self, newer: NewerData) {
         *self.view.write() = Arc::new(newer.0);
     }
 }
 
-impl View {
-    fn cached(cache: Arc<Cache>, range: DateRange, checked: bool) -> View {
+impl LocalSnapshot {
+    fn from_cache(cache: Arc<Cache>, range: DateRange, checked: bool) -> LocalSnapshot {
         let entries = || cache.manifest().partitions(range);
         let known = entries().map(|entry| KnownPartition {
             id: entry.id,
@@ -182,13 +188,13 @@ impl View {
             csv_bytes: entry.csv_bytes,
             stats: Some(entry.stats.clone()),
         });
-        let known = Arc::new(known.collect());
+        let in_range = Arc::new(known.collect());
         let csv_files = entries().map(|entry| (entry.id, entry.sources.len() as u64)).collect();
         let source = RowSource::Cache { cache, checked };
-        View { known, others: source.days_outside(range), csv_files, source }
+        LocalSnapshot { in_range, out_of_range: source.partitions_outside(range), csv_files, source }
     }
 
-    fn listed(dataset: Dataset, range: DateRange, is_fallback: bool) -> Result<View, Error> {
+    fn from_csv(dataset: Dataset, range: DateRange, is_fallback: bool) -> Result<LocalSnapshot, Error> {
         let dates: Vec<_> = dataset.dates(range).collect();
         let listed = dates.par_iter().map(|date| identify_date(&dataset, *date, Layout::default()));
         let listed = listed.collect::<Result<Vec<_>, Error>>()?;
@@ -196,27 +202,32 @@ impl View {
         let known = listed.into_iter().map(|(id, csv_bytes)| KnownPartition {
             id,
             dataset: DatasetId::default(),
-            // A day that is too large to be loaded is there all the same, and others take no larger number.
+            // A partition too large to load must still be listed, and peers reject larger sizes.
             csv_bytes: csv_bytes.min(DAY_BYTES_MAX),
             stats: None,
         });
-        let (known, source) = (Arc::new(known.collect()), RowSource::Csv { dataset, is_fallback });
-        Ok(View { known, others: source.days_outside(range), csv_files, source })
+        let (in_range, source) = (Arc::new(known.collect()), RowSource::Csv { dataset, is_fallback });
+        Ok(LocalSnapshot { in_range, out_of_range: source.partitions_outside(range), csv_files, source })
     }
 
-    fn absent() -> View {
-        View { source: RowSource::Absent, known: Arc::default(), others: Vec::new(), csv_files: BTreeMap::new() }
+    fn absent() -> LocalSnapshot {
+        LocalSnapshot {
+            source: RowSource::Absent,
+            in_range: Arc::default(),
+            out_of_range: Vec::new(),
+            csv_files: BTreeMap::new(),
+        }
     }
 
-    /// A copy of a partition, also of one outside of the range; `None` if it is not here.
-    pub(crate) fn copy(&self, id: &PartitionId) -> Result<Option<PartitionCopy>, Error> {
+    /// Reads a partition's file, even outside the range. Returns `None` if it is not on this host.
+    pub(crate) fn read_replica(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
         match &self.source {
             RowSource::Cache { cache, .. } => {
                 let entry = cache.manifest().partition(id.date).filter(|entry| entry.id == *id);
-                entry.map(|entry| PartitionCopy::of_cache(cache, entry)).transpose()
+                entry.map(|entry| PartitionReplica::from_cache(cache, entry)).transpose()
             }
             RowSource::Csv { dataset, .. } if self.csv_files.contains_key(id) => {
-                let copy = PartitionCopy::of_csv(dataset, id.date)?;
+                let copy = PartitionReplica::from_csv(dataset, id.date)?;
                 if copy.id() == *id { Ok(Some(copy)) } else { Err(Error::FilesChanged { date: id.date }) }
             }
             RowSource::Csv { .. } | RowSource::Absent => Ok(None),
@@ -224,7 +235,7 @@ impl View {
     }
 }
 
-impl RowFiles for View {
+impl PartitionFiles for LocalSnapshot {
     fn on_disk(&self, id: &PartitionId) -> Option<PartitionOnDisk> {
         match &self.source {
             RowSource::Cache { cache, .. } => PartitionOnDisk::new(cache, *id),
@@ -248,7 +259,7 @@ impl RowFiles for View {
     }
 }
 
-/// `None` if there is no manifest.
+/// Returns the stamp of a cache's manifest, or `None` if there is no manifest.
 fn stamp(cache: &Path) -> Option<FileStamp> {
     let metadata = std::fs::metadata(cache.join(FILE_NAME)).ok()?;
     Some((metadata.modified().ok(), metadata.len()))

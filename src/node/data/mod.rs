@@ -1,4 +1,12 @@
-//! TODO
+//! A node's data: finding, loading and replicating partitions, and serving dataset writes.
+//!
+//! - `source` determines whether rows come from a Parquet cache or from CSV files.
+//! - `local_partitions` lists one dataset's partitions on this host, and `local_datasets` those of all datasets.
+//! - `read_partitions` loads partitions into memory.
+//! - `placement_follower` loads and drops partitions as the placement changes.
+//! - `reload` switches to a dataset that was ingested again.
+//! - `replicas` copies partitions between nodes.
+//! - `uploads` and `writes` handle clients' uploads and dataset changes.
 
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;

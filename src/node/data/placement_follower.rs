@@ -1,12 +1,12 @@
-//! Holds what the placement says, of all data sets: loads what is to come, gives up what somebody else holds by now.
-//! What follows from a data set that is ingested again while the node runs is [`super::reload`]'s.
+//! Keeps a node's partitions in line with the placement: loads newly placed ones, and drops those that other nodes have
+//! taken over. [`super::reload`] handles datasets that are ingested again while the node runs.
 //!
-//! Rows come from this node's own copies, else from the data sets on its host, else from another node. A day that
-//! cannot be had from any of them is left out: queries name it as missing, and all other days are answered. It is tried
-//! again every few seconds, and when the data set was ingested again.
+//! Rows come from this node's own replicas, else from the datasets on its host, else from another node. A partition
+//! that is unavailable from all three is skipped: queries report it as missing, and all other partitions are served. It
+//! is retried every few seconds, and whenever the dataset is ingested again.
 //!
-//! Memory is filled up to `data_bytes_max`. What does not fit stays in its Parquet file, and is read from there by each
-//! scan of it. Where there is none, neither a copy nor a cache, the node ends, saying how much it needs.
+//! Memory is filled up to `data_bytes_max`. Further partitions stay in their Parquet files, which each scan reads. If
+//! they have no such file, neither a replica nor a cache, the node exits and reports how much memory it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,76 +22,76 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::local_datasets::HostData;
 use super::local_partitions::LocalData;
-use super::read_partitions::{LoadError, RowFiles, fill};
-use super::reload::ChangeOver;
-use super::replicas::{CopyExchange, Unobtainable, set_aside};
+use super::read_partitions::{LoadError, PartitionFiles, fill};
+use super::reload::DatasetReloader;
+use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::source::memory_bytes;
 use crate::node::membership::Membership;
 use crate::node::runtime::os;
 
-/// How often a newer cache is looked for.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// After which time a day is looked for again whose files here cannot be used.
+/// The interval between checks for a newer cache.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before retrying a partition whose local files are unusable.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// After which time other nodes are asked again for a day: they may only just load it.
-const ASK_PAUSE: Duration = Duration::from_secs(1);
-/// After so many attempts it is no longer a matter of moments.
-const ATTEMPTS_UNTOLD: u32 = 10;
-/// Copies that are made at the same time.
-const COPIED_AT_ONCE: usize = 2;
-/// How long copies are fetched before they are loaded and announced. Each round costs time in proportion to all
-/// partitions, so rounds of a fixed number of copies would make a repair quadratic.
+/// The delay before requesting a partition from other nodes again. They may still be loading it.
+const FETCH_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The number of failed fetches after which the failure is no longer considered transient and is logged.
+const LOG_AFTER_ATTEMPTS: u32 = 10;
+/// The number of replicas created concurrently.
+const CONCURRENT_FETCHES: usize = 2;
+/// How long replicas are fetched before they are loaded and announced. Each round takes time proportional to the total
+/// number of partitions, so rounds of a fixed size would make a repair quadratic.
 const OBTAIN_ROUND: Duration = Duration::from_secs(3);
 
-/// Days that could not be had; at most all that there are.
+/// The partitions that failed to load. Bounded by the total number of partitions.
 type Retries = BTreeMap<PartitionId, Retry>;
 
-/// When a day is looked for again, and how often it was.
+/// The time of a partition's next attempt, and the number of attempts so far.
 struct Retry {
     at: Instant,
     attempts: u32,
 }
 
-/// Follows the placement until the node ends, or loading fails.
+/// Follows the placement until the node stops or loading fails.
 pub async fn keep_loaded(
-    exchange: Arc<CopyExchange>,
+    exchange: Arc<ReplicaExchange>,
     store: Arc<Store>,
     data: Arc<HostData>,
 ) -> Result<Infallible, LoadError> {
     let membership = Arc::clone(&exchange.node.membership);
     let mut placements = membership.placements();
     let mut changes = membership.changes();
-    let mut change_overs = ChangeOver::of_each(&membership, &store, &data, exchange.threads);
+    let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
     let loader = Loader { exchange, membership, store, data };
-    let mut left_out = Retries::new();
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut retries = Retries::new();
+    let mut polls = tokio::time::interval(POLL_INTERVAL);
+    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let placement = placements.borrow_and_update().clone();
         if let Some(placement) = placement {
-            let wanted = loader.wanted(&placement);
-            left_out.retain(|id, _| wanted.contains(id));
-            let is_due = |id: &PartitionId| left_out.get(id).is_none_or(|retry| retry.at <= Instant::now());
-            let due = wanted.iter().copied().filter(is_due).collect();
-            let loaded = loader.load_missing(&wanted, due, &left_out).await;
-            // A file that was there may be gone because a newer cache does not name it.
+            let required = loader.required(&placement);
+            retries.retain(|id, _| required.contains(id));
+            let is_due = |id: &PartitionId| retries.get(id).is_none_or(|retry| retry.at <= Instant::now());
+            let due = required.iter().copied().filter(is_due).collect();
+            let loaded = loader.load_missing(&required, due, &retries).await;
+            // A file may have disappeared because a newer cache no longer lists it.
             let all_loaded = loaded.as_ref().is_ok_and(BTreeMap::is_empty);
-            if !all_loaded && look(&mut change_overs).await {
-                left_out.clear();
+            if !all_loaded && poll_reloads(&mut reloaders).await {
+                retries.clear();
                 continue;
             }
-            for (id, why) in loaded? {
-                retry(&mut left_out, id, &why);
+            for (id, error) in loaded? {
+                schedule_retry(&mut retries, id, &error);
             }
-            loader.give_up(&placement, &wanted);
-            change_overs.iter_mut().for_each(|change_over| change_over.drop_replaced(&placement));
+            loader.drop_unneeded(&placement, &required);
+            reloaders.iter_mut().for_each(|reloader| reloader.drop_replaced(&placement));
         }
-        // The end of either channel would mean that the membership is gone, and this task with it.
+        // Neither channel can close: that would require the membership to be dropped, which also ends this task.
         tokio::select! {
             biased;
-            _ = looks.tick() => {
-                if look(&mut change_overs).await {
-                    left_out.clear();
+            _ = polls.tick() => {
+                if poll_reloads(&mut reloaders).await {
+                    retries.clear();
                 }
             }
             _ = placements.changed() => {}
@@ -100,76 +100,80 @@ pub async fn keep_loaded(
     }
 }
 
-/// Whether any data set was ingested again since the last look.
-async fn look(change_overs: &mut [ChangeOver]) -> bool {
-    let mut is_any = false;
-    for change_over in change_overs {
-        is_any |= change_over.look().await;
+/// Returns whether any dataset was ingested again since the last poll.
+async fn poll_reloads(reloaders: &mut [DatasetReloader]) -> bool {
+    let mut has_changed = false;
+    for reloader in reloaders {
+        has_changed |= reloader.reload_if_changed().await;
     }
-    is_any
+    has_changed
 }
 
-/// Leaves a day out for the time being. Everybody knows it under its id, and nothing else would be right under it: a
-/// hole with a name is.
-fn retry(left_out: &mut Retries, id: PartitionId, why: &Unobtainable) {
-    let (pause, told_at, hint) = match why {
-        Unobtainable::Here(error) => (RETRY_PAUSE, 1, error.hint()),
-        Unobtainable::Elsewhere(_) => (ASK_PAUSE, ATTEMPTS_UNTOLD, None),
+/// Skips a partition until its next retry. Other rows must not be served under its id, so a reported gap is the only
+/// correct outcome.
+fn schedule_retry(retries: &mut Retries, id: PartitionId, cause: &ObtainError) {
+    let (pause, log_at_attempt, hint) = match cause {
+        ObtainError::Local(error) => (RETRY_PAUSE, 1, error.hint()),
+        ObtainError::Remote(_) => (FETCH_RETRY_PAUSE, LOG_AFTER_ATTEMPTS, None),
     };
-    let attempts = left_out.get(&id).map_or(0, |retry| retry.attempts).saturating_add(1);
-    left_out.insert(id, Retry { at: Instant::now() + pause, attempts });
-    if attempts != told_at {
+    let attempts = retries.get(&id).map_or(0, |retry| retry.attempts).saturating_add(1);
+    retries.insert(id, Retry { at: Instant::now() + pause, attempts });
+    if attempts != log_at_attempt {
         return;
     }
-    let (date, hint) = (id.date, hint.unwrap_or("ingest the data set again, or start the node again"));
-    let error: &dyn std::error::Error = why;
-    tracing::error!(%date, error, hint, "this day cannot be loaded and is left out");
+    let (date, hint) = (id.date, hint.unwrap_or("ingest the dataset again, or restart the node"));
+    let error: &dyn std::error::Error = cause;
+    tracing::error!(%date, error, hint, "cannot load this partition; skipping it");
 }
 
-/// Loads for one node.
+/// Loads and drops the partitions of one node.
 struct Loader {
-    exchange: Arc<CopyExchange>,
+    exchange: Arc<ReplicaExchange>,
     membership: Arc<Membership>,
     store: Arc<Store>,
     data: Arc<HostData>,
 }
 
 impl Loader {
-    /// What the placement gives to this node, and what it has copies of that not all hold yet who should: it may be the
-    /// only one. Not what this host's files have under another id by now: others still say the old one.
-    fn wanted(&self, placement: &Placement) -> BTreeSet<PartitionId> {
-        let known: BTreeSet<PartitionId> = self.data.sets().iter().flat_map(|set| ids(set)).collect();
+    /// Returns the partitions that this node should serve.
+    ///
+    /// These are the partitions placed on it, plus its replicas that some designated node does not store yet, because
+    /// they may be the only ones. A partition is excluded if this host's files for that date now have a different id
+    /// while other nodes still report the old one.
+    fn required(&self, placement: &Placement) -> BTreeSet<PartitionId> {
+        let local: BTreeSet<PartitionId> = self.data.datasets().iter().flat_map(|set| ids(set)).collect();
         let catalog = self.membership.catalog();
-        let is_elsewhere = |id: &PartitionId| {
-            // No host has it with its own files.
+        let must_fetch = |id: &PartitionId| {
+            // Partitions of added datasets have no source files on any host.
             if placement.added.contains(id) {
                 return true;
             }
-            let set = catalog.entry(id).and_then(|entry| entry.known.dataset.of(self.data.sets()));
-            set.is_some_and(|set| set.known().binary_search_by_key(&id.date, |known| known.id.date).is_err())
+            let set = catalog.entry(id).and_then(|entry| entry.partition.dataset.get_in(self.data.datasets()));
+            set.is_some_and(|set| set.partitions().binary_search_by_key(&id.date, |known| known.id.date).is_err())
         };
-        let placed = placement.holds(self.membership.me()).into_iter();
-        let is_needed = |id: &PartitionId| placement.holders.contains_key(id) && !self.is_held_as_placed(placement, id);
-        let mut wanted: BTreeSet<PartitionId> = placed.filter(|id| known.contains(id) || is_elsewhere(id)).collect();
-        wanted.extend(self.data.copies().ids().into_iter().filter(is_needed));
-        wanted
+        let placed = placement.partitions_on(self.membership.me()).into_iter();
+        let is_needed =
+            |id: &PartitionId| placement.holders.contains_key(id) && !self.is_fully_replicated(placement, id);
+        let mut required: BTreeSet<PartitionId> = placed.filter(|id| local.contains(id) || must_fetch(id)).collect();
+        required.extend(self.data.replicas().ids().into_iter().filter(is_needed));
+        required
     }
 
-    /// Whether everybody holds the partition who should.
-    fn is_held_as_placed(&self, placement: &Placement, id: &PartitionId) -> bool {
-        placement.holders.get(id).is_some_and(|holders| self.membership.is_held_by_all(id, holders))
+    /// Returns whether all nodes on which the partition is placed are serving it.
+    fn is_fully_replicated(&self, placement: &Placement, id: &PartitionId) -> bool {
+        placement.holders.get(id).is_some_and(|nodes| self.membership.is_held_by_all(id, nodes))
     }
 
-    /// Loads those that are due of what is wanted and not held. Gives those that could not be had, and why.
+    /// Loads the partitions in `due` that are not loaded yet. Returns those that could not be obtained, with the cause.
     async fn load_missing(
         &self,
-        wanted: &BTreeSet<PartitionId>,
+        required: &BTreeSet<PartitionId>,
         due: BTreeSet<PartitionId>,
-        left_out: &Retries,
-    ) -> Result<BTreeMap<PartitionId, Unobtainable>, LoadError> {
+        retries: &Retries,
+    ) -> Result<BTreeMap<PartitionId, ObtainError>, LoadError> {
         let (membership, store, data) = (&self.membership, &self.store, &self.data);
-        let held: BTreeSet<PartitionId> = store.ids().into_iter().collect();
-        let mut missing: BTreeSet<PartitionId> = due.difference(&held).copied().collect();
+        let loaded: BTreeSet<PartitionId> = store.ids().into_iter().collect();
+        let mut missing: BTreeSet<PartitionId> = due.difference(&loaded).copied().collect();
         let (node_state, _) = membership.node_state();
         if missing.is_empty() {
             if matches!(node_state, NodeState::Waiting | NodeState::Loading) {
@@ -178,39 +182,41 @@ impl Loader {
             return Ok(BTreeMap::new());
         }
         let max = membership.config().limits.data_bytes_max;
-        // What is parsed has no file that scans could read, so it has to find room, and comes first.
-        let (parsed, cached): (Vec<_>, Vec<_>) = data.sets().iter().partition(|data| data.source().is_parsed());
-        let has_no_copy = |id: &PartitionId| data.copies().get(id).is_none();
-        let parsed_bytes = || memory_of(&parsed, &wanted.iter().copied().filter(has_no_copy).collect());
-        // What is only tried again keeps nobody waiting, and is told of if it succeeds.
-        let is_new = !missing.iter().all(|id| left_out.contains_key(id));
+        // Partitions parsed from CSV have no file that scans could read, so they must fit in memory and are loaded
+        // first.
+        let (parsed, cached): (Vec<_>, Vec<_>) = data.datasets().iter().partition(|data| data.source().is_parsed());
+        let has_no_replica = |id: &PartitionId| data.replicas().get(id).is_none();
+        let parsed_bytes = || memory_of(&parsed, &required.iter().copied().filter(has_no_replica).collect());
+        // Retries do not put the node in the loading state; they are announced only if they succeed.
+        let is_new = !missing.iter().all(|id| retries.contains_key(id));
         if is_new {
             membership.set_held(store, NodeState::Loading);
         }
         let mut failed = BTreeMap::new();
         if parsed_bytes() > max {
-            // Days of others came to its own, or there are too many. A copy can stay on disk.
-            self.obtain(missing.iter().copied().filter(has_no_copy), &mut failed).await;
+            // The parsed partitions exceed the limit, perhaps after taking over those of other nodes. Create replicas,
+            // which can stay on disk.
+            self.obtain(missing.iter().copied().filter(has_no_replica), &mut failed).await;
             check_size(max, parsed_bytes())?;
         }
-        self.make_room(memory_of(&parsed, &missing), max);
-        self.load_copies(&mut missing, &mut failed, max).await?;
+        self.free_memory(memory_of(&parsed, &missing), max);
+        self.load_replicas(&mut missing, &mut failed, max).await?;
         for set in parsed.into_iter().chain(cached) {
-            let of_set: Vec<PartitionId> = ids(set).into_iter().filter(|id| missing.contains(id)).collect();
-            let why = self.fill(of_set.clone(), set.view(), max).await?;
-            missing.retain(|id| of_set.binary_search(id).is_err() || why.contains_key(id));
-            failed.extend(why.into_iter().map(|(id, error)| (id, Unobtainable::Here(error))));
+            let in_dataset: Vec<PartitionId> = ids(set).into_iter().filter(|id| missing.contains(id)).collect();
+            let errors = self.fill(in_dataset.clone(), set.view(), max).await?;
+            missing.retain(|id| in_dataset.binary_search(id).is_err() || errors.contains_key(id));
+            failed.extend(errors.into_iter().map(|(id, error)| (id, ObtainError::Local(error))));
         }
-        // Some at a time: they are answered for at once, and the placement may be another by then.
-        let begun = Instant::now();
-        self.obtain(missing.iter().copied().take_while(|_| begun.elapsed() < OBTAIN_ROUND), &mut failed).await;
-        self.load_copies(&mut missing, &mut failed, max).await?;
+        // Fetch in rounds, so that fetched partitions are served promptly and placement changes take effect.
+        let started = Instant::now();
+        self.obtain(missing.iter().copied().take_while(|_| started.elapsed() < OBTAIN_ROUND), &mut failed).await;
+        self.load_replicas(&mut missing, &mut failed, max).await?;
         failed.retain(|id, _| missing.contains(id));
         if missing.len() > failed.len() {
             membership.set_held(store, NodeState::Loading);
             return Ok(failed);
         }
-        if !is_new && store.ids().len() == held.len() {
+        if !is_new && store.ids().len() == loaded.len() {
             return Ok(failed);
         }
         membership.set_held(store, NodeState::Ready);
@@ -224,31 +230,32 @@ impl Loader {
         Ok(failed)
     }
 
-    /// Loads those of which this node has a copy, and takes them from the missing. A damaged copy is set aside.
-    async fn load_copies(
+    /// Loads the `missing` partitions of which this node has a replica, and removes them from `missing`. Corrupt
+    /// replicas are quarantined.
+    async fn load_replicas(
         &self,
         missing: &mut BTreeSet<PartitionId>,
-        failed: &mut BTreeMap<PartitionId, Unobtainable>,
+        failed: &mut BTreeMap<PartitionId, ObtainError>,
         max: u64,
     ) -> Result<(), LoadError> {
-        let copies = self.data.copies();
-        let copied: Vec<PartitionId> = missing.iter().copied().filter(|id| copies.get(id).is_some()).collect();
-        let unreadable = self.fill(copied.clone(), Arc::clone(copies), max).await?;
-        missing.retain(|id| copied.binary_search(id).is_err() || unreadable.contains_key(id));
+        let replicas = self.data.replicas();
+        let replicated: Vec<PartitionId> = missing.iter().copied().filter(|id| replicas.get(id).is_some()).collect();
+        let unreadable = self.fill(replicated.clone(), Arc::clone(replicas), max).await?;
+        missing.retain(|id| replicated.binary_search(id).is_err() || unreadable.contains_key(id));
         for (id, error) in unreadable {
-            if error.is_damage() {
-                set_aside(copies, &id, &error);
+            if error.is_corruption() {
+                quarantine(replicas, &id, &error);
             }
-            failed.insert(id, Unobtainable::Here(error));
+            failed.insert(id, ObtainError::Local(error));
         }
         Ok(())
     }
 
-    /// Reads these; gives those that could not be read.
+    /// Loads partitions into the store and returns those that could not be read.
     async fn fill(
         &self,
         partitions: Vec<PartitionId>,
-        files: Arc<impl RowFiles + Send + 'static>,
+        files: Arc<impl PartitionFiles + Send + 'static>,
         max: u64,
     ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
         if partitions.is_empty() {
@@ -257,22 +264,22 @@ impl Loader {
         let store = Arc::clone(&self.store);
         let filled = self.exchange.threads.blocking(move || fill(&store, &*files, &partitions, max)).await;
         let filled = filled.map_err(|error| LoadError::Interrupted(error.to_string()))??;
-        // Decoding needs several times the memory that stays.
-        os::give_back_memory();
-        self.membership.count(&filled.counted);
+        // Decoding temporarily needs several times the memory of the loaded data.
+        os::release_freed_memory();
+        self.membership.add_partition_stats(&filled.stats);
         Ok(filled.failed)
     }
 
-    /// Makes copies of these, from this host's files or those of other nodes. Why one cannot be had is only told if
-    /// nothing was found wrong here.
+    /// Creates replicas from this host's files or from other nodes. A failure is recorded only if the partition has no
+    /// local error already.
     async fn obtain(
         &self,
         partitions: impl Iterator<Item = PartitionId>,
-        failed: &mut BTreeMap<PartitionId, Unobtainable>,
+        failed: &mut BTreeMap<PartitionId, ObtainError>,
     ) {
         let fetched = stream::iter(partitions)
             .map(|id| async move { (id, self.exchange.obtain(id).await) })
-            .buffer_unordered(COPIED_AT_ONCE);
+            .buffer_unordered(CONCURRENT_FETCHES);
         for (id, outcome) in fetched.collect::<Vec<_>>().await {
             if let Err(error) = outcome {
                 failed.entry(id).or_insert(error);
@@ -280,8 +287,8 @@ impl Loader {
         }
     }
 
-    /// Leaves days to their files until so much more fits into memory.
-    fn make_room(&self, needed: u64, max: u64) {
+    /// Moves partitions out of memory, to be read from their files, until `needed` more bytes fit.
+    fn free_memory(&self, needed: u64, max: u64) {
         let on_disk: BTreeSet<PartitionId> = self.store.ids_on_disk().into_iter().collect();
         let mut used = self.store.memory_bytes();
         for id in self.store.ids().into_iter().filter(|id| !on_disk.contains(id)) {
@@ -289,46 +296,47 @@ impl Loader {
                 return;
             }
             if let Some(file) = self.data.on_disk(&id) {
-                used = used.saturating_sub(self.store.get(&id).map_or(0, |held| held.memory_bytes));
+                used = used.saturating_sub(self.store.get(&id).map_or(0, |partition| partition.memory_bytes));
                 self.store.insert_on_disk(file);
             }
         }
     }
 
-    /// Gives a partition up only once every new holder says that it holds it.
-    fn give_up(&self, placement: &Placement, wanted: &BTreeSet<PartitionId>) {
+    /// Drops the partitions that are no longer required, but only once all their new replica nodes report serving them.
+    fn drop_unneeded(&self, placement: &Placement, required: &BTreeSet<PartitionId>) {
         let (membership, store) = (&self.membership, &self.store);
-        let mut gave_up = false;
+        let mut has_dropped = false;
         for id in store.ids() {
-            if wanted.contains(&id) {
+            if required.contains(&id) {
                 continue;
             }
-            // One that is placed here under the id that others still say; this host's files have become others.
-            let is_placed_here = placement.holders.get(&id).is_some_and(|holders| holders.contains(membership.me()));
-            if !is_placed_here && self.is_held_as_placed(placement, &id) {
+            // Keep a partition that is placed here under the id that other nodes still report, although this host's
+            // files have changed.
+            let is_placed_here = placement.holders.get(&id).is_some_and(|nodes| nodes.contains(membership.me()));
+            if !is_placed_here && self.is_fully_replicated(placement, &id) {
                 store.remove(&id);
-                gave_up = true;
+                has_dropped = true;
             }
         }
-        if gave_up {
-            os::give_back_memory();
+        if has_dropped {
+            os::release_freed_memory();
             membership.set_held(store, NodeState::Ready);
         }
     }
 }
 
 fn ids(data: &LocalData) -> Vec<PartitionId> {
-    data.known().iter().map(|known| known.id).collect()
+    data.partitions().iter().map(|known| known.id).collect()
 }
 
-/// What these partitions take in memory, of these data sets.
-fn memory_of(sets: &[&Arc<LocalData>], partitions: &BTreeSet<PartitionId>) -> u64 {
-    let of_set = |data: &&Arc<LocalData>| -> u64 {
-        let known = data.known();
-        let meant = known.iter().filter(|known| partitions.contains(&known.id));
-        meant.map(|known| memory_bytes(known.stats.as_ref().map(|stats| stats.rows), known.csv_bytes)).sum()
+/// Estimates the memory needed by those `partitions` that belong to `datasets`.
+fn memory_of(datasets: &[&Arc<LocalData>], partitions: &BTreeSet<PartitionId>) -> u64 {
+    let dataset_bytes = |data: &&Arc<LocalData>| -> u64 {
+        let known = data.partitions();
+        let selected = known.iter().filter(|known| partitions.contains(&known.id));
+        selected.map(|known| memory_bytes(known.stats.as_ref().map(|stats| stats.rows), known.csv_bytes)).sum()
     };
-    sets.iter().map(of_set).sum()
+    datasets.iter().map(dataset_bytes).sum()
 }
 
 fn check_size(max: u64, needed: u64) -> Result<(), LoadError> {

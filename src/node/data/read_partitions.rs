@@ -1,4 +1,4 @@
-//! Reads partitions into memory until it is full.
+//! Loads partitions into memory in parallel, up to a memory limit.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,21 +8,21 @@ use std::thread::{self, Scope, ScopedJoinHandle};
 use overlay_core::PartitionId;
 use overlay_core::stats::PartitionStats;
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
-use overlay_engine::storage::store::{HeldPartition, Store};
-use overlay_ingest::{Copies, Partition};
+use overlay_engine::storage::store::{MemoryPartition, Store};
+use overlay_ingest::{Partition, ReplicaStore};
 
-use crate::node::runtime::threads::begin_to_scan;
+use crate::node::runtime::threads::init_scan_thread;
 
-/// Where partitions are read from.
-pub(crate) trait RowFiles: Sync {
-    /// The partition as a file that can be read whenever it is needed; `None` if there is no such file.
+/// A source of partition rows.
+pub(crate) trait PartitionFiles: Sync {
+    /// Returns the partition as a file that scans can read on demand, if there is one.
     fn on_disk(&self, id: &PartitionId) -> Option<PartitionOnDisk>;
 
-    /// The rows of a partition; `None` if it is not here.
+    /// Loads a partition's rows. Returns `None` if this source does not have it.
     fn load(&self, id: &PartitionId) -> Result<Option<Partition>, overlay_ingest::Error>;
 }
 
-impl RowFiles for Copies {
+impl PartitionFiles for ReplicaStore {
     fn on_disk(&self, id: &PartitionId) -> Option<PartitionOnDisk> {
         PartitionOnDisk::new(&self.get(id)?, *id)
     }
@@ -33,40 +33,43 @@ impl RowFiles for Copies {
     }
 }
 
-/// Loading went wrong in a way that only a person can mend; the node ends.
+/// A loading error that requires operator action. The node exits.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
     Data(#[from] overlay_ingest::Error),
-    /// Only where there is no Parquet cache.
-    #[error("the partitions placed on this node need about {needed} bytes of memory, data_bytes_max allows {max}")]
+    /// The partitions do not fit in memory. Occurs only without a Parquet cache.
+    #[error("the partitions placed on this node need about {needed} bytes of memory, but data_bytes_max is {max}")]
     TooLarge { needed: u64, max: u64 },
     #[error("loading was interrupted: {0}")]
     Interrupted(String),
 }
 
-/// What became of partitions that were to be loaded.
+/// The outcome of loading partitions.
 #[derive(Debug, Default)]
 pub(crate) struct LoadOutcome {
-    /// The statistics of those that were read.
-    pub counted: BTreeMap<PartitionId, PartitionStats>,
-    /// Those that cannot be read, or whose CSV files are others by now; they are not in the store.
+    /// The statistics of the partitions that were read.
+    pub stats: BTreeMap<PartitionId, PartitionStats>,
+    /// The partitions that are unreadable or whose CSV files have changed. They are not in the store.
     pub failed: BTreeMap<PartitionId, overlay_ingest::Error>,
 }
 
-/// Loads the partitions into the store until it takes `bytes_max`; those that are left it answers from their files.
-/// Without files everything is loaded. Fails only if threads cannot work.
+/// Loads partitions until the store uses `bytes_max` of memory, and registers the rest to be scanned from their files.
+/// Partitions without such a file are always loaded.
+///
+/// # Errors
+/// Fails only if a thread cannot start or panics.
 pub(crate) fn fill(
     store: &Store,
-    files: &dyn RowFiles,
+    files: &dyn PartitionFiles,
     ids: &[PartitionId],
     bytes_max: u64,
 ) -> Result<LoadOutcome, LoadError> {
-    let room = AtomicU64::new(bytes_max.saturating_sub(store.memory_bytes()));
-    let load = |id: &PartitionId, compact: &dyn Fn(Partition) -> Option<(Partition, HeldPartition)>| {
+    let free_bytes = AtomicU64::new(bytes_max.saturating_sub(store.memory_bytes()));
+    let load = |id: &PartitionId, compact: &dyn Fn(Partition) -> Option<(Partition, MemoryPartition)>| {
         let on_disk = files.on_disk(id);
-        // The first that did not fit left no room, so that the others are not read in vain.
-        if room.load(Ordering::Relaxed) == 0
+        // The first partition that does not fit sets the free bytes to 0, so that the rest are not read needlessly.
+        if free_bytes.load(Ordering::Relaxed) == 0
             && let Some(on_disk) = on_disk
         {
             store.insert_on_disk(on_disk);
@@ -76,52 +79,55 @@ pub(crate) fn fill(
             Ok(partition) => partition,
             Err(error) => return Some((*id, Err(error))),
         };
-        let (partition, held) = compact(partition)?;
-        let taken = room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(held.memory_bytes));
+        let (partition, compacted) = compact(partition)?;
+        let reserved = free_bytes
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(compacted.memory_bytes));
         match on_disk {
-            Some(on_disk) if taken.is_err() => {
-                room.store(0, Ordering::Relaxed);
+            Some(on_disk) if reserved.is_err() => {
+                free_bytes.store(0, Ordering::Relaxed);
                 store.insert_on_disk(on_disk);
             }
-            _ => store.insert(held),
+            _ => store.insert(compacted),
         }
         Some((*id, Ok(partition.stats)))
     };
-    // Each decoding thread has a partner that allocates what stays in memory: between such blocks, the decoder's could
-    // not be returned to the system. These are plain threads, because a rayon worker that waits for another pool steals
-    // the next partition onto its own stack, and thousands of partitions overflow it.
+    // Each decoding thread has a partner thread that makes the long-lived allocations. Interleaved with those, the
+    // decoder's temporary memory could not be returned to the system. These are plain threads, because a rayon worker
+    // that waits for another pool steals the next partition onto its own stack, and thousands of partitions overflow
+    // it.
     let next = AtomicUsize::new(0);
     let decode = || -> Result<Vec<_>, LoadError> {
         thread::scope(|scope| {
-            let ((send_decoded, decoded), (send_held, held)) = (sync_channel::<Partition>(1), sync_channel(1));
+            let ((send_decoded, decoded), (send_compacted, compacted)) =
+                (sync_channel::<Partition>(1), sync_channel(1));
             let partner = spawn(scope, "keep", move || {
                 for partition in decoded {
-                    let held = HeldPartition::new(&partition);
+                    let compacted = MemoryPartition::new(&partition);
                     // Fails only if the decoding thread has panicked, which also ends this loop.
-                    let _ = send_held.send((partition, held));
+                    let _ = send_compacted.send((partition, compacted));
                 }
             })?;
-            let compact = |partition| send_decoded.send(partition).ok().and_then(|()| held.recv().ok());
-            let taken = std::iter::from_fn(|| ids.get(next.fetch_add(1, Ordering::Relaxed)));
-            let loaded = taken.filter_map(|id| load(id, &compact)).collect();
+            let compact = |partition| send_decoded.send(partition).ok().and_then(|()| compacted.recv().ok());
+            let claimed = std::iter::from_fn(|| ids.get(next.fetch_add(1, Ordering::Relaxed)));
+            let loaded = claimed.filter_map(|id| load(id, &compact)).collect();
             drop(send_decoded);
             join(partner).map(|()| loaded)
         })
     };
-    let width = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
+    let thread_count = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
     let loaded: Vec<Result<Vec<_>, LoadError>> = thread::scope(|scope| {
-        let decoders: Vec<_> = (0..width).map(|_| spawn(scope, "load", decode)).collect();
+        let decoders: Vec<_> = (0..thread_count).map(|_| spawn(scope, "load", decode)).collect();
         decoders.into_iter().map(|decoder| join(decoder?)?).collect()
     });
     let loaded = loaded.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let mut filled = LoadOutcome::default();
+    let mut outcome = LoadOutcome::default();
     for (id, stats) in loaded.into_iter().flatten() {
         match stats {
-            Ok(stats) => drop(filled.counted.insert(id, stats)),
-            Err(error) => drop(filled.failed.insert(id, error)),
+            Ok(stats) => drop(outcome.stats.insert(id, stats)),
+            Err(error) => drop(outcome.failed.insert(id, error)),
         }
     }
-    Ok(filled)
+    Ok(outcome)
 }
 
 /// Starts a thread that yields to queries.
@@ -131,7 +137,7 @@ fn spawn<'scope, T: Send + 'scope>(
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, LoadError> {
     let started = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, || {
-        begin_to_scan();
+        init_scan_thread();
         work()
     });
     started.map_err(|error| LoadError::Interrupted(error.to_string()))

@@ -1,13 +1,13 @@
-//! What a running node does when a data set was ingested again.
+//! Reloads a dataset that was ingested again while the node is running.
 //!
-//! It loads the new partitions of the dates that it holds beside the old ones, and only then says, in one announcement,
-//! that it knows the new list and holds both. So a query that was pinned to the old ids is answered from the old rows,
-//! one that is pinned to the new ids from the new rows, and no date is without a holder in between. The dates of one
-//! team change together, as they were committed; while its nodes disagree, the Leader lets queries of those dates wait.
+//! The node loads the new partitions for its dates alongside the old ones. It then publishes the new partition list and
+//! both sets of replicas in one announcement. A query pinned to the old ids reads the old rows, a query pinned to the
+//! new ids reads the new rows, and every date has a replica throughout. The dates of one team change together, as they
+//! were committed; while the team's nodes disagree, the Leader delays queries for those dates.
 //!
-//! An old partition stays until the holders of the new one hold it, and then for [`REPLACED_KEPT`], in which queries
-//! that were planned before send their scans; scans under way keep it until they end. Where memory does not hold both,
-//! the old one goes first, and late scans are refused by its id.
+//! An old partition stays until its successor is on all of its replica nodes, and then for [`REPLACED_RETENTION`], so
+//! that queries planned earlier can still start their scans. Running scans keep it alive until they finish. If both do
+//! not fit in memory, the old partition is evicted first, and late scans for its id are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,34 +27,34 @@ use crate::node::membership::Membership;
 use crate::node::runtime::environment::Threads;
 use crate::node::runtime::os;
 
-/// How long a replaced partition is kept for queries that were planned before. Longer serves queries that ask one hop
-/// after the other; each second costs the memory of what was replaced.
-const REPLACED_KEPT: Duration = Duration::from_secs(10);
+/// How long a replaced partition is retained for queries that were planned earlier. A longer time helps queries that
+/// contact one hop after another, but keeps the replaced data in memory for longer.
+const REPLACED_RETENTION: Duration = Duration::from_secs(10);
 
-/// Brings a node from the data it has of a data set to what was committed since.
-pub struct ChangeOver {
+/// Switches a node from the loaded version of a dataset to the latest committed one.
+pub struct DatasetReloader {
     membership: Arc<Membership>,
     store: Arc<Store>,
-    /// All data sets: what a node has is said of all at once.
+    /// All datasets on this host, because one announcement covers them all.
     host: Arc<HostData>,
     dataset: DatasetId,
     data: Arc<LocalData>,
     threads: Threads,
-    /// Partitions of the data set that the store may still have, and the files no more.
+    /// Partitions of the dataset that may still be in the store but are no longer in the source files.
     old: BTreeSet<PartitionId>,
-    /// Since when these may go.
+    /// The time at which each old partition was first seen to be replaced.
     replaced: BTreeMap<PartitionId, Instant>,
 }
 
-impl ChangeOver {
-    /// One for each data set. Nothing was replaced yet.
-    pub fn of_each(
+impl DatasetReloader {
+    /// Creates one reloader for each dataset.
+    pub fn for_each_dataset(
         membership: &Arc<Membership>,
         store: &Arc<Store>,
         host: &Arc<HostData>,
         threads: Threads,
-    ) -> Vec<ChangeOver> {
-        let new = |(dataset, data): (DatasetId, &Arc<LocalData>)| ChangeOver {
+    ) -> Vec<DatasetReloader> {
+        let new = |(dataset, data): (DatasetId, &Arc<LocalData>)| DatasetReloader {
             membership: Arc::clone(membership),
             store: Arc::clone(store),
             host: Arc::clone(host),
@@ -64,121 +64,123 @@ impl ChangeOver {
             old: BTreeSet::new(),
             replaced: BTreeMap::new(),
         };
-        DatasetId::each(host.sets()).map(new).collect()
+        DatasetId::enumerate(host.datasets()).map(new).collect()
     }
 
-    /// What the store has of this data set.
-    fn held(&self) -> BTreeSet<PartitionId> {
-        let known: BTreeSet<PartitionId> = self.data.known().iter().map(|known| known.id).collect();
-        // What came from another node is known by its copy only.
-        let is_of_set = |id: &PartitionId| {
-            known.contains(id) || self.old.contains(id) || self.host.dataset_of_copy(id) == Some(self.dataset)
+    /// Returns the partitions of this dataset that are in the store.
+    fn stored_partitions(&self) -> BTreeSet<PartitionId> {
+        let known: BTreeSet<PartitionId> = self.data.partitions().iter().map(|known| known.id).collect();
+        // A partition fetched from another node can be attributed only through its replica.
+        let is_in_dataset = |id: &PartitionId| {
+            known.contains(id) || self.old.contains(id) || self.host.dataset_of_replica(id) == Some(self.dataset)
         };
-        self.store.ids().into_iter().filter(is_of_set).collect()
+        self.store.ids().into_iter().filter(is_in_dataset).collect()
     }
 
-    /// Takes over what was committed since the last look; true if there was something. What cannot be used is logged,
-    /// and the node keeps to what it has: others then disagree with it, and queries of those dates are refused by name.
-    pub async fn look(&mut self) -> bool {
-        match self.take_newer().await {
-            Ok(taken) => taken,
+    /// Loads any version committed since the last call, and returns whether there was one.
+    ///
+    /// If it cannot be loaded, the error is logged and the node keeps its current data. It then disagrees with the
+    /// other nodes, and queries for the affected dates are rejected with an error that names them.
+    pub async fn reload_if_changed(&mut self) -> bool {
+        match self.try_reload().await {
+            Ok(reloaded) => reloaded,
             Err(error) => {
                 let error: &dyn std::error::Error = &error;
-                tracing::error!(
-                    error,
-                    "the data set was ingested again, but cannot be loaded; keeping to the older data"
-                );
+                tracing::error!(error, "cannot load the re-ingested dataset; continuing with the previous data");
                 false
             }
         }
     }
 
-    async fn take_newer(&mut self) -> Result<bool, LoadError> {
+    async fn try_reload(&mut self) -> Result<bool, LoadError> {
         let data = Arc::clone(&self.data);
-        let looked = self.threads.blocking(move || data.newer()).await;
-        let Some(newer) = looked.map_err(|error| LoadError::Interrupted(error.to_string()))?? else {
+        let checked = self.threads.blocking(move || data.poll_newer()).await;
+        let Some(newer) = checked.map_err(|error| LoadError::Interrupted(error.to_string()))?? else {
             return Ok(false);
         };
-        let held = self.held();
-        let dates: BTreeSet<Date> = held.iter().map(|id| id.date).collect();
-        let replacing: Vec<PartitionId> = newer.known().iter().map(|known| known.id).collect();
+        let stored = self.stored_partitions();
+        let dates: BTreeSet<Date> = stored.iter().map(|id| id.date).collect();
+        let replacing: Vec<PartitionId> = newer.partitions().iter().map(|known| known.id).collect();
         let replacing: Vec<PartitionId> =
-            replacing.into_iter().filter(|id| dates.contains(&id.date) && !held.contains(id)).collect();
-        self.make_room(&newer, &replacing);
+            replacing.into_iter().filter(|id| dates.contains(&id.date) && !stored.contains(id)).collect();
+        self.evict_old_if_needed(&newer, &replacing);
         let store = Arc::clone(&self.store);
         let count = replacing.len();
         let max = self.membership.config().limits.data_bytes_max;
         let loaded = self.threads.blocking(move || {
-            // A day that cannot be loaded is tried again, and told of, once this is in use.
+            // A partition that fails to load is retried and reported once the new version is in use.
             fill(&store, newer.view(), &replacing, max)?;
             Ok::<NewerData, LoadError>(newer)
         });
         let newer = loaded.await.map_err(|error| LoadError::Interrupted(error.to_string()))??;
-        // Decoding needs several times the memory that stays.
-        os::give_back_memory();
-        self.old = held;
-        self.data.take_over(newer);
-        self.membership.set_known(|before| self.host.all_days(before), &self.store);
-        tracing::info!(replaced = count, "the data set was ingested again");
+        // Decoding temporarily uses several times the memory of the loaded data.
+        os::release_freed_memory();
+        self.old = stored;
+        self.data.adopt(newer);
+        self.membership.set_known(|before| self.host.all_partitions(before), &self.store);
+        tracing::info!(replaced = count, "reloaded the re-ingested dataset");
         Ok(true)
     }
 
-    /// Sees to it that old and new fit into memory together, or else the old ones go first.
-    fn make_room(&self, newer: &NewerData, replacing: &[PartitionId]) {
+    /// Evicts the old partitions if they do not fit in memory together with the new ones.
+    fn evict_old_if_needed(&self, newer: &NewerData, replacing: &[PartitionId]) {
         let max = self.membership.config().limits.data_bytes_max;
-        let is_new = |id: &PartitionId| newer.known().binary_search_by_key(id, |known| known.id).is_ok();
-        let added = newer.known().iter().filter(|known| replacing.binary_search(&known.id).is_ok());
+        let is_new = |id: &PartitionId| newer.partitions().binary_search_by_key(id, |known| known.id).is_ok();
+        let added = newer.partitions().iter().filter(|known| replacing.binary_search(&known.id).is_ok());
         let added: u64 = added.filter_map(|known| known.stats.as_ref().map(|stats| stats.rows)).sum();
         if self.store.memory_bytes().saturating_add(added.saturating_mul(ROW_BYTES)) <= max {
             return;
         }
-        let old: Vec<PartitionId> = self.held().into_iter().filter(|id| !is_new(id)).collect();
-        tracing::warn!(partitions = old.len(), "old and new data do not fit into data_bytes_max: the old goes first");
+        let old: Vec<PartitionId> = self.stored_partitions().into_iter().filter(|id| !is_new(id)).collect();
+        tracing::warn!(
+            partitions = old.len(),
+            "old and new data together exceed data_bytes_max; evicting the old data first"
+        );
         for id in old {
             self.store.remove(&id);
         }
     }
 
-    /// Gives up what was replaced long enough ago.
+    /// Evicts partitions that were replaced at least [`REPLACED_RETENTION`] ago.
     pub fn drop_replaced(&mut self, placement: &Placement) {
-        let known: BTreeSet<PartitionId> = self.data.known().iter().map(|known| known.id).collect();
-        let mut replaced = self.held();
+        let known: BTreeSet<PartitionId> = self.data.partitions().iter().map(|known| known.id).collect();
+        let mut replaced = self.stored_partitions();
         self.old.retain(|id| replaced.contains(id));
-        // What a data set has that was added is none of this one's any more.
+        // A partition that belongs to an added dataset is no longer this reloader's responsibility.
         let is_added = |id: &PartitionId| placement.added.contains(id);
         replaced.retain(|id| !known.contains(id) && !is_added(id) && self.is_replaced(id, placement));
         self.replaced.retain(|id, _| replaced.contains(id));
         let now = Instant::now();
-        let mut gave_up = false;
+        let mut evicted = false;
         for id in replaced {
             let since = *self.replaced.entry(id).or_insert(now);
-            if now.saturating_duration_since(since) >= REPLACED_KEPT {
+            if now.saturating_duration_since(since) >= REPLACED_RETENTION {
                 self.store.remove(&id);
                 self.replaced.remove(&id);
-                gave_up = true;
+                evicted = true;
             }
         }
-        if gave_up {
-            os::give_back_memory();
-            self.membership.set_known(|before| self.host.all_days(before), &self.store);
+        if evicted {
+            os::release_freed_memory();
+            self.membership.set_known(|before| self.host.all_partitions(before), &self.store);
         }
     }
 
-    /// Whether the overlay has gone on from this partition: its date is held under another id by all who should, or
-    /// nobody has the date any more.
+    /// Returns whether the cluster no longer needs this partition: either all replica nodes store its date under
+    /// another id, or the date no longer exists.
     fn is_replaced(&self, id: &PartitionId, placement: &Placement) -> bool {
         let catalog = self.membership.catalog();
-        // One that was not heard of yet may be of this data set.
-        let is_of_set =
-            |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.known.dataset == self.dataset);
-        let is_of_day = |other: &PartitionId| other.date == id.date && is_of_set(other);
-        if placement.homeless.iter().any(is_of_day) {
+        // A partition that is not in the catalog yet may belong to this dataset.
+        let is_in_dataset =
+            |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.partition.dataset == self.dataset);
+        let has_same_date = |other: &PartitionId| other.date == id.date && is_in_dataset(other);
+        if placement.homeless.iter().any(has_same_date) {
             return false;
         }
-        let is_elsewhere = |(placed, holders): (&PartitionId, &Vec<NodeId>)| {
-            placed != id && self.membership.is_held_by_all(placed, holders)
+        let is_stored_successor = |(placed, replica_nodes): (&PartitionId, &Vec<NodeId>)| {
+            placed != id && self.membership.is_held_by_all(placed, replica_nodes)
         };
-        let of_date = PartitionId { digest: 0, ..*id }..=PartitionId { digest: u128::MAX, ..*id };
-        placement.holders.range(of_date).filter(|(placed, _)| is_of_day(placed)).all(is_elsewhere)
+        let same_date = PartitionId { digest: 0, ..*id }..=PartitionId { digest: u128::MAX, ..*id };
+        placement.holders.range(same_date).filter(|(placed, _)| has_same_date(placed)).all(is_stored_successor)
     }
 }

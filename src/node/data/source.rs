@@ -1,4 +1,4 @@
-//! Where the rows of some dates come from on this host, found without reading them: a Parquet cache or CSV files.
+//! Locates the source of a date range's rows on this host, a Parquet cache or CSV files, without reading the rows.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,13 +13,14 @@ use overlay_ingest::{Cache, Dataset, Error};
 
 use crate::config::DatasetConfig;
 
-/// Bytes of a row in memory at most: 5 columns of 8 bytes, 6 dictionary keys of 4, and 3 bytes of small integers. Where
-/// a site's rows stand together and its values are few it is about a quarter; see `columnar::zone_rows`.
+/// The maximum size of a row in memory: 5 columns of 8 bytes, 6 dictionary keys of 4 bytes, and 3 bytes of small
+/// integers. If a site's rows are contiguous and have few distinct values, a row takes about a quarter of this; see
+/// `overlay_columnar::zone_rows`.
 pub(crate) const ROW_BYTES: u64 = 67;
-/// Bytes of CSV for each byte in memory, at the least: a row has about 160. For what nobody has counted yet.
+/// The minimum ratio of CSV size to memory size; a CSV row has about 160 bytes. Used when the row count is unknown.
 const CSV_BYTES_PER_BYTE: u64 = 2;
 
-/// Bytes of memory for partitions, dictionaries apart.
+/// Estimates the memory needed for partitions in bytes, excluding dictionaries.
 pub fn memory_bytes(rows: Option<u64>, csv_bytes: u64) -> u64 {
     match rows {
         Some(rows) => rows.saturating_mul(ROW_BYTES),
@@ -28,49 +29,50 @@ pub fn memory_bytes(rows: Option<u64>, csv_bytes: u64) -> u64 {
 }
 
 pub(crate) enum RowSource {
-    /// `checked`: against the CSV files that it was made from.
+    /// A Parquet cache. `checked` is true if it was validated against the CSV files it was created from.
     Cache { cache: Arc<Cache>, checked: bool },
-    /// `is_fallback`: there is a cache, but its manifest cannot be used.
+    /// CSV files. `is_fallback` is true if a cache exists but its manifest is unusable.
     Csv { dataset: Dataset, is_fallback: bool },
-    /// There is neither.
+    /// Neither a cache nor CSV files exist.
     Absent,
 }
 
-/// Where the rows of a node come from.
+/// The source of a node's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataSource {
-    /// The Parquet cache, made from the CSV files that are there.
+    /// The Parquet cache, validated against the local CSV files.
     Cache,
-    /// The Parquet cache; there are no CSV files of these dates here to compare it with.
-    CacheAlone,
-    /// The CSV files; there is no cache of these dates here.
+    /// The Parquet cache, without local CSV files for these dates to validate it against.
+    CacheOnly,
+    /// The CSV files, because there is no local cache for these dates.
     Csv,
-    /// The CSV files; there is a cache here, but its manifest is damaged.
+    /// The CSV files, because the manifest of the local cache is corrupt.
     CsvFallback,
-    /// Copies that this node keeps, or gets from others; the data set is not on this host.
-    Copies,
+    /// Replicas that this node stores or fetches from other nodes, because the dataset is not on this host.
+    Replicas,
 }
 
 impl DataSource {
-    /// Whether rows are parsed from text when they are loaded.
+    /// Returns whether loading requires parsing CSV.
     pub fn is_parsed(self) -> bool {
         matches!(self, DataSource::Csv | DataSource::CsvFallback)
     }
 
-    /// What a person should know of it; `None` if all is as usual.
+    /// Returns a note for the operator, or `None` for the normal case of a validated cache.
     pub fn remark(self, config: &DatasetConfig) -> Option<String> {
         let cache = config.cache.display();
         match self {
             DataSource::Cache => None,
-            DataSource::CacheAlone => {
-                Some(format!("no CSV files in {}: the cache {cache} is served as it is", config.root.display()))
-            }
-            DataSource::Csv => Some(format!("no cache in {cache}: the CSV files are parsed")),
-            DataSource::CsvFallback => {
-                Some(format!("the cache in {cache} cannot be used: the CSV files are parsed; overlay doctor says more"))
-            }
-            DataSource::Copies => {
-                Some(format!("no data set in {}: copies of its days are served", config.root.display()))
+            DataSource::CacheOnly => Some(format!(
+                "no CSV files in {}: serving the cache {cache} without validating it",
+                config.root.display()
+            )),
+            DataSource::Csv => Some(format!("no cache in {cache}: parsing the CSV files")),
+            DataSource::CsvFallback => Some(format!(
+                "the cache in {cache} is unusable: parsing the CSV files; run `overlay doctor` for details"
+            )),
+            DataSource::Replicas => {
+                Some(format!("no dataset in {}: serving replicas of its partitions", config.root.display()))
             }
         }
     }
@@ -80,27 +82,27 @@ impl fmt::Display for DataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             DataSource::Cache => "cache",
-            DataSource::CacheAlone => "cache without CSV",
+            DataSource::CacheOnly => "cache without CSV",
             DataSource::Csv => "CSV",
-            DataSource::CsvFallback => "CSV instead of a damaged cache",
-            DataSource::Copies => "copies",
+            DataSource::CsvFallback => "CSV instead of a corrupt cache",
+            DataSource::Replicas => "replicas",
         })
     }
 }
 
 impl RowSource {
-    /// Where the rows of the range are to come from; nothing is read but the cache's manifest.
+    /// Finds the source for a date range. Reads only the cache's manifest.
     pub fn find(config: &DatasetConfig, range: DateRange) -> Result<RowSource, Error> {
         let dataset = match Dataset::open(&config.root) {
-            Ok(dataset) => Ok(dataset.named(&config.name)),
-            Err(absent @ (Error::NoSuchFolder(_) | Error::NoDataFolder(_) | Error::NoCsv { .. })) => Err(absent),
+            Ok(dataset) => Ok(dataset.with_name(&config.name)),
+            Err(absent @ (Error::NoSuchDirectory(_) | Error::NoDataDirectory(_) | Error::NoCsv { .. })) => Err(absent),
             Err(error) => return Err(error),
         };
         let has_dates = |dataset: &Dataset| dataset.dates(range).next().is_some();
         let cache = match (Cache::open(&config.cache), &dataset) {
             (Ok(cache), _) => Some(cache),
             (Err(Error::NoCache(_)), _) => None,
-            // The files that it was made from say the same.
+            // The CSV files contain the same rows as the cache.
             (Err(Error::BadManifest { .. }), Ok(dataset)) if has_dates(dataset) => {
                 return Ok(RowSource::Csv { dataset: dataset.clone(), is_fallback: true });
             }
@@ -124,13 +126,13 @@ impl RowSource {
         }
     }
 
-    /// The days that are not in the range, as far as they are known without reading them.
-    pub fn days_outside(&self, range: DateRange) -> Vec<KnownPartition> {
+    /// Returns the partitions outside `range`, with the metadata that is available without reading them.
+    pub fn partitions_outside(&self, range: DateRange) -> Vec<KnownPartition> {
         let is_outside = |date: &Date| !range.contains(*date);
         match self {
             RowSource::Cache { cache, .. } => {
                 let entries = cache.manifest().partitions(DateRange::ALL).filter(|entry| is_outside(&entry.id.date));
-                let counted = |rows| Some(PartitionStats::of_rows(rows));
+                let counted = |rows| Some(PartitionStats::from_row_count(rows));
                 let known = entries.map(|entry| KnownPartition {
                     id: entry.id,
                     dataset: DatasetId::default(),
@@ -143,7 +145,7 @@ impl RowSource {
                 let unread = |date: Date| KnownPartition {
                     id: PartitionId { date, digest: 0 },
                     dataset: DatasetId::default(),
-                    // A day that is too large to be ingested is there all the same.
+                    // A partition that is too large to ingest still exists.
                     csv_bytes: dataset.csv_bytes(date).min(DAY_BYTES_MAX),
                     stats: None,
                 };
@@ -157,17 +159,17 @@ impl RowSource {
     pub fn kind(&self) -> DataSource {
         match self {
             RowSource::Cache { checked: true, .. } => DataSource::Cache,
-            RowSource::Cache { checked: false, .. } => DataSource::CacheAlone,
+            RowSource::Cache { checked: false, .. } => DataSource::CacheOnly,
             RowSource::Csv { is_fallback: false, .. } => DataSource::Csv,
             RowSource::Csv { is_fallback: true, .. } => DataSource::CsvFallback,
-            RowSource::Absent => DataSource::Copies,
+            RowSource::Absent => DataSource::Replicas,
         }
     }
 }
 
-/// Every day of the data set on this host, found without reading it, with its rows where they are counted. None where
-/// there is neither a cache nor CSV files that can be used.
-pub fn days_here(config: &DatasetConfig) -> BTreeMap<Date, Option<u64>> {
+/// Returns every date of the dataset on this host, with its row count if known, without reading any rows. The result is
+/// empty if there is neither a usable cache nor CSV files.
+pub fn local_row_counts(config: &DatasetConfig) -> BTreeMap<Date, Option<u64>> {
     let mut days = BTreeMap::new();
     if let Ok(dataset) = Dataset::open(&config.root) {
         days.extend(dataset.dates(DateRange::ALL).filter(|date| dataset.csv_bytes(*date) > 0).map(|date| (date, None)));
@@ -180,22 +182,23 @@ pub fn days_here(config: &DatasetConfig) -> BTreeMap<Date, Option<u64>> {
     days
 }
 
-/// The dates of a range that are on this host, found without reading them.
+/// The dates of a range that are available on this host, determined without reading any rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalDates {
     pub source: DataSource,
-    /// Ascending.
+    /// The dates, in ascending order.
     pub dates: Vec<Date>,
-    /// `None` where nobody has counted.
+    /// The total row count, or `None` if it is unknown.
     pub rows: Option<u64>,
     pub csv_bytes: u64,
-    /// For all of them, dictionaries apart; an estimate where nobody has counted.
+    /// The memory needed for all dates, excluding dictionaries. Estimated from the CSV size if the row count is
+    /// unknown.
     pub memory_bytes: u64,
 }
 
 impl LocalDates {
-    /// Looks; fails for what would keep a node from starting.
-    pub fn look(config: &DatasetConfig, range: DateRange) -> Result<LocalDates, Error> {
+    /// Inspects this host's files. Fails with any error that would prevent a node from starting.
+    pub fn inspect(config: &DatasetConfig, range: DateRange) -> Result<LocalDates, Error> {
         let found = RowSource::find(config, range)?;
         let source = found.kind();
         Ok(match found {
@@ -222,12 +225,12 @@ impl LocalDates {
     }
 }
 
-/// Whether the cache is one of this data set.
+/// Checks that the cache belongs to the configured dataset.
 pub(crate) fn check_name(cache: &Cache, config: &DatasetConfig) -> Result<(), Error> {
     if cache.manifest().dataset == config.name {
         return Ok(());
     }
-    Err(Error::OtherDataset {
+    Err(Error::DatasetMismatch {
         path: config.cache.join(FILE_NAME),
         found: cache.manifest().dataset.clone(),
         wanted: config.name.clone(),

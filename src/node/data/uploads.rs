@@ -1,5 +1,7 @@
-//! Partitions that clients send to this node, in pieces, for data sets that are added. A whole one stays on disk until
-//! those have it who should hold it, or for an hour; what is not whole yet is in memory, and goes when nobody sends on.
+//! Receives the partitions that clients upload in fragments when they add a dataset.
+//!
+//! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no dataset refers to it.
+//! An incomplete upload is held in memory and discarded when the client stops sending.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,8 +13,8 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
-use overlay_ingest::{Copies, CopyHead, Disk, Error, PartitionCopy, PartitionEntry};
-use overlay_transport::services::UploadedPiece;
+use overlay_ingest::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
+use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -21,99 +23,101 @@ use crate::node::membership::Membership;
 use crate::node::query::billing::Billing;
 use crate::node::runtime::environment::Threads;
 
-/// For how long a file that is not whole waits for its next piece.
-const PIECE_MAX: Duration = Duration::from_secs(60);
-/// What the files come to that are not whole yet.
+/// How long an incomplete upload waits for its next fragment.
+const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum total size of incomplete uploads.
 const PARTIAL_BYTES_MAX: u64 = 256 << 20;
-/// What the whole ones come to.
-const WHOLE_BYTES_MAX: u64 = 16 << 30;
+/// The maximum total size of complete uploads.
+const COMPLETE_BYTES_MAX: u64 = 16 << 30;
 
-/// What was sent to one node.
+/// The partitions uploaded to one node.
 pub struct Uploads {
-    whole: Copies,
+    complete: ReplicaStore,
     partial: Mutex<BTreeMap<PartitionId, PartialUpload>>,
 }
 
 struct PartialUpload {
-    head: CopyHead,
+    head: ReplicaManifest,
     file: Vec<u8>,
-    last: Instant,
+    last_received_at: Instant,
 }
 
 impl Uploads {
-    /// Finds what was sent before.
-    pub fn open(folder: &Path, disk: &Disk) -> Result<Uploads, Error> {
-        let (whole, unusable) = Copies::open(folder, disk)?;
+    /// Opens the upload directory and indexes the uploads in it.
+    pub fn open(dir: &Path, disk: &Disk) -> Result<Uploads, Error> {
+        let (complete, unusable) = ReplicaStore::open(dir, disk)?;
         for error in unusable {
-            tracing::warn!(%error, "a partition that was sent cannot be used");
+            tracing::warn!(%error, "ignoring an unusable uploaded partition");
         }
-        Ok(Uploads { whole, partial: Mutex::default() })
+        Ok(Uploads { complete, partial: Mutex::default() })
     }
 
-    /// The whole ones, ascending.
+    /// Returns the ids of the complete uploads in ascending order.
     pub fn ids(&self) -> Vec<PartitionId> {
-        self.whole.ids()
+        self.complete.ids()
     }
 
-    /// What is known of a whole one.
+    /// Returns the metadata of a complete upload.
     pub fn entry(&self, id: &PartitionId) -> Option<PartitionEntry> {
-        self.whole.get(id)?.manifest().partition(id.date).cloned()
+        self.complete.get(id)?.manifest().partition(id.date).cloned()
     }
 
-    /// A whole one, as others get it.
-    pub fn copy(&self, id: &PartitionId) -> Result<Option<PartitionCopy>, Error> {
-        let Some(cache) = self.whole.get(id) else { return Ok(None) };
+    /// Reads a complete upload for transfer to another node.
+    pub fn copy(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
+        let Some(cache) = self.complete.get(id) else { return Ok(None) };
         let entry = cache.manifest().partition(id.date);
-        entry.map(|entry| PartitionCopy::of_cache(&cache, entry)).transpose()
+        entry.map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
     }
 
-    /// How many bytes are here of one that is not whole.
+    /// Returns the number of bytes received for an incomplete upload.
     pub fn received(&self, id: &PartitionId) -> u64 {
         self.partial.lock().get(id).map_or(0, |partial| partial.file.len() as u64)
     }
 
-    /// Takes the next piece; gives how much is here then. One that does not fit to it is left.
+    /// Appends a fragment and returns the number of bytes received so far. A fragment at the wrong offset is ignored.
     ///
-    /// Errors: what was sent is no partition of this program's form, or not what it says; there is no room.
-    pub async fn take(
+    /// # Errors
+    ///
+    /// Fails if the upload is not a valid partition file, does not match its header, or exceeds the space for uploads.
+    pub async fn receive(
         self: &Arc<Self>,
-        piece: UploadedPiece,
+        fragment: UploadFragment,
         threads: Threads,
         billing: &Billing,
     ) -> Result<u64, Failure> {
-        let (id, team) = (piece.partition, piece.team.clone());
+        let (id, team) = (fragment.partition, fragment.team.clone());
         if let Some(entry) = self.entry(&id) {
             return Ok(entry.file_bytes);
         }
-        let (received, whole) = self.append(piece)?;
-        let Some(whole) = whole else { return Ok(received) };
+        let (received, complete) = self.append(fragment)?;
+        let Some(complete) = complete else { return Ok(received) };
         let uploads = Arc::clone(self);
-        let keep = move || {
-            let copy = whole.head.with_file(whole.file)?.recounted()?.of_added();
-            uploads.whole.keep(&copy)
+        let store = move || {
+            let copy = complete.head.with_file(complete.file)?.with_recomputed_stats()?.into_added();
+            uploads.complete.store(&copy)
         };
-        let kept = async move { threads.blocking(keep).await };
-        match billing.in_turn_with_queries(&id, team.as_ref(), kept).await {
-            Ok(kept) => kept.map(|()| received).map_err(to_failure),
+        let storing = async move { threads.blocking(store).await };
+        match billing.run_write_job(&id, team.as_ref(), storing).await {
+            Ok(stored) => stored.map(|()| received).map_err(to_failure),
             Err(error) => Err(Failure::new(Reason::Ending, error.to_string())),
         }
     }
 
     /// Stores a partition that this node computed.
-    pub fn insert(&self, copy: &PartitionCopy) -> Result<KnownPartition, Failure> {
-        if self.whole.bytes() + copy.entry().file_bytes > WHOLE_BYTES_MAX {
+    pub fn insert(&self, copy: &PartitionReplica) -> Result<KnownPartition, Failure> {
+        if self.complete.bytes() + copy.entry().file_bytes > COMPLETE_BYTES_MAX {
             let message =
-                format!("partitions awaiting replication exceed {WHOLE_BYTES_MAX} bytes; see `overlay status`");
+                format!("partitions awaiting replication exceed {COMPLETE_BYTES_MAX} bytes; see `overlay status`");
             return Err(Failure::new(Reason::Datasets, message));
         }
-        self.whole.keep(copy).map_err(to_failure)?;
-        Ok(known_of(copy.entry()))
+        self.complete.store(copy).map_err(to_failure)?;
+        Ok(to_known_partition(copy.entry()))
     }
 
     /// Deletes a complete upload, if it exists. A failure is logged.
     pub fn remove(&self, id: &PartitionId) {
-        if self.whole.get(id).is_some()
-            && let Err(error) = self.whole.remove(id)
+        if self.complete.get(id).is_some()
+            && let Err(error) = self.complete.remove(id)
         {
             tracing::warn!(partition = %id, %error, "cannot delete an uploaded partition");
         }
@@ -121,38 +125,41 @@ impl Uploads {
 
     /// Discards incomplete uploads whose client has stopped sending.
     pub fn expire_partial(&self) {
-        self.partial.lock().retain(|_, partial| partial.last.elapsed() < PIECE_MAX);
+        self.partial.lock().retain(|_, partial| partial.last_received_at.elapsed() < FRAGMENT_TIMEOUT);
     }
 
-    /// How much is here with the piece; and the file, if that was its end.
-    fn append(&self, piece: UploadedPiece) -> Result<(u64, Option<PartialUpload>), Failure> {
-        let UploadedPiece { partition: id, head, offset, file, team: _ } = piece;
+    /// Appends a fragment. Returns the number of bytes received so far, and the upload if it is now complete.
+    fn append(&self, fragment: UploadFragment) -> Result<(u64, Option<PartialUpload>), Failure> {
+        let UploadFragment { partition: id, head, offset, file, team: _ } = fragment;
         let malformed = |message: String| Failure::new(Reason::Malformed, message);
         let mut partial = self.partial.lock();
         if let (Some(head), 0) = (&head, offset) {
-            let head = CopyHead::read(head).map_err(|error| malformed(error.to_string()))?;
+            let head = ReplicaManifest::read(head).map_err(|error| malformed(error.to_string()))?;
             let bytes = head.entry().file_bytes;
             if head.entry().id != id || bytes > DAY_BYTES_MAX {
-                return Err(malformed(format!("{} with {bytes} bytes came as {id}", head.entry().id)));
+                return Err(malformed(format!(
+                    "invalid upload of partition {id}: its header describes partition {} with {bytes} bytes",
+                    head.entry().id
+                )));
             }
             partial.remove(&id);
             let receiving: u64 = partial.values().map(|partial| partial.head.entry().file_bytes).sum();
-            if receiving + bytes > PARTIAL_BYTES_MAX || self.whole.bytes() + bytes > WHOLE_BYTES_MAX {
-                let message = "too much is being added at the same time; try again in a minute";
+            if receiving + bytes > PARTIAL_BYTES_MAX || self.complete.bytes() + bytes > COMPLETE_BYTES_MAX {
+                let message = "too much data is being uploaded concurrently; retry in a minute";
                 return Err(Failure::new(Reason::Datasets, message));
             }
-            partial.insert(id, PartialUpload { head, file: Vec::new(), last: Instant::now() });
+            partial.insert(id, PartialUpload { head, file: Vec::new(), last_received_at: Instant::now() });
         }
         let Some(receiving) = partial.get_mut(&id) else { return Ok((0, None)) };
         if receiving.file.len() as u64 != offset {
             return Ok((receiving.file.len() as u64, None));
         }
         receiving.file.extend_from_slice(&file);
-        receiving.last = Instant::now();
+        receiving.last_received_at = Instant::now();
         let (received, bytes) = (receiving.file.len() as u64, receiving.head.entry().file_bytes);
-        // One that is longer than it said is found out when it is checked.
-        let whole = if received < bytes { None } else { partial.remove(&id) };
-        Ok((received, whole))
+        // A file that is longer than its header declares fails validation later.
+        let complete = if received < bytes { None } else { partial.remove(&id) };
+        Ok((received, complete))
     }
 }
 
@@ -164,21 +171,21 @@ fn describe(error: &dyn std::error::Error) -> String {
 pub fn to_failure(error: Error) -> Failure {
     match error {
         Error::DayTooLarge { .. } => Failure::new(Reason::Datasets, error.to_string()),
-        _ if error.is_damage() => Failure::new(Reason::Damaged, error.to_string()),
+        _ if error.is_corruption() => Failure::new(Reason::Damaged, error.to_string()),
         _ => Failure::new(Reason::Storage, describe(&error)),
     }
 }
 
 /// Returns the catalog metadata of a partition of an added dataset.
-pub fn known_of(entry: &PartitionEntry) -> KnownPartition {
+pub fn to_known_partition(entry: &PartitionEntry) -> KnownPartition {
     let stats = Some(entry.stats.clone());
     KnownPartition { id: entry.id, dataset: Default::default(), csv_bytes: entry.csv_bytes, stats }
 }
 
-/// Says which partitions of added data sets others can have from this node.
-pub fn tell(uploads: &Uploads, membership: &Membership, data: Option<&HostData>) {
+/// Announces the partitions of added datasets that other nodes can fetch from this node.
+pub fn announce_available(uploads: &Uploads, membership: &Membership, data: Option<&HostData>) {
     let mut ids = uploads.ids();
-    ids.extend(data.into_iter().flat_map(|data| data.copies().added()));
+    ids.extend(data.into_iter().flat_map(|data| data.replicas().added()));
     ids.sort_unstable();
     ids.dedup();
     membership.set_copies(ids);

@@ -1,10 +1,10 @@
 //! Executes dataset writes on the Leader, one at a time.
 //!
-//! A write takes these steps; `docs/consistency.md` explains why.
+//! A write takes these steps; `docs/design/consistency.md` explains why.
 //!
 //! 1. Wait until the reachable members agree on the catalog. If it has a receipt for the change id, return that.
 //! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones by row key.
-//! 3. Place the resulting partitions and wait until their holders have stored them.
+//! 3. Place the resulting partitions and wait until their replica nodes have stored them.
 //! 4. Propose the change. It is committed once all reachable members have the proposal.
 //! 5. Acknowledge it once all reachable members have the commit.
 //!
@@ -18,12 +18,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use overlay_cluster::datasets::writes::partitions_to_merge;
 use overlay_cluster::datasets::{
-    Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetFault, DatasetPartition, Proposal,
+    Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, DatasetPartition, Proposal,
 };
 use overlay_cluster::routing::KnownPartition;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, PartitionId};
@@ -31,30 +31,30 @@ use overlay_engine::planning::sql_policy;
 use overlay_ingest::merge::{Merged, merge};
 use overlay_ingest::observations;
 use overlay_transport::services::{
-    AddOutcome, CopyStream, DatasetAddition, DatasetEdit, DatasetService, UploadedPiece,
+    AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
 };
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::replicas::CopyExchange;
+use super::replicas::ReplicaExchange;
 use super::uploads;
 use crate::config::is_table_name;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 use crate::node::query::billing::Billing;
 use crate::node::runtime::context::NodeContext;
 
-/// How long nodes may fetch without one more partition being held.
-const HELD_MAX: Duration = Duration::from_secs(30);
-/// How long the others may take to hear of a change. Who is away hears of it later.
-const TOLD_MAX: Duration = Duration::from_secs(5);
+/// How long replication may continue without completing another partition.
+const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a change to reach the other members. Unreachable members receive it later.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an upload that belongs to no dataset is retained, so that an interrupted `add` can resume.
 const UPLOAD_RETENTION: Duration = Duration::from_secs(3600);
 const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the dataset calls of clients.
-pub struct DatasetKeeper {
+pub struct DatasetWriter {
     pub node: Arc<NodeContext>,
-    pub copies: Arc<CopyExchange>,
+    pub copies: Arc<ReplicaExchange>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
     /// Serialises writes: each is planned against the result of the previous one.
@@ -81,7 +81,7 @@ impl Drop for Preparation<'_> {
 }
 
 #[async_trait]
-impl DatasetService for DatasetKeeper {
+impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
         let datasets = self.node.membership.datasets();
@@ -90,17 +90,18 @@ impl DatasetService for DatasetKeeper {
 
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
         self.node.until_leading(WRITES).await?;
-        let missing = partitions.into_iter().filter(|id| self.known(id).is_none());
+        let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
         Ok(missing.map(|id| (id, self.copies.uploads.received(&id))).collect())
     }
 
-    async fn upload(&self, piece: UploadedPiece) -> Result<u64, Failure> {
+    async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
         self.node.check_leads(WRITES)?;
-        if self.copies.uploads.entry(&piece.partition).is_none() && self.known(&piece.partition).is_some() {
+        if self.copies.uploads.entry(&fragment.partition).is_none() && self.partition_metadata(&fragment.partition).is_some()
+        {
             return Ok(u64::MAX);
         }
-        let taken = self.copies.uploads.take(piece, self.copies.threads, &self.billing).await;
-        taken.map_err(|failure| failure.at(self.node.me()))
+        let received = self.copies.uploads.receive(fragment, self.copies.threads, &self.billing).await;
+        received.map_err(|failure| failure.at(self.node.me()))
     }
 
     async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure> {
@@ -109,16 +110,16 @@ impl DatasetService for DatasetKeeper {
         let membership = &self.node.membership;
         let teams = membership.config().team_ranges();
         if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
-            return Err(self.node.fail(Reason::Query, format!("no team {team:?} holds data")));
+            return Err(self.node.fail(Reason::Query, format!("team {team:?} does not exist or stores no data")));
         }
         if addition.partitions.is_empty() {
-            return Err(self.node.fail(Reason::Dataset, "a data set has at least one day"));
+            return Err(self.node.fail(Reason::Dataset, "a dataset must have at least one partition"));
         }
-        let _turn = self.writing.lock().await;
-        if let Some((catalog, by)) = self.begin(addition.change).await? {
-            self.commit(&catalog, self.plan_addition(&catalog, &addition, &by).await?).await?;
+        let _guard = self.writing.lock().await;
+        if let Some((catalog, author)) = self.begin(addition.change).await? {
+            self.commit(&catalog, self.plan_addition(&catalog, &addition, &author).await?).await?;
         }
-        let (summary, nodes_told) = self.acknowledge(addition.change).await?;
+        let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
 
         let catalog = membership.datasets();
         let referenced = catalog.referenced_partitions();
@@ -128,9 +129,14 @@ impl DatasetService for DatasetKeeper {
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
         let written = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
-        let copies = written.map(|partition| self.placed_holders(&partition.known.id)).min().unwrap_or(0);
-        tracing::info!(dataset = addition.name, version = summary.version, rows = summary.rows, "added");
-        Ok(AddOutcome { summary, copies: in_32_bits(copies), nodes_told })
+        let copies = written.map(|partition| self.count_placed_replicas(&partition.known.id)).min().unwrap_or(0);
+        tracing::info!(
+            dataset = addition.name,
+            version = summary.version,
+            rows = summary.rows,
+            "added partitions to the dataset"
+        );
+        Ok(AddOutcome { summary, replicas: to_u32(copies), nodes_notified })
     }
 
     async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
@@ -138,50 +144,50 @@ impl DatasetService for DatasetKeeper {
         if let DatasetEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
-        let _turn = self.writing.lock().await;
-        if let Some((catalog, by)) = self.begin(change).await? {
-            let without_partitions = |proposed: Result<Proposal, DatasetFault>| {
+        let _guard = self.writing.lock().await;
+        if let Some((catalog, author)) = self.begin(change).await? {
+            let without_partitions = |proposed: Result<Proposal, DatasetError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|fault| self.rejected(&fault))
             };
             let plan = match &edit {
-                DatasetEdit::Remove => without_partitions(catalog.remove(name, &by)),
-                DatasetEdit::Rename(to) => without_partitions(catalog.rename(name, to, &by)),
-                DatasetEdit::Tag { added, removed } => without_partitions(catalog.tag(name, added, removed, &by)),
+                DatasetEdit::Remove => without_partitions(catalog.remove(name, &author)),
+                DatasetEdit::Rename(to) => without_partitions(catalog.rename(name, to, &author)),
+                DatasetEdit::Tag { added, removed } => without_partitions(catalog.tag(name, added, removed, &author)),
                 DatasetEdit::Resolve { keep, replace } => {
-                    self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &by).await
+                    self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
             };
             self.commit(&catalog, plan?).await?;
         }
         let (_, nodes_told) = self.acknowledge(change).await?;
-        tracing::info!(dataset = name, ?edit, "changed");
+        tracing::info!(dataset = name, ?edit, "changed the dataset");
         Ok(nodes_told)
     }
 
-    async fn download(&self, partition: PartitionId) -> Result<CopyStream, Failure> {
-        self.copies.hand_out(partition).await
+    async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure> {
+        self.copies.download(partition).await
     }
 }
 
 /// Completes "... by the Leader" in the error of a node that does not lead.
 const WRITES: &str = "datasets are changed";
 
-impl DatasetKeeper {
+impl DatasetWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
     async fn begin(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
         self.node.membership.until_agreed().await?;
         self.node.check_leads(WRITES)?;
-        let (catalog, by) = self.node.membership.begin_change(change);
-        Ok(catalog.receipt(change).is_none().then_some((catalog, by)))
+        let (catalog, author) = self.node.membership.begin_change(change);
+        Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
 
     /// Replicates the plan's partitions, proposes it, and waits for the commit.
     async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        // Holders can fetch only what is announced.
-        uploads::tell(&self.copies.uploads, membership, self.copies.data.as_deref());
+        // Replica nodes can fetch only partitions that have been announced.
+        uploads::announce_available(&self.copies.uploads, membership, self.copies.data.as_deref());
         let _preparation = Preparation::begin(membership, catalog.with_committed(&proposal));
-        self.until_held(&partitions).await?;
+        self.until_replicated(&partitions).await?;
         if !membership.propose(proposal) {
             self.node.check_leads(WRITES)?;
             let message = "another Leader changed the catalog during the write; nothing was changed";
@@ -203,35 +209,38 @@ impl DatasetKeeper {
                 self.unknown_outcome(&format!("only {stored} of {} could write it to disk", plural(reachable, "node")))
             );
         }
-        Ok((receipt.summary.clone(), in_32_bits(stored)))
+        Ok((receipt.summary.clone(), to_u32(stored)))
     }
 
     async fn plan_addition(
         &self,
         catalog: &DatasetCatalog,
         request: &DatasetAddition,
-        by: &Author,
+        author: &Author,
     ) -> Result<Plan, Failure> {
         let current =
             catalog.get(&request.name).map_err(|fault| self.rejected(&fault))?.and_then(DatasetEntry::current);
         let (tags, versions_kept) = (request.tags.clone(), self.node.membership.config().versions_kept);
         let mut addition = Addition { tags, replace: request.replace, versions_kept, ..Addition::default() };
         for id in &request.partitions {
-            let known = self.known(id);
-            let known = known.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not sent")))?;
+            let known = self.partition_metadata(id);
+            let known =
+                known.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded")))?;
             let incoming = DatasetPartition { known, team: request.team.clone(), stamp: None };
             let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {
                 None => (incoming, inserted),
                 // Replacing is how a partition without replicas is recovered, so it must not need to read it.
-                Some(existing) if request.replace && self.known(&existing.known.id).is_none() => (incoming, inserted),
+                Some(existing) if request.replace && self.partition_metadata(&existing.known.id).is_none() => {
+                    (incoming, inserted)
+                }
                 Some(existing) => self.merge(existing, incoming, request.replace).await?,
             };
             addition.partitions.push(partition);
             addition.written += counts;
         }
         let ids = addition.partitions.iter().map(|partition| partition.known.id).collect();
-        Ok((catalog.add(&request.name, addition, by).map_err(|fault| self.rejected(&fault))?, ids))
+        Ok((catalog.add(&request.name, addition, author).map_err(|fault| self.rejected(&fault))?, ids))
     }
 
     /// Plans the union of all sides of a conflict, or with `replace` the side `keep` alone.
@@ -241,7 +250,7 @@ impl DatasetKeeper {
         name: &str,
         keep: Option<&str>,
         replace: bool,
-        by: &Author,
+        author: &Author,
     ) -> Result<Plan, Failure> {
         let mut sides = catalog.conflict(name, keep).map_err(|fault| self.rejected(&fault))?;
         if replace && keep.is_some() {
@@ -271,7 +280,7 @@ impl DatasetKeeper {
             return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
         }
         let tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
-        Ok((catalog.resolve(name, partitions, tags, by), merged))
+        Ok((catalog.resolve(name, partitions, tags, author), merged))
     }
 
     /// Merges two partitions of one day by row key. A new partition is stored with the uploads.
@@ -303,15 +312,15 @@ impl DatasetKeeper {
                 Merged::New(copy) => (uploads.insert(&copy)?, counts),
             })
         });
-        let merged = self.billing.in_turn_with_queries(&new, team.as_ref(), work).await;
+        let merged = self.billing.run_write_job(&new, team.as_ref(), work).await;
         let (known, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
         Ok((DatasetPartition { known, team, stamp: None }, counts))
     }
 
-    fn rejected(&self, fault: &DatasetFault) -> Failure {
+    fn rejected(&self, fault: &DatasetError) -> Failure {
         let reason = match fault {
-            DatasetFault::Conflict { .. } => Reason::DatasetConflict,
-            DatasetFault::Full(_) => Reason::Datasets,
+            DatasetError::Conflict { .. } => Reason::DatasetConflict,
+            DatasetError::LimitExceeded(_) => Reason::Datasets,
             _ => Reason::Dataset,
         };
         self.node.fail(reason, fault.to_string())
@@ -326,46 +335,49 @@ impl DatasetKeeper {
         let config = self.node.membership.config();
         let shown: String = name.chars().take(64).collect();
         if !is_table_name(name) {
-            let message =
-                format!("{shown:?} is no name of a data set: a lower-case letter, then up to 62 of a-z 0-9 _");
+            let message = format!(
+                "invalid dataset name {shown:?}: expected a lower-case letter followed by up to 62 characters \
+                     from a-z, 0-9 and _"
+            );
             return Err(self.node.fail(Reason::Dataset, message));
         }
         if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &observations()).is_err() {
-            let message = format!("{shown:?} is a word of SQL, and no table can be called so");
+            let message = format!("invalid dataset name {shown:?}: it is a reserved SQL keyword");
             return Err(self.node.fail(Reason::Dataset, message));
         }
         let catalog = self.node.membership.catalog();
         let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
         if config.datasets.iter().any(|dataset| dataset.table == name) && !(config.has_placeholder() && is_empty) {
-            let message = format!("{shown:?} is a data set of the configuration, and is changed there");
+            let message =
+                format!("dataset {shown:?} is defined in the configuration file and can only be changed there");
             return Err(self.node.fail(Reason::Dataset, message));
         }
         Ok(())
     }
 
     /// Returns the metadata of a partition that is uploaded or held in the cluster.
-    fn known(&self, id: &PartitionId) -> Option<KnownPartition> {
+    fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
         if let Some(entry) = self.copies.uploads.entry(id) {
-            return Some(uploads::known_of(&entry));
+            return Some(uploads::to_known_partition(&entry));
         }
         let membership = &self.node.membership;
-        let known = membership.catalog().entry(id)?.known.clone();
-        let is_there = known.stats.is_some() && !membership.holders(id).is_empty();
-        is_there.then_some(KnownPartition { dataset: Default::default(), ..known })
+        let known = membership.catalog().entry(id)?.partition.clone();
+        let is_available = known.stats.is_some() && !membership.replica_nodes(id).is_empty();
+        is_available.then_some(KnownPartition { dataset: Default::default(), ..known })
     }
 
     /// Counts the nodes that hold a partition and on which it is placed.
-    fn placed_holders(&self, id: &PartitionId) -> usize {
-        let (placement, holders) = (self.node.membership.placement(), self.node.membership.holders(id));
+    fn count_placed_replicas(&self, id: &PartitionId) -> usize {
+        let (placement, replica_nodes) = (self.node.membership.placement(), self.node.membership.replica_nodes(id));
         let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
-        placed.filter(|node| holders.contains(node)).count()
+        placed.filter(|node| replica_nodes.contains(node)).count()
     }
 
     /// Waits until each partition is held by `replicas_min` nodes or, if that is not set, by all live nodes on which it
     /// is placed.
-    async fn until_held(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+    async fn until_replicated(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        let least = membership.config().replicas_min.map(|least| least as usize);
+        let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
         let mut changes = membership.changes();
         let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
         loop {
@@ -375,8 +387,8 @@ impl DatasetKeeper {
             let placement = membership.placement();
             let is_pending = |id: &&PartitionId| {
                 let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
-                let alive = placed.filter(|node| membership.is_there(node)).count();
-                self.placed_holders(id) < least.unwrap_or(alive).max(1)
+                let alive = placed.filter(|node| membership.is_alive(node)).count();
+                self.count_placed_replicas(id) < replicas_min.unwrap_or(alive).max(1)
             };
             let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
             if pending.is_empty() {
@@ -385,43 +397,43 @@ impl DatasetKeeper {
             if pending.len() < fewest {
                 (fewest, progressed) = (pending.len(), Instant::now());
             }
-            if progressed.elapsed() >= HELD_MAX {
-                let wanted = least
-                    .map_or(String::new(), |least| format!(" by {}, as replicas_min wants", plural(least, "node")));
-                let held = ids.len() - pending.len();
+            if progressed.elapsed() >= REPLICATION_STALL_TIMEOUT {
+                let requirement = replicas_min
+                    .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
+                let stored = ids.len() - pending.len();
                 let message = format!(
-                    "nothing was added: {held} of {} {} held{wanted}",
-                    plural(ids.len(), "day"),
-                    agree(held, "is", "are")
+                    "nothing was added: only {stored} of {} {} stored{requirement}",
+                    plural(ids.len(), "partition"),
+                    agree(stored, "is", "are")
                 );
                 let dates = pending.iter().map(|id| id.date.to_string()).collect();
                 return Err(Failure { dates, ..self.node.fail(Reason::NotHeld, message) });
             }
-            // It tells of a change every second at least.
-            let _ = tokio::time::timeout(HELD_MAX / 30, changes.changed()).await;
+            // The membership signals a change at least once per second.
+            let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
         }
     }
 }
 
-/// Waits until the others know of data sets and nodes what this node does, but for one that comes or goes; gives how many
-/// nodes do.
-pub async fn until_told(membership: &Membership, but: Option<&NodeId>) -> u32 {
+/// Waits until the other live nodes have this node's catalog and member table, ignoring `except`, a node that is
+/// joining or leaving. Returns how many nodes have them, including this one.
+pub async fn until_propagated(membership: &Membership, except: Option<&NodeId>) -> u32 {
     let mut changes = membership.changes();
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         changes.mark_unchanged();
-        let mut others = membership.who_knows_the_same();
-        others.retain(|(node, _)| Some(node) != but);
-        let told = others.iter().filter(|(_, knows)| *knows).count();
-        if told == others.len() || begun.elapsed() >= TOLD_MAX {
-            return u32::try_from(told + 1).unwrap_or(u32::MAX);
+        let mut others = membership.peer_agreement();
+        others.retain(|(node, _)| Some(node) != except);
+        let up_to_date = others.iter().filter(|(_, agrees)| *agrees).count();
+        if up_to_date == others.len() || started.elapsed() >= PROPAGATION_TIMEOUT {
+            return u32::try_from(up_to_date + 1).unwrap_or(u32::MAX);
         }
-        let _ = tokio::time::timeout(TOLD_MAX / 10, changes.changed()).await;
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT / 10, changes.changed()).await;
     }
 }
 
-/// Deletes uploads that their holders have confirmed or that were abandoned, until the node ends.
-pub async fn expire_uploads(exchange: Arc<CopyExchange>) -> Infallible {
+/// Deletes uploads that their replica nodes have confirmed or that were abandoned, until the node stops.
+pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
     let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
     let mut unreferenced_since: BTreeMap<PartitionId, Instant> = BTreeMap::new();
     let mut checks = tokio::time::interval(UPLOAD_CHECK_INTERVAL);
@@ -434,7 +446,7 @@ pub async fn expire_uploads(exchange: Arc<CopyExchange>) -> Infallible {
         unreferenced_since.retain(|id, _| ids.binary_search(id).is_ok() && !referenced.contains(id));
         for id in ids {
             let is_spare = match referenced.contains(&id) {
-                true => exchange.is_confirmed_at_holders(id).await,
+                true => exchange.is_confirmed_by_replica_nodes(id).await,
                 false => {
                     let is_placed = membership.placement().is_some_and(|placement| placement.holders.contains_key(&id));
                     unreferenced_since.entry(id).or_insert_with(Instant::now).elapsed() >= UPLOAD_RETENTION
@@ -445,6 +457,6 @@ pub async fn expire_uploads(exchange: Arc<CopyExchange>) -> Infallible {
                 uploads.remove(&id);
             }
         }
-        uploads::tell(uploads, membership, exchange.data.as_deref());
+        uploads::announce_available(uploads, membership, exchange.data.as_deref());
     }
 }

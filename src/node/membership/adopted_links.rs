@@ -1,9 +1,9 @@
-//! Links that are not in the configuration: those to nodes that joined later, those that are made when
-//! [`overlay_cluster::routing::adoption`] says so or taken from others that are cut off, and ended again.
+//! Manages links that are not in the configuration: links to nodes that joined later, links adopted on the advice of
+//! [`overlay_cluster::routing::adoption`], and links accepted from nodes that are cut off.
 //!
-//! A link is two connections, so each end keeps a task that dials the other. The end that adopted decides when the link
-//! goes; the task at the other end stops when it is refused, or when the peer was away for as long as makes a node
-//! dead.
+//! A link consists of two connections, so each end runs a task that dials the other. The end that adopted the link
+//! decides when to close it. The task at the other end stops when it is rejected, or when the peer has been unreachable
+//! for long enough to count as down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -17,24 +17,24 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 
 use super::Membership;
-use super::link_tasks::{Dialer, keep_link};
+use super::link_tasks::{Dialer, maintain_link};
 use crate::rpc::peer_link::PeerLinks;
 
-/// How often a node looks whether it is cut off.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node checks whether it is cut off from the Leader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Those links of one node, of either end; at most one for each member.
+/// A node's dynamic links, whichever end opened them. There is at most one per member.
 pub struct AdoptedLinks {
     membership: Arc<Membership>,
     links: Arc<PeerLinks>,
     dialer: Dialer,
-    kept: Mutex<Links>,
+    state: Mutex<Links>,
 }
 
 #[derive(Default)]
 struct Links {
-    /// Counts the links ever begun, which tells a link from a later one to the same peer.
-    begun: u64,
+    /// The number of links ever opened, which distinguishes a link from a later one to the same peer.
+    opened: u64,
     by_peer: BTreeMap<NodeId, AdoptedLink>,
 }
 
@@ -51,112 +51,114 @@ impl Drop for AdoptedLink {
 }
 
 impl AdoptedLinks {
-    /// None yet.
+    /// Creates an empty set of links.
     pub fn new(membership: Arc<Membership>, links: Arc<PeerLinks>, dialer: Dialer) -> AdoptedLinks {
-        AdoptedLinks { membership, links, dialer, kept: Mutex::default() }
+        AdoptedLinks { membership, links, dialer, state: Mutex::default() }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Links> {
-        self.kept.lock()
+    fn lock(&self) -> MutexGuard<'_, Links> {
+        self.state.lock()
     }
 
-    /// Whether this node has adopted a link to the peer.
+    /// Returns whether this node has adopted a link to the peer.
     pub fn has_adopted(&self, peer: &NodeId) -> bool {
-        self.kept().by_peer.get(peer).is_some_and(|kept| kept.kind == LinkKind::Adopted)
+        self.lock().by_peer.get(peer).is_some_and(|link| link.kind == LinkKind::Adopted)
     }
 
-    /// Keeps a link to the peer from now on, unless there is one. Must be called within a runtime.
-    pub fn begin(self: &Arc<Self>, peer: &NodeId, kind: LinkKind) {
-        let mut kept = self.kept();
-        match kept.by_peer.get(peer) {
-            // One that should be there takes the place of one for the time being.
-            Some(kept) if kind != LinkKind::Configured || kept.kind == kind => return,
-            _ => drop(kept.by_peer.remove(peer)),
+    /// Opens and maintains a link to the peer, unless one exists. Must be called within a Tokio runtime.
+    pub fn open(self: &Arc<Self>, peer: &NodeId, kind: LinkKind) {
+        let mut state = self.lock();
+        match state.by_peer.get(peer) {
+            // A link that the topology requires replaces a temporary one.
+            Some(existing) if kind != LinkKind::Configured || existing.kind == kind => return,
+            _ => drop(state.by_peer.remove(peer)),
         }
-        kept.begun += 1;
-        let number = kept.begun;
+        state.opened += 1;
+        let number = state.opened;
         self.membership.add_neighbor(peer);
         let link = self.dialer.link(peer);
         self.links.insert(peer.clone(), link.clone());
         let hello = self.dialer.hello(kind);
-        let keeper = keep_link(Arc::clone(&self.membership), Arc::clone(&self.links), peer.clone(), link, hello);
+        let link_task = maintain_link(Arc::clone(&self.membership), Arc::clone(&self.links), peer.clone(), link, hello);
         let (this, peer_id) = (Arc::downgrade(self), peer.clone());
         let task = tokio::spawn(async move {
-            let why = keeper.await;
-            // Gone if the node ended in the meantime.
+            let reason = link_task.await;
+            // The upgrade fails if the node has stopped in the meantime.
             if let Some(this) = this.upgrade() {
-                this.end_if(&peer_id, |kept| kept.number == number, &why);
+                this.close_if(&peer_id, |link| link.number == number, &reason);
             }
         });
-        kept.by_peer.insert(peer.clone(), AdoptedLink { number, kind, task: task.abort_handle() });
+        state.by_peer.insert(peer.clone(), AdoptedLink { number, kind, task: task.abort_handle() });
     }
 
-    /// Keeps links to these, who joined the overlay, and ends those to others who did. Must be called within a runtime.
-    pub fn keep_joined(self: &Arc<Self>, peers: BTreeSet<NodeId>) {
-        let is_gone =
-            |(peer, kept): &(&NodeId, &AdoptedLink)| kept.kind == LinkKind::Configured && !peers.contains(*peer);
-        let gone: Vec<NodeId> = self.kept().by_peer.iter().filter(is_gone).map(|(peer, _)| peer.clone()).collect();
-        for peer in gone {
-            self.end_if(&peer, |kept| kept.kind == LinkKind::Configured, "the topology no longer has it");
+    /// Opens links to the joined members in `peers`, and closes those to other joined members. Must be called within a
+    /// Tokio runtime.
+    pub fn set_joined_peers(self: &Arc<Self>, peers: BTreeSet<NodeId>) {
+        let is_obsolete =
+            |(peer, link): &(&NodeId, &AdoptedLink)| link.kind == LinkKind::Configured && !peers.contains(*peer);
+        let obsolete: Vec<NodeId> =
+            self.lock().by_peer.iter().filter(is_obsolete).map(|(peer, _)| peer.clone()).collect();
+        for peer in obsolete {
+            self.close_if(&peer, |link| link.kind == LinkKind::Configured, "the link is no longer in the topology");
         }
         for peer in peers {
-            self.begin(&peer, LinkKind::Configured);
+            self.open(&peer, LinkKind::Configured);
         }
     }
 
-    /// Ends the link that this node has adopted. Scans that run over it go on.
-    fn give_up(&self, peer: &NodeId, why: &str) {
-        self.end_if(peer, |kept| kept.kind == LinkKind::Adopted, why);
+    /// Closes a link that this node adopted. Scans that are using it continue.
+    fn close_adopted(&self, peer: &NodeId, reason: &str) {
+        self.close_if(peer, |link| link.kind == LinkKind::Adopted, reason);
     }
 
-    /// Ends all of them: the node ends.
-    pub fn end_all(&self) {
-        self.kept().by_peer.clear();
+    /// Closes all links, for shutdown.
+    pub fn close_all(&self) {
+        self.lock().by_peer.clear();
     }
 
-    fn end_if(&self, peer: &NodeId, is_meant: impl FnOnce(&AdoptedLink) -> bool, why: &str) {
-        let mut kept = self.kept();
-        if kept.by_peer.get(peer).is_some_and(is_meant) {
-            kept.by_peer.remove(peer);
+    fn close_if(&self, peer: &NodeId, predicate: impl FnOnce(&AdoptedLink) -> bool, reason: &str) {
+        let mut state = self.lock();
+        if state.by_peer.get(peer).is_some_and(predicate) {
+            state.by_peer.remove(peer);
             self.links.remove(peer);
             self.membership.remove_neighbor(peer);
-            tracing::info!(%peer, why, "a link that is not in the configuration has ended");
+            tracing::info!(%peer, reason, "closed a dynamic link");
         }
     }
 }
 
-/// Looks after this node's own adoption until the node ends.
-pub async fn keep_adopting(adopted: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
+/// Adopts and releases links as needed to reach the Leader, until the node stops.
+pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
     let mut adoption = Adoption::new(candidates(&membership), clock());
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let Some(adopted) = adopted.upgrade() else { return };
         adoption.set_candidates(candidates(&membership), clock());
         if let Some(peer) = adoption.adopted().cloned()
             && !adopted.has_adopted(&peer)
         {
-            adoption.ended(&peer, clock());
+            adoption.on_link_closed(&peer, clock());
         }
-        match adoption.step(clock(), membership.heard_of_leader()) {
-            AdoptionStep::Rest => {}
+        match adoption.step(clock(), membership.leader_contact()) {
+            AdoptionStep::Wait => {}
             AdoptionStep::Adopt(peer) => {
-                // Who leads in place of another goes on looking for it, for as long as it is away; the first Leader
-                // looks when it is alone.
+                // A substitute Leader keeps searching for the first node in the succession while that node is
+                // unreachable. The first node searches only when it is isolated.
                 match membership.is_leader() {
-                    true => tracing::debug!(%peer, "this node leads, and hears too little: trying a link"),
-                    false => tracing::warn!(%peer, "nothing is heard of the leader: adopting a link"),
+                    true => tracing::debug!(%peer, "this Leader may be cut off from other members; trying a new link"),
+                    false => tracing::warn!(%peer, "lost contact with the Leader; adopting a link"),
                 }
-                adopted.begin(&peer, LinkKind::Adopted);
+                adopted.open(&peer, LinkKind::Adopted);
             }
-            AdoptionStep::GiveUp { node, why } => adopted.give_up(&node, why),
+            AdoptionStep::Release { node, reason } => adopted.close_adopted(&node, reason),
         }
     }
 }
 
-/// Whom this node may adopt a link to: the first in succession, then the others, but not itself or who is next to it anyway. The
-/// Leader looks for anybody when it is alone.
+/// Returns the members to which this node may adopt a link, starting with the first in the succession. Excludes this
+/// node and its configured neighbours. An isolated Leader tries any of them.
 fn candidates(membership: &Membership) -> Vec<NodeId> {
     let (topology, me) = (membership.topology(), membership.me());
     if !membership.config().adopt_links {

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
 use overlay_core::NodeId;
-use overlay_transport::services::SharedNews;
+use overlay_transport::services::SharedStateUpdate;
 
 use super::Membership;
 use crate::node::runtime::journal::Journal;
@@ -39,11 +39,11 @@ impl CatalogReplica {
             true => DatasetCatalog::from_legacy(snapshot).map(|catalog| (catalog, Vec::new())),
             false => serde_json::from_value(snapshot).map(|patches| (DatasetCatalog::default(), patches)),
         };
-        let (mut catalog, patches) = snapshot.map_err(|error| journal.damaged(error.to_string()))?;
+        let (mut catalog, patches) = snapshot.map_err(|error| journal.corrupt(error.to_string()))?;
         for patch in patches.iter().chain(changes.iter().flatten()) {
             if !catalog.merge_patch(patch) {
                 let message = format!("a change of dataset {:?} does not follow the previous one", patch.name);
-                return Err(journal.damaged(message));
+                return Err(journal.corrupt(message));
             }
         }
         let (digest, catalog) = (catalog.digest(), Arc::new(catalog));
@@ -163,32 +163,33 @@ impl Membership {
     }
 
     /// Returns whether the neighbour announced a different catalog, member table or partition lists.
-    pub fn knows_otherwise(&self, neighbor: &NodeId) -> bool {
+    pub fn differs_from(&self, neighbor: &NodeId) -> bool {
         let state = self.lock();
-        state.announcements.get(neighbor).is_some_and(|said| {
-            said.shared_digest != state.shared_digest() || said.sync.lists_digest != self.lists_digest(&state)
+        state.announcements.get(neighbor).is_some_and(|announcement| {
+            announcement.shared_digest != state.shared_digest()
+                || announcement.sync.lists_digest != self.lists_digest(&state)
         })
     }
 
-    /// The other nodes alive, and whether they know the same of both.
-    pub fn who_knows_the_same(&self) -> Vec<(NodeId, bool)> {
+    /// Returns the other live nodes, each with whether it has the same catalog and member table as this node.
+    pub fn peer_agreement(&self) -> Vec<(NodeId, bool)> {
         let state = self.lock();
-        let others = state.announcements.iter().filter(|said| said.origin != self.me);
-        others.map(|said| (said.origin.clone(), said.shared_digest == state.shared_digest())).collect()
+        let others = state.announcements.iter().filter(|peer| peer.origin != self.me);
+        others.map(|peer| (peer.origin.clone(), peer.shared_digest == state.shared_digest())).collect()
     }
 
     /// Returns the message that opens an exchange: summaries only.
-    pub fn shared_summary(&self) -> SharedNews {
+    pub fn shared_summary(&self) -> SharedStateUpdate {
         let state = self.lock();
         let (catalog, lists) = (state.datasets.catalog().summary(), state.inventories.manifest().list_versions());
-        SharedNews { catalog, lists, joined: state.members.nodes().clone(), ..SharedNews::default() }
+        SharedStateUpdate { catalog, lists, joined: state.members.nodes().clone(), ..SharedStateUpdate::default() }
     }
 
     /// Merges a neighbour's message and returns the response.
     ///
     /// The response carries one kind of payload, which keeps it within the message limit: committed entries, else the
     /// proposal, else partition lists.
-    pub fn exchange_shared(&self, mut theirs: SharedNews) -> SharedNews {
+    pub fn exchange_shared(&self, mut theirs: SharedStateUpdate) -> SharedStateUpdate {
         self.merge_joined(std::mem::take(&mut theirs.joined));
         self.merge_datasets(&theirs.entries, &theirs.proposal);
         self.merge_inventories(theirs.inventories);
@@ -214,7 +215,7 @@ impl Membership {
     }
 }
 
-/// A clock before 1970 says 0.
+/// Returns the Unix time in milliseconds, or 0 if the clock is set before 1970.
 pub fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

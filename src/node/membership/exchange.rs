@@ -1,5 +1,5 @@
-//! What is told to each neighbour, and which links are live: hello, news out, and what follows when an exchange
-//! succeeds or fails. When to speak is the tasks' in [`crate::node::membership::link_tasks`] to decide.
+//! Tracks which announcements each neighbour still needs and which links are live. This module records handshakes and
+//! the outcome of each exchange; [`super::link_tasks`] decides when to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use std::time::Duration;
 use overlay_cluster::routing::{Announcement, Announcements};
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
-use overlay_transport::services::{HelloAnswer, News, NewsAnswer};
+use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, HelloResponse};
 use tokio::sync::Notify;
 
 use super::Membership;
 
-/// A link counts as live this long after its last good exchange.
-const LINK_LIVE: Duration = Duration::from_secs(4);
-/// For how long digests may differ because news are on their way.
-const DIFFERENCE_MAX: Duration = Duration::from_millis(500);
+/// How long a link counts as live after its last successful exchange.
+const LINK_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long digests may differ because announcements are in flight.
+const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
 /// A message takes no further announcement once it has this many [`partition_entries`], which is about 3 MB. Together,
 /// the announcements of a few nodes with 10,000 partitions each exceed the message limit.
-const NEWS_ENTRIES_MAX: usize = 100_000;
+const UPDATE_ENTRIES_MAX: usize = 100_000;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
@@ -27,50 +27,50 @@ const NEWS_ENTRIES_MAX: usize = 100_000;
 /// fails.
 pub(super) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
-    /// The message with which a neighbour last refused a link, for `status`.
-    refusal: Option<String>,
-    /// A neighbour that refused this process because it is linked to another one with the same id.
-    id_refused_by: Option<NodeId>,
+    /// The message with which a neighbour last rejected a link, for `status`.
+    rejection: Option<String>,
+    /// A neighbour that rejected this process because it is linked to another one with the same id.
+    id_rejected_by: Option<NodeId>,
 }
 
 #[derive(Default)]
 struct Neighbor {
-    /// Wakes who keeps the link. One each, and no watch that all share: that wakes its waiters in an order of chance.
-    news: Arc<Notify>,
-    /// The last good exchange.
-    heard: Option<Moment>,
-    /// When it last called with news of its own.
-    called: Option<Moment>,
-    /// From news to the answer, over about the last four.
+    /// Wakes the link's task. Each link has its own, because a shared watch channel wakes its waiters in random order.
+    wakeup: Arc<Notify>,
+    /// The time of the last successful exchange.
+    last_success_at: Option<Moment>,
+    /// The time of the last incoming call.
+    last_call_at: Option<Moment>,
+    /// The round-trip time, as a moving average over about the last four exchanges.
     round_trip: Option<Duration>,
-    /// The process that answered last, by its nonce.
+    /// The nonce of the process that responded last.
     process: Option<u64>,
     is_over_unix_socket: bool,
-    /// Since when its digest of all announcements is another than this node's.
+    /// The time since which the neighbour's digest of all announcements has differed from this node's.
     differs_since: Option<Moment>,
-    /// Origins whose newest announcement it has not been sent.
+    /// The origins whose newest announcement has not been sent to the neighbour.
     unsent: BTreeSet<NodeId>,
-    /// The digest of the known list that it was sent last, by origin.
+    /// By origin, the digest of the partition list that was last sent to the neighbour.
     sent_known: BTreeMap<NodeId, u64>,
     /// By origin, the last announcement sent over this link, and the last one received. The next one is encoded as its
     /// difference from it, so that a change to one partition does not resend the lists of all.
     sent: BTreeMap<NodeId, Announcement>,
     received: BTreeMap<NodeId, Announcement>,
-    /// When a call to it last failed.
-    failed: Option<Moment>,
+    /// The time of the last failed call to the neighbour.
+    last_failure_at: Option<Moment>,
 }
 
-/// What to send to a neighbour, and how to take it back if that fails.
+/// A message for a neighbour, with the information needed to queue it again if sending fails.
 pub struct Outgoing {
-    pub news: News,
-    /// Each with the digest of the list that the neighbour has afterwards.
+    pub update: AnnouncementBatch,
+    /// The origins in the message, each with the digest of the partition list that the neighbour will then have.
     origins: Vec<(NodeId, Option<u64>)>,
 }
 
 impl NeighborTable {
     pub(super) fn new<'a>(neighbors: impl Iterator<Item = &'a NodeId>) -> NeighborTable {
         let links = neighbors.map(|id| (id.clone(), Neighbor::default())).collect();
-        NeighborTable { links, refusal: None, id_refused_by: None }
+        NeighborTable { links, rejection: None, id_rejected_by: None }
     }
 
     fn add(&mut self, neighbor: &NodeId) {
@@ -83,12 +83,12 @@ impl NeighborTable {
 
     /// Returns the notification that wakes the task of a link.
     pub(super) fn notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
-        self.links.get(neighbor).map(|entry| Arc::clone(&entry.news)).unwrap_or_default()
+        self.links.get(neighbor).map(|entry| Arc::clone(&entry.wakeup)).unwrap_or_default()
     }
 
     /// Wakes the task of every link that has announcements queued.
     pub(super) fn notify_pending(&self) {
-        self.links.values().filter(|entry| !entry.unsent.is_empty()).for_each(|entry| entry.news.notify_one());
+        self.links.values().filter(|entry| !entry.unsent.is_empty()).for_each(|entry| entry.wakeup.notify_one());
     }
 
     /// Queues the announcement of `origin` for one neighbour.
@@ -101,49 +101,50 @@ impl NeighborTable {
     /// Dequeues as many announcements for a neighbour as fit in one message.
     fn outgoing(&mut self, neighbor: &NodeId, me: &NodeId, incarnation: u64, all: &Announcements) -> Outgoing {
         let (announcements, bases) = Default::default();
-        let mut news = News { from: me.clone(), incarnation, announcements, bases };
+        let mut update = AnnouncementBatch { from: me.clone(), incarnation, announcements, bases };
         let mut origins = Vec::new();
         if let Some(entry) = self.links.get_mut(neighbor) {
             let mut entries = 0;
-            while entries < NEWS_ENTRIES_MAX
+            while entries < UPDATE_ENTRIES_MAX
                 && let Some(origin) = entry.unsent.pop_first()
             {
-                let Some(mut announcement) = all.last_of(&origin).cloned() else { continue };
-                let listed = (!announcement.lacks_known()).then_some(announcement.known_digest);
+                let Some(mut announcement) = all.get_including_expired(&origin).cloned() else { continue };
+                let listed = (!announcement.lacks_partition_list()).then_some(announcement.known_digest);
                 if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
                     announcement.known = None;
                 }
                 // A failed exchange is followed by a hello, which clears `sent`.
                 let base = entry.sent.insert(origin.clone(), announcement.clone());
                 if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
-                    news.bases.insert(origin.clone(), base.sequence);
+                    update.bases.insert(origin.clone(), base.sequence);
                     announcement = announcement.toggled(&base);
                 }
                 origins.push((origin, listed));
                 entries += partition_entries(&announcement);
-                news.announcements.push(announcement);
+                update.announcements.push(announcement);
             }
             if !entry.unsent.is_empty() {
-                entry.news.notify_one();
+                entry.wakeup.notify_one();
             }
         }
-        Outgoing { news, origins }
+        Outgoing { update, origins }
     }
 
-    /// Records an incoming call. Returns whether it is the first within [`LINK_LIVE`], or `None` if there is no link.
+    /// Records an incoming call. Returns whether it is the first within [`LINK_TIMEOUT`], or `None` if there is no
+    /// link.
     pub(super) fn record_call(&mut self, neighbor: &NodeId, now: Moment) -> Option<bool> {
         let entry = self.links.get_mut(neighbor)?;
         let is_back = !entry.has_called(now);
-        entry.called = Some(now);
+        entry.last_call_at = Some(now);
         Some(is_back)
     }
 
     /// Records a handshake, and queues all announcements for the neighbour in full.
-    fn record_hello(&mut self, neighbor: &NodeId, answer: &HelloAnswer, all: &Announcements) {
-        self.refusal = None;
+    fn record_hello(&mut self, neighbor: &NodeId, response: &HelloResponse, all: &Announcements) {
+        self.rejection = None;
         if let Some(entry) = self.links.get_mut(neighbor) {
-            entry.process = Some(answer.nonce);
-            entry.is_over_unix_socket = answer.is_over_unix_socket;
+            entry.process = Some(response.nonce);
+            entry.is_over_unix_socket = response.is_over_unix_socket;
             entry.sent_known.clear();
             entry.sent.clear();
             entry.unsent.extend(all.iter().map(|announcement| announcement.origin.clone()));
@@ -155,27 +156,27 @@ impl NeighborTable {
         &mut self,
         neighbor: &NodeId,
         outgoing: &Outgoing,
-        answer: &NewsAnswer,
-        took: Duration,
+        response: &AnnounceResponse,
+        elapsed: Duration,
         all: &Announcements,
         now: Moment,
     ) -> Option<bool> {
         let entry = self.links.get_mut(neighbor)?;
         let was_live = entry.is_live(now);
-        entry.heard = Some(now);
-        entry.process = Some(answer.nonce);
-        entry.round_trip = Some(entry.round_trip.map_or(took, |before| (before * 3 + took) / 4));
+        entry.last_success_at = Some(now);
+        entry.process = Some(response.nonce);
+        entry.round_trip = Some(entry.round_trip.map_or(elapsed, |before| (before * 3 + elapsed) / 4));
         entry.sent_known.extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
-        entry.compare(all, answer.digest, now);
-        for origin in &answer.wanted {
+        entry.compare_digest(all, response.digest, now);
+        for origin in &response.resend {
             entry.sent_known.remove(origin);
             entry.sent.remove(origin);
-            // A list that is not here either is passed on when it comes; one that was sent in vain is not the
-            // one that is wanted.
-            let was_left_out = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
-            let is_here = all.get(origin).is_some_and(|said| said.known.is_some());
-            let was_difference = outgoing.news.bases.contains_key(origin);
-            if was_difference || is_here && outgoing.news.announcements.iter().any(was_left_out) {
+            // A list that this node also lacks is forwarded when it arrives. If the list was just sent and is still
+            // requested, the neighbour needs a different one, so resending would not help.
+            let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
+            let has_list = all.get(origin).is_some_and(|announcement| announcement.known.is_some());
+            let was_difference = outgoing.update.bases.contains_key(origin);
+            if was_difference || has_list && outgoing.update.announcements.iter().any(was_omitted) {
                 entry.unsent.insert(origin.clone());
             }
         }
@@ -183,40 +184,40 @@ impl NeighborTable {
     }
 
     /// Records a failed exchange and queues its announcements again. Returns whether the link went down.
-    fn record_failure(&mut self, neighbor: &NodeId, outgoing: Option<Outgoing>, gone: bool, now: Moment) -> bool {
+    fn record_failure(&mut self, neighbor: &NodeId, outgoing: Option<Outgoing>, is_down: bool, now: Moment) -> bool {
         let Some(entry) = self.links.get_mut(neighbor) else { return false };
         if let Some(outgoing) = outgoing {
             entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
         }
-        entry.failed = Some(now);
-        let was_live = entry.heard.is_some();
-        if gone || !entry.is_live(now) {
-            entry.heard = None;
+        entry.last_failure_at = Some(now);
+        let was_live = entry.last_success_at.is_some();
+        if is_down || !entry.is_live(now) {
+            entry.last_success_at = None;
         }
-        let went_down = was_live && entry.heard.is_none();
-        entry.called.take_if(|_| went_down);
+        let went_down = was_live && entry.last_success_at.is_none();
+        entry.last_call_at.take_if(|_| went_down);
         went_down
     }
 
     /// Returns whether a call to the neighbour has failed at or after `since`, or `None` if there is no link.
     pub(super) fn has_failed_since(&self, neighbor: &NodeId, since: Moment) -> Option<bool> {
-        self.links.get(neighbor).map(|entry| entry.failed >= Some(since))
+        self.links.get(neighbor).map(|entry| entry.last_failure_at >= Some(since))
     }
 
-    fn record_refusal(&mut self, refusal: String) {
-        self.refusal = Some(refusal);
+    fn record_rejection(&mut self, rejection: String) {
+        self.rejection = Some(rejection);
     }
 
-    pub(super) fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+    pub(super) fn rejection(&self) -> Option<&str> {
+        self.rejection.as_deref()
     }
 
-    pub(super) fn record_id_refusal(&mut self, neighbor: &NodeId) {
-        self.id_refused_by = Some(neighbor.clone());
+    pub(super) fn record_id_rejection(&mut self, neighbor: &NodeId) {
+        self.id_rejected_by = Some(neighbor.clone());
     }
 
-    pub(super) fn id_refused_by(&self) -> Option<&NodeId> {
-        self.id_refused_by.as_ref()
+    pub(super) fn id_rejected_by(&self) -> Option<&NodeId> {
+        self.id_rejected_by.as_ref()
     }
 
     pub(super) fn is_over_unix_socket(&self, neighbor: &NodeId) -> bool {
@@ -237,37 +238,41 @@ impl NeighborTable {
     pub(super) fn decode(
         &mut self,
         sender: &NodeId,
-        said: Announcement,
+        encoded: Announcement,
         base: Option<&u64>,
         all: &Announcements,
     ) -> Option<Announcement> {
         let received = &mut self.links.get_mut(sender)?.received;
-        let said = match (base, received.remove(&said.origin)) {
-            (None, _) => said,
-            (Some(base), Some(last)) if (last.nonce, last.sequence) == (said.nonce, *base) => said.toggled(&last),
+        let decoded = match (base, received.remove(&encoded.origin)) {
+            (None, _) => encoded,
+            (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => encoded.toggled(&last),
             (Some(_), _) => return None,
         };
-        if all.accepts(&said.origin) {
-            received.insert(said.origin.clone(), Announcement { known: None, ..said.clone() });
+        if all.accepts(&decoded.origin) {
+            received.insert(decoded.origin.clone(), Announcement { known: None, ..decoded.clone() });
         }
-        Some(said)
+        Some(decoded)
     }
 
-    /// The neighbours that answer. Not one whose last word is that it reaches this node, while it does not: the link would
-    /// count, and with it all that the neighbour and those behind it said long ago.
+    /// Returns the neighbours that respond.
+    ///
+    /// Excludes a neighbour whose last announcement claims a link to this node but that has not called recently. That
+    /// link would count as live, and would revive the outdated announcements of the neighbour and the nodes behind it.
     pub(super) fn live_links(&self, me: &NodeId, all: &Announcements, now: Moment) -> Vec<NodeId> {
-        let claims_link = |id: &NodeId| all.last_of(id).is_some_and(|said| said.links.contains(me));
+        let claims_link =
+            |id: &NodeId| all.get_including_expired(id).is_some_and(|announcement| announcement.links.contains(me));
         let live =
             self.links.iter().filter(|(id, entry)| entry.is_live(now) && (entry.has_called(now) || !claims_link(id)));
         live.map(|(id, _)| id.clone()).collect()
     }
 
-    /// When a neighbour answered last from which links lead on to that node.
-    pub(super) fn last_answer_towards(&self, me: &NodeId, node: &NodeId, all: &Announcements) -> Option<Moment> {
+    /// Returns the time of the last response from any neighbour through which `node` is reachable.
+    pub(super) fn last_response_towards(&self, me: &NodeId, node: &NodeId, all: &Announcements) -> Option<Moment> {
         let graph = all.graph();
-        let around_it = graph.among(&|other| other != me).reachable(node);
-        let on_the_way = graph.neighbors(me).filter(|neighbor| *neighbor == node || around_it.contains(*neighbor));
-        on_the_way.filter_map(|neighbor| self.links.get(neighbor)?.heard).max()
+        let reachable_from_node = graph.subgraph(&|other| other != me).reachable(node);
+        let next_hops =
+            graph.neighbors(me).filter(|neighbor| *neighbor == node || reachable_from_node.contains(*neighbor));
+        next_hops.filter_map(|neighbor| self.links.get(neighbor)?.last_success_at).max()
     }
 
     /// Queues the announcement of `origin` for every neighbour except `sender` and the origin itself.
@@ -281,71 +286,79 @@ impl NeighborTable {
 }
 
 impl Membership {
-    /// What is to be told to a neighbour now; with no news at all, an empty message keeps the link alive.
+    /// Returns the next message for a neighbour. If nothing is queued, the empty message serves as a heartbeat.
     pub fn outgoing(&self, neighbor: &NodeId) -> Outgoing {
         let state = &mut *self.lock();
         state.neighbors.outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
     }
 
-    /// A link that is not in the configuration begins.
+    /// Registers a link that is not in the configuration.
     pub fn add_neighbor(&self, peer: &NodeId) {
         self.lock().neighbors.add(peer);
     }
 
-    /// A link that is not in the configuration has ended.
+    /// Removes a link that is not in the configuration.
     pub fn remove_neighbor(&self, peer: &NodeId) {
         self.lock().neighbors.remove(peer);
         self.announce_self();
     }
 
-    /// The neighbour took the news, and answered after so long.
-    pub fn told(&self, neighbor: &NodeId, outgoing: &Outgoing, answer: &NewsAnswer, took: Duration) {
+    /// Records that the neighbour accepted a message and responded after `elapsed`.
+    pub fn exchange_succeeded(
+        &self,
+        neighbor: &NodeId,
+        outgoing: &Outgoing,
+        response: &AnnounceResponse,
+        elapsed: Duration,
+    ) {
         let now = (self.clock)();
         let came_up = {
             let state = &mut *self.lock();
-            let recorded = state.neighbors.record_success(neighbor, outgoing, answer, took, &state.announcements, now);
+            let recorded =
+                state.neighbors.record_success(neighbor, outgoing, response, elapsed, &state.announcements, now);
             let Some(came_up) = recorded else { return };
-            if let Some(load) = answer.load {
-                state.loads.replied(neighbor, load, now);
+            if let Some(load) = response.load {
+                state.loads.record_report(neighbor, load, now);
             }
             came_up
         };
         if came_up {
             tracing::info!(%neighbor, "link up");
             self.announce_self();
-        } else if !answer.wanted.is_empty() {
-            self.bump();
+        } else if !response.resend.is_empty() {
+            self.notify_changed();
         }
     }
 
-    /// The neighbour said hello back: everything alive is news to it.
-    pub fn greeted(&self, neighbor: &NodeId, answer: &HelloAnswer) {
+    /// Records a completed handshake, and queues the announcements of all live nodes for the neighbour.
+    pub fn handshake_succeeded(&self, neighbor: &NodeId, response: &HelloResponse) {
         let state = &mut *self.lock();
-        state.neighbors.record_hello(neighbor, answer, &state.announcements);
+        state.neighbors.record_hello(neighbor, response, &state.announcements);
     }
 
-    /// The exchange with the neighbour failed. `gone`: its process is not there, so the link is down at once.
-    pub fn untold(&self, neighbor: &NodeId, outgoing: Option<Outgoing>, gone: bool) {
+    /// Records a failed exchange. If `is_down` is set, the neighbour's process is not running and the link goes down
+    /// immediately.
+    pub fn exchange_failed(&self, neighbor: &NodeId, outgoing: Option<Outgoing>, is_down: bool) {
         let now = (self.clock)();
-        let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, gone, now);
+        let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
         if went_down {
             tracing::warn!(%neighbor, "link down");
             self.announce_self();
         }
     }
 
-    /// How long neighbours take to answer, of those whose link is live.
+    /// Returns the round-trip time of each live link.
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let now = (self.clock)();
         self.lock().neighbors.round_trips(now)
     }
 
-    /// A neighbour refuses the link, in its words.
-    pub fn refused(&self, refusal: String) {
-        self.lock().neighbors.record_refusal(refusal);
+    /// Records the message with which a neighbour rejected the link.
+    pub fn link_rejected(&self, rejection: String) {
+        self.lock().neighbors.record_rejection(rejection);
     }
 
-    /// The process, by its nonce, that a neighbour was at the last exchange, while its link is live.
+    /// Returns the nonce of the neighbour's process at the last exchange, or `None` if the link is not live.
     pub fn live_process(&self, neighbor: &NodeId) -> Option<u64> {
         let now = (self.clock)();
         self.lock().neighbors.live_process(neighbor, now)
@@ -353,27 +366,33 @@ impl Membership {
 }
 
 /// Estimates the size of an announcement in partition ids. A partition with its statistics counts as ten.
-fn partition_entries(said: &Announcement) -> usize {
-    let known = said.known.as_ref().map_or(0, |known| known.len());
-    let placed = said.placement.as_ref().map_or(0, |placement| placement.holders.len());
-    10 * known + 2 * placed + said.holds.len() + said.on_disk.len() + said.quarantined.len() + said.copies.len()
+fn partition_entries(announcement: &Announcement) -> usize {
+    let known = announcement.known.as_ref().map_or(0, |known| known.len());
+    let placed = announcement.placement.as_ref().map_or(0, |placement| placement.holders.len());
+    10 * known
+        + 2 * placed
+        + announcement.holds.len()
+        + announcement.on_disk.len()
+        + announcement.quarantined.len()
+        + announcement.copies.len()
 }
 
 impl Neighbor {
-    /// Anti-entropy: a neighbour that has known otherwise for a while is told everything, as this node is by it.
-    fn compare(&mut self, own: &Announcements, digest: u64, now: Moment) {
+    /// Performs anti-entropy: queues all announcements for a neighbour whose digest has differed for too long. The
+    /// neighbour does likewise.
+    fn compare_digest(&mut self, own: &Announcements, digest: u64, now: Moment) {
         self.differs_since = (own.digest() != digest).then(|| self.differs_since.unwrap_or(now));
-        if self.differs_since.take_if(|since| now.since(*since) >= DIFFERENCE_MAX).is_some() {
-            self.unsent.extend(own.iter().map(|said| said.origin.clone()));
-            self.news.notify_one();
+        if self.differs_since.take_if(|since| now.since(*since) >= DIGEST_MISMATCH_MAX).is_some() {
+            self.unsent.extend(own.iter().map(|announcement| announcement.origin.clone()));
+            self.wakeup.notify_one();
         }
     }
 
     fn has_called(&self, now: Moment) -> bool {
-        self.called.is_some_and(|called| now.since(called) <= LINK_LIVE)
+        self.last_call_at.is_some_and(|called| now.since(called) <= LINK_TIMEOUT)
     }
 
     fn is_live(&self, now: Moment) -> bool {
-        self.heard.is_some_and(|heard| now.since(heard) <= LINK_LIVE)
+        self.last_success_at.is_some_and(|at| now.since(at) <= LINK_TIMEOUT)
     }
 }

@@ -1,7 +1,7 @@
-//! Keeps one process per node id, and publishes that process's address in the member table.
+//! Ensures that only one process uses each node id, and publishes that process's address in the member table.
 //!
-//! A copied state directory cannot be told from a node that moved, except by asking the previous address. So a node
-//! takes over its entry only if no process with its id runs there. Otherwise it stops with `ID_IN_USE`.
+//! A copied state directory can be distinguished from a node that moved only by probing the previous address. A node
+//! therefore takes over its entry only if no process with its id runs there. Otherwise it stops with `ID_IN_USE`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::node::error::NodeError;
 use crate::node::runtime::context::NodeContext;
 use crate::rpc::peer_link::PeerLink;
 
-/// How long a process has to answer. A slower one is found later, when its neighbours refuse the second process.
+/// How long a process has to respond. A slower one is detected later, when its neighbours reject the second process.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Greets the other end of `link` as `hello.process_id`; returns whether another process has that id.
@@ -26,7 +26,7 @@ pub async fn is_in_use(link: &PeerLink, hello: Hello) -> bool {
 }
 
 /// Keeps this node's entry in the member table current. Returns when another process turns out to have its id.
-pub async fn keep_identity(node: Arc<NodeContext>, dialer: Dialer) -> NodeError {
+pub async fn maintain_identity(node: Arc<NodeContext>, dialer: Dialer) -> NodeError {
     let (membership, me) = (&node.membership, node.me());
     let mut changes = membership.changes();
     loop {

@@ -1,7 +1,7 @@
-//! The last known partition list of every member, on disk.
+//! Stores the last known partition list of every member on disk.
 //!
-//! A live member's list arrives with its announcements. A dead member's list is passed on by the nodes that stored it,
-//! so that a Leader with an empty or restored disk can still tell which partitions exist.
+//! A live member's list arrives with its announcements. A dead member's list is relayed by the nodes that stored it, so
+//! that a Leader with an empty or restored disk can still determine which partitions exist.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,9 @@ impl InventoryStore {
     /// Stores the partition list and holdings in a member's current announcement, if it has one.
     pub(super) fn record(&mut self, announcement: Option<&Announcement>) {
         // A list that has not arrived yet must not replace the stored one.
-        let change =
-            announcement.filter(|current| !current.lacks_known()).and_then(|current| self.manifest.replace(current));
+        let change = announcement
+            .filter(|current| !current.lacks_partition_list())
+            .and_then(|current| self.manifest.replace(current));
         self.write(change);
     }
 
@@ -62,14 +63,14 @@ impl InventoryStore {
 
 /// Returns whether this node has announced a partition list before, in the same cluster.
 pub fn had_data(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
-    Ok(InventoryStore::open(state_dir)?.manifest().known_by(me).is_some())
+    Ok(InventoryStore::open(state_dir)?.manifest().reported_by(me).is_some())
 }
 
 impl Membership {
     /// Returns the stored inventories that are newer than a neighbour's and that it will not get from announcements.
     pub(super) fn inventories_for(&self, theirs: &BTreeMap<NodeId, ListVersion>) -> Vec<(NodeId, Inventory)> {
         let (topology, state) = (self.topology(), self.lock());
-        let is_lacked = |(node, inventory): &(&NodeId, &Inventory)| {
+        let is_missing = |(node, inventory): &(&NodeId, &Inventory)| {
             topology.members.contains_key(*node)
                 && !announces_list(&state.announcements, node)
                 && inventory.version().supersedes(theirs.get(*node))
@@ -80,8 +81,8 @@ impl Membership {
             partitions += inventory.known.len() + inventory.holds.len();
             fits
         };
-        let lacked = state.inventories.manifest().inventories().into_iter().filter(is_lacked).take_while(fits);
-        lacked.map(|(node, inventory)| (node.clone(), inventory.clone())).collect()
+        let missing = state.inventories.manifest().inventories().into_iter().filter(is_missing).take_while(fits);
+        missing.map(|(node, inventory)| (node.clone(), inventory.clone())).collect()
     }
 
     pub(super) fn merge_inventories(&self, inventories: Vec<(NodeId, Inventory)>) {
@@ -101,5 +102,5 @@ impl Membership {
 }
 
 fn announces_list(announcements: &Announcements, node: &NodeId) -> bool {
-    announcements.get(node).is_some_and(|said| said.known_digest != UNLISTED)
+    announcements.get(node).is_some_and(|announcement| announcement.known_digest != UNLISTED)
 }

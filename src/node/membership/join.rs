@@ -1,5 +1,6 @@
-//! Admits nodes to a running cluster. The Leader gives a new node an id, a team, the shared configuration and the member
-//! table. Any node readmits a restarted member, so that a cold start needs no Leader. Removal is in [`super::leave`].
+//! Admits nodes to a running cluster. The Leader assigns a new node an id and a team, and sends it the shared
+//! configuration and the member table. Any node readmits a restarted member, so that a cold start needs no Leader.
+//! Removal is in [`super::leave`].
 
 use std::sync::Arc;
 
@@ -9,52 +10,54 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::KeyStep;
-use overlay_transport::services::{Hello, JoinOffer, KeyRotation, LeaveOutcome, MemberService, Welcome};
+use overlay_transport::services::{Hello, JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome, MemberService};
 
 use super::adopted_links::AdoptedLinks;
 use super::datasets::unix_ms;
 use super::identity::is_in_use;
 use super::key_file;
-use super::key_rotation::KeyKeeper;
+use super::key_rotation::KeyRotator;
 use super::leave::Departures;
 use super::link_tasks::Dialer;
 use crate::config::is_name;
-use crate::node::data::writes::until_told;
+use crate::node::data::writes::until_propagated;
 use crate::node::runtime::context::NodeContext;
 
-/// Nodes that joined, at the same time.
+/// The maximum number of joined members at any one time.
 const MEMBERS_MAX: usize = 500;
 
-/// What the Leader does for nodes that come and go.
-pub struct MemberKeeper {
+/// Serves the calls that add and remove members and rotate the cluster key.
+pub struct MemberManager {
     pub node: Arc<NodeContext>,
-    pub key: KeyKeeper,
+    pub key: KeyRotator,
     pub departures: Arc<Departures>,
     pub dialer: Dialer,
     /// Held from choosing an id until it is in the member table.
     pub admission: tokio::sync::Mutex<()>,
 }
 
-impl MemberKeeper {
-    /// What a newcomer is to be called that wants to be called something. One that is not there any more may be it again,
-    /// as after the loss of its disk.
+impl MemberManager {
+    /// Checks the id that a new node requests. The id of an unreachable joined member may be reused, for example after
+    /// its disk was lost.
     fn check_name(&self, name: &NodeId) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let shown: String = name.as_str().chars().take(64).collect();
         let is_same = |id: &&NodeId| id.as_str().eq_ignore_ascii_case(name.as_str());
         let (topology, config) = (membership.topology(), membership.config());
-        let why = match topology.members.keys().chain(config.processes.keys()).find(is_same) {
-            _ if !is_name(name.as_str()) => "is no id of a node: 1 to 32 of A-Z a-z 0-9 _ -",
-            Some(id) if config.process(id).is_some() && config.joined.as_ref() != Some(id) => {
-                "is a process of the configuration"
+        let problem = match topology.members.keys().chain(config.processes.keys()).find(is_same) {
+            _ if !is_name(name.as_str()) => {
+                "is not a valid node id: expected 1 to 32 characters from A-Z, a-z, 0-9, _ and -"
             }
-            Some(id) if id != name || membership.is_there(id) => "is here already, and nodes have different ids",
+            Some(id) if config.process(id).is_some() && config.joined.as_ref() != Some(id) => {
+                "is the id of a process in the configuration file; choose another id"
+            }
+            Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
             Some(_) | None => return Ok(()),
         };
-        Err(self.node.fail(Reason::Query, format!("{shown} {why}")))
+        Err(self.node.fail(Reason::Query, format!("{shown} {problem}")))
     }
 
-    /// The team that holds data and has fewest to do so.
+    /// Returns the data-storing team with the fewest members.
     fn smallest_team(&self) -> Option<Team> {
         let members = self.node.membership.topology().data_members();
         let size = |team: &Team| members.values().filter(|other| *other == team).count();
@@ -65,7 +68,7 @@ impl MemberKeeper {
     async fn check_return(&self, id: &NodeId, admitted_ms: u64, has_key: bool) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let shown: String = id.as_str().chars().take(64).collect();
-        let has_left = || self.node.fail(Reason::HasLeft, format!("{shown} has left this overlay, or never joined it"));
+        let has_left = || self.node.fail(Reason::HasLeft, format!("{shown} has left this cluster, or never joined it"));
         let Some(entry) = membership.joined().get(id).cloned() else {
             // This node may have missed the admission, or lost its own state since.
             return if has_key { self.check_name(id) } else { Err(has_left()) };
@@ -91,8 +94,9 @@ impl MemberKeeper {
 
     /// Chooses an id that no Leader on another side of a split can choose.
     ///
-    /// Only the configured Leader assigns plain numbers, such as `N4`, and only once it has heard every member since it
-    /// started, as its table may come from a backup. In all other cases the id has a random suffix: `N4-7c1e09`.
+    /// Only the configured Leader assigns plain numbers, such as `N4`, and only once it has received an announcement
+    /// from every member since it started, as its table may come from a backup. In all other cases the id has a random
+    /// suffix: `N4-7c1e09`.
     fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
         let (membership, config) = (&self.node.membership, self.node.membership.config());
         let ids = || joined.iter().map(|(id, _)| id).chain(config.processes.keys());
@@ -102,10 +106,10 @@ impl MemberKeeper {
         let name = (1..u32::MAX).map(|n| format!("N{n}")).find(is_free).unwrap_or_default();
         let uptime_ms = u64::try_from(self.node.now().since_start().as_millis()).unwrap_or(u64::MAX);
         let started_ms = unix_ms().saturating_sub(uptime_ms);
-        let is_heard = |(id, node): (&NodeId, &JoinedNode)| {
+        let has_announced = |(id, node): (&NodeId, &JoinedNode)| {
             node.admitted_ms >= started_ms || membership.newest_incarnation(id) > 0
         };
-        if config.leader().id == *membership.me() && joined.members().all(is_heard) {
+        if config.leader().id == *membership.me() && joined.members().all(has_announced) {
             return Ok(name.as_str().into());
         }
         let suffix = self.node.new_query_id()?.0 & 0xff_ffff;
@@ -114,22 +118,22 @@ impl MemberKeeper {
 }
 
 #[async_trait]
-impl MemberService for MemberKeeper {
+impl MemberService for MemberManager {
     fn create_token(&self) -> Result<String, Failure> {
         self.key.tokens.issue()
     }
 
     fn revoke_tokens(&self) -> Result<u32, Failure> {
-        self.node.check_leads("nodes are let in and out")?;
+        self.node.check_leads("members are added and removed")?;
         Ok(u32::try_from(self.key.tokens.revoke()).unwrap_or(u32::MAX))
     }
 
-    async fn join(&self, offer: JoinOffer) -> Result<Welcome, Failure> {
+    async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure> {
         let JoinOffer { id, admitted_ms, name, team, host, port, token } = offer;
         if id.is_none() || token.is_some() {
-            self.node.until_leading("nodes are let in and out").await?;
+            self.node.until_leading("members are added and removed").await?;
         }
-        // First, because the errors below describe the cluster.
+        // Verify the token first, because the errors below reveal details of the cluster.
         if let Some(token) = &token {
             self.key.tokens.verify(token)?;
         }
@@ -144,82 +148,93 @@ impl MemberService for MemberKeeper {
         let id = id.or(name).map_or_else(|| self.new_id(&joined), Ok)?;
         let admitted_ms = match is_returning {
             true => admitted_ms,
-            // Later than every other admission, whatever the clocks of earlier Leaders said.
+            // Later than every other admission, even if an earlier Leader's clock was ahead.
             false => joined.iter().map(|(_, node)| node.admitted_ms.saturating_add(1)).fold(unix_ms(), u64::max),
         };
         let before = joined.member(&id);
         let ranges = config.team_ranges();
         let team = match team {
             Some(team) if !ranges.contains_key(&team) => {
-                let known = ranges.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
-                return Err(self.node.fail(Reason::Query, format!("no team {team:?} holds data; there are {known}")));
+                let teams = ranges.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
+                return Err(self.node.fail(
+                    Reason::Query,
+                    format!("team {team:?} does not exist or stores no data; available teams: {teams}"),
+                ));
             }
             Some(team) => Some(team),
             None => before.map(|before| before.team.clone()).or_else(|| self.smallest_team()),
         };
         let Some(team) = team else {
-            return Err(self.node.fail(Reason::Query, "no team holds data"));
+            return Err(self.node.fail(Reason::Query, "the cluster has no team that stores data"));
         };
         if before.is_none() && joined.members().count() >= MEMBERS_MAX {
-            return Err(self.node.fail(Reason::Datasets, format!("{MEMBERS_MAX} nodes have joined, and no more can")));
+            return Err(self.node.fail(
+                Reason::Datasets,
+                format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first"),
+            ));
         }
-        // Last of what may fail, so that a mistake costs none.
+        // Redeem the token after all validation, so that an invalid request does not consume it.
         if let Some(token) = token {
             self.key.tokens.redeem(&token)?;
         }
-        let host_of_team = &config.host_of(&team).id;
-        // Behind its team leader alone it would share that one's fate, and be given no copy which is there for that. One
-        // that is away could not take it in.
+        let team_leader = &config.initial_neighbor(&team).id;
+        // A node linked only to its team leader would become unreachable with it, and so would receive no replicas
+        // meant to survive that failure. An unreachable team leader could not accept the link.
         let mut neighbors = vec![membership.me().clone()];
-        neighbors.extend(
-            (host_of_team != membership.me() && membership.is_there(host_of_team)).then(|| host_of_team.clone()),
-        );
+        neighbors
+            .extend((team_leader != membership.me() && membership.is_alive(team_leader)).then(|| team_leader.clone()));
         // A restart does not cancel a handover.
         let state = before.filter(|_| is_returning).map_or(JoinState::Member, |before| before.state);
         let newcomer =
             JoinedNode { admitted_ms, number: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
         membership.change_joined(id.clone(), newcomer)?;
         drop(admission);
-        until_told(membership, Some(&id)).await;
+        until_propagated(membership, Some(&id)).await;
         let address_of = |id: &NodeId| {
             let address = membership.dial_address(id)?;
             let (host, port) = address.rsplit_once(':')?;
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
-        let key = key_file::text(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
-        Ok(Welcome { id, team, neighbors, agreed: config.agreed(&membership.joined(), address_of), key })
+        let key = key_file::read_hex(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
+        Ok(JoinAcceptance {
+            id,
+            team,
+            neighbors,
+            shared_config: config.to_shared_json(&membership.joined(), address_of),
+            key,
+        })
     }
 
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
-        self.node.until_leading("nodes are let in and out").await?;
+        self.node.until_leading("members are added and removed").await?;
         self.departures.remove(id, force).await
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
-        // A member that has not been heard yet would be locked out.
-        self.node.until_leading("the cluster's key is changed").await?;
+        // A member that has not announced itself yet would be locked out.
+        self.node.until_leading("the cluster key is rotated").await?;
         self.key.rotate(&self.node).await
     }
 
     fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure> {
-        self.key.change(&self.node, step, key)
+        self.key.apply_step(&self.node, step, key)
     }
 }
 
-/// Keeps links to neighbours that joined, and ends this node once it has left.
-pub async fn keep_joined_links(node: Arc<NodeContext>, links: Arc<AdoptedLinks>) {
+/// Maintains the links to neighbours that joined, and shuts this node down once it has left the cluster.
+pub async fn maintain_joined_links(node: Arc<NodeContext>, links: Arc<AdoptedLinks>) {
     let membership = &node.membership;
     let configured = membership.config().topology();
     let mut topologies = membership.topologies();
     loop {
         let topology = Arc::clone(&topologies.borrow_and_update());
         if membership.has_left() {
-            tracing::info!("this node has left the overlay");
+            tracing::info!("this node has left the cluster");
             node.shutdown.send_replace(Some(true));
             return;
         }
         let is_new = |peer: &&NodeId| !configured.are_neighbors(node.me(), peer);
-        links.keep_joined(topology.links.neighbors(node.me()).filter(is_new).cloned().collect());
+        links.set_joined_peers(topology.links.neighbors(node.me()).filter(is_new).cloned().collect());
         if topologies.changed().await.is_err() {
             return;
         }

@@ -24,10 +24,10 @@ use tokio::sync::watch;
 use crate::node::runtime::context::NodeContext;
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
-/// Unused tokens. A further one displaces the oldest.
+/// The maximum number of unused tokens. Issuing another one evicts the oldest.
 const TOKENS_MAX: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest gap between two checks that does not count as a pause. Neighbours give up a silent link after 4 s.
+/// The longest gap between two checks that does not count as a pause. Neighbours drop a silent link after 4 s.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// The tokens that this node has issued.
@@ -113,6 +113,6 @@ impl JoinTokens {
     }
 
     fn invalid(&self) -> Failure {
-        self.node.fail(Reason::JoinToken, "joining needs a token, and this one is missing, used, expired or revoked")
+        self.node.fail(Reason::JoinToken, "the join token is missing, already used, expired or revoked")
     }
 }

@@ -1,8 +1,8 @@
-//! Another key for a cluster that runs, so that who has the one before and is no member is shut out.
+//! Rotates the key of a running cluster, which locks out any non-member that has the old key.
 //!
-//! The Leader tells every member in three steps, each to all before the next: the new key is let in too, then it is used,
-//! then the one before is worth nothing. So no two members refuse each other on the way. A Leader that is lost in the
-//! midst leaves members with either key that still take both; rotating again ends it.
+//! The Leader takes all members through three steps, completing each before it starts the next: accept the new key, use
+//! the new key, and reject the old key. Members therefore never reject each other during a rotation. If the Leader
+//! fails midway, members may use either key but still accept both; another rotation resolves this.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,66 +21,67 @@ use super::join_tokens::JoinTokens;
 use super::key_file;
 use crate::node::runtime::context::NodeContext;
 
-/// How long a member may take to answer.
-const TOLD_MAX: Duration = Duration::from_secs(5);
+/// How long a member may take to acknowledge a step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The key of this node, and how it reaches the others.
-pub struct KeyKeeper {
+/// This node's cluster key, and the connector with which it distributes a new one.
+pub struct KeyRotator {
     pub connector: SharedConnector,
     pub key: ClusterKey,
     /// A token is exchanged for the key, so none may outlive the key that it was issued under.
     pub tokens: Arc<JoinTokens>,
 }
 
-impl KeyKeeper {
-    /// Goes a step towards another key. Before it is used it is on this host's disk.
-    pub fn change(&self, node: &NodeContext, step: KeyStep, text: &str) -> Result<(), Failure> {
-        let next = ClusterKey::read(text).ok_or_else(|| node.fail(Reason::Malformed, "this is no key"))?;
+impl KeyRotator {
+    /// Applies one step of a rotation. The new key is written to disk before it is used.
+    pub fn apply_step(&self, node: &NodeContext, step: KeyStep, text: &str) -> Result<(), Failure> {
+        let next = ClusterKey::parse(text)
+            .ok_or_else(|| node.fail(Reason::Malformed, "invalid cluster key: expected 64 hexadecimal digits"))?;
         if step == KeyStep::Use {
-            let kept = key_file::replace(&node.membership.config().state_dir, text);
-            kept.map_err(|error| node.fail(Reason::Storage, error.to_string()))?;
+            let stored = key_file::replace(&node.membership.config().state_dir, text);
+            stored.map_err(|error| node.fail(Reason::Storage, error.to_string()))?;
         }
-        self.key.change(step, &next);
+        self.key.rotate(step, &next);
         self.tokens.revoke();
-        tracing::info!(?step, "the cluster gets another key");
+        tracing::info!(?step, "rotating the cluster key");
         Ok(())
     }
 
-    /// Makes a new key and gives it to all members that are there, this node among them.
+    /// Generates a key and distributes it to all live members, including this node.
     pub async fn rotate(&self, node: &NodeContext) -> Result<KeyRotation, Failure> {
         let membership = &node.membership;
         let storage = |error: &dyn std::error::Error| node.fail(Reason::Storage, error.to_string());
-        let text = key_file::make().map_err(|error| storage(&error))?;
-        let (mut told, mut untold): (Vec<NodeId>, Vec<NodeId>) = membership
+        let text = key_file::generate().map_err(|error| storage(&error))?;
+        let (mut updated, mut unreachable): (Vec<NodeId>, Vec<NodeId>) = membership
             .topology()
             .members
             .keys()
             .filter(|id| *id != node.me())
             .cloned()
-            .partition(|id| membership.is_there(id));
+            .partition(|id| membership.is_alive(id));
         for step in [KeyStep::Accept, KeyStep::Use, KeyStep::Settle] {
-            self.change(node, step, &text)?;
-            let asked = told.iter().map(|id| self.tell(node, id, step, &text));
-            let heard = join_all(asked).await;
-            let (now, lost): (Vec<_>, Vec<_>) = told.into_iter().zip(heard).partition(|(_, heard)| *heard);
-            told = now.into_iter().map(|(id, _)| id).collect();
-            // Who has the new key and did not hear that the other one is worth nothing is no less a member.
+            self.apply_step(node, step, &text)?;
+            let requests = updated.iter().map(|id| self.send_step(node, id, step, &text));
+            let acks = join_all(requests).await;
+            let (acknowledged, lost): (Vec<_>, Vec<_>) = updated.into_iter().zip(acks).partition(|(_, ack)| *ack);
+            updated = acknowledged.into_iter().map(|(id, _)| id).collect();
+            // A member that uses the new key but missed the last step can still communicate with the cluster.
             let lost = lost.into_iter().map(|(id, _)| id);
-            if step == KeyStep::Settle { told.extend(lost) } else { untold.extend(lost) }
+            if step == KeyStep::Settle { updated.extend(lost) } else { unreachable.extend(lost) }
         }
-        told.push(node.me().clone());
-        told.sort();
-        untold.sort();
-        Ok(KeyRotation { told, untold })
+        updated.push(node.me().clone());
+        updated.sort();
+        unreachable.sort();
+        Ok(KeyRotation { updated, unreachable })
     }
 
-    async fn tell(&self, node: &NodeContext, id: &NodeId, step: KeyStep, text: &str) -> bool {
+    async fn send_step(&self, node: &NodeContext, id: &NodeId, step: KeyStep, text: &str) -> bool {
         let Some(address) = node.membership.dial_address(id) else { return false };
         let connection = NodeConnection::new(self.connector.clone(), address, self.key.clone());
-        match timeout(TOLD_MAX, connection.members().change_key(step, text)).await {
+        match timeout(STEP_TIMEOUT, connection.members().change_key(step, text)).await {
             Ok(Ok(())) => true,
             Ok(Err(failure)) => {
-                tracing::warn!(%id, %failure, "a member was not given the new key");
+                tracing::warn!(%id, %failure, "cannot send the new key to a member");
                 false
             }
             Err(_) => false,

@@ -20,30 +20,30 @@ use tokio::time::timeout;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::os;
 
-/// How long an address that was found is believed to be a machine's. Longer asks the name service less often, and lets
-/// one ask for longer that has gone.
-const FOUND_TIME: Duration = Duration::from_secs(60);
-/// How long somebody who is none of them is refused without looking again: a machine may have joined.
-const MISSED_TIME: Duration = Duration::from_secs(2);
-/// How long the name service may take.
-const LOOKUP_MAX: Duration = Duration::from_secs(1);
+/// How long a resolved address is trusted. A longer time reduces DNS lookups, but lets a removed host query for longer.
+const POSITIVE_TTL: Duration = Duration::from_secs(60);
+/// How long an unknown host is rejected without resolving the members again. It is short because the host may have just
+/// joined.
+const NEGATIVE_TTL: Duration = Duration::from_secs(2);
+/// The timeout for a DNS lookup.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The addresses of the overlay's machines, as they were found last.
+/// A cache of the IP addresses of the cluster's hosts.
 pub struct KnownHosts {
     node: Arc<NodeContext>,
     /// The TCP port that this node listens on.
     port: u16,
-    found: Mutex<Option<(Moment, BTreeSet<IpAddr>)>>,
+    resolved: Mutex<Option<(Moment, BTreeSet<IpAddr>)>>,
 }
 
 #[async_trait]
 impl CallerTrust for KnownHosts {
     async fn check_host(&self, host: IpAddr) -> Result<(), Failure> {
         let caller = host.to_canonical();
-        if caller.is_loopback() || self.node.membership.config().clients_insecure || self.knows(caller).await {
+        if caller.is_loopback() || self.node.membership.config().clients_insecure || self.is_member_host(caller).await {
             return Ok(());
         }
-        let message = format!("{caller} is no machine of this overlay, and queries from elsewhere are not answered");
+        let message = format!("{caller} is not a host of this cluster, and queries from other hosts are not allowed");
         Err(self.node.fail(Reason::ForeignHost, message))
     }
 
@@ -61,33 +61,33 @@ impl CallerTrust for KnownHosts {
 impl KnownHosts {
     /// Creates the checks for a node that listens on `port`.
     pub fn new(node: Arc<NodeContext>, port: u16) -> KnownHosts {
-        KnownHosts { node, port, found: Mutex::default() }
+        KnownHosts { node, port, resolved: Mutex::default() }
     }
 
-    async fn knows(&self, caller: IpAddr) -> bool {
+    async fn is_member_host(&self, caller: IpAddr) -> bool {
         let node = &self.node;
         let now = node.now();
-        if let Some((looked_at, found)) = &*self.found.lock() {
-            let is_known = found.contains(&caller);
-            if now.since(*looked_at) < if is_known { FOUND_TIME } else { MISSED_TIME } {
+        if let Some((resolved_at, hosts)) = &*self.resolved.lock() {
+            let is_known = hosts.contains(&caller);
+            if now.since(*resolved_at) < if is_known { POSITIVE_TTL } else { NEGATIVE_TTL } {
                 return is_known;
             }
         }
         let topology = node.membership.topology();
         let addresses = topology.members.keys().filter_map(|id| node.membership.dial_address(id));
-        let found: BTreeSet<IpAddr> = join_all(addresses.map(found_at)).await.into_iter().flatten().collect();
-        let is_known = found.contains(&caller);
-        *self.found.lock() = Some((now, found));
+        let hosts: BTreeSet<IpAddr> = join_all(addresses.map(resolve)).await.into_iter().flatten().collect();
+        let is_known = hosts.contains(&caller);
+        *self.resolved.lock() = Some((now, hosts));
         is_known
     }
 }
 
-/// What a host and port lead to; nothing if nobody knows the host.
-async fn found_at(address: String) -> Vec<IpAddr> {
+/// Resolves `HOST:PORT` to IP addresses. Returns an empty list if the lookup fails.
+async fn resolve(address: String) -> Vec<IpAddr> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return vec![address.ip().to_canonical()];
     }
-    match timeout(LOOKUP_MAX, lookup_host(address)).await {
+    match timeout(LOOKUP_TIMEOUT, lookup_host(address)).await {
         Ok(Ok(found)) => found.map(|address| address.ip().to_canonical()).collect(),
         _ => Vec::new(),
     }

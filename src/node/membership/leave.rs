@@ -1,11 +1,11 @@
-//! Removes a member from the cluster, at the Leader.
+//! Removes a member from the cluster. Runs on the Leader.
 //!
 //! A running member is removed only after every partition that it stores or that is placed on it is on the disks of
-//! enough other members: `replicas`, or all that remain in the team if they are fewer. Both sides are asked directly,
-//! because announcements lag and do not list what a node has yet to load.
+//! enough other members: `replicas`, or all that remain in the team if they are fewer. Both sides are queried directly,
+//! because announcements lag and do not list the partitions that a node has yet to load.
 //!
-//! Removing a dead member destroys no live replica, so it needs only the replicas that the live members can hold. It is
-//! refused if a partition has no live replica, unless the operator forces it.
+//! Removing a dead member destroys no live replica, so it needs only the replicas that the live members can hold. The
+//! removal is rejected if a partition has no live replica, unless the operator forces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use futures::future::join_all;
 use overlay_cluster::routing::{JoinState, JoinedNode, Replicas};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId, Team};
 use overlay_transport::services::{Hello, LeaveOutcome};
@@ -26,17 +26,17 @@ use tokio::time::Instant;
 use super::Membership;
 use super::link_tasks::Dialer;
 use crate::node::data::local_datasets::HostData;
-use crate::node::data::writes::until_told;
+use crate::node::data::writes::until_propagated;
 use crate::node::runtime::context::NodeContext;
 
-/// How long a handover may go on without one more partition being confirmed.
+/// How long a handover may continue without another partition being confirmed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member may take to list its replicas.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a Leader looks for handovers that a previous Leader began.
 const RESUME_INTERVAL: Duration = Duration::from_secs(2);
-/// Dates named in a failure, which travels in a header.
+/// The maximum number of dates listed in a failure, which must fit in a response header.
 const DATES_MAX: usize = 50;
 
 type Partitions = BTreeSet<PartitionId>;
@@ -55,47 +55,47 @@ impl Departures {
         Departures { node, dialer, data, running: Mutex::default() }
     }
 
-    /// Removes a member. `force` removes a dead member at once, and has no effect on a running one.
+    /// Removes a member. `force` removes a dead member immediately, and has no effect on a running one.
     ///
     /// # Errors
     ///
     /// `LAST_REPLICA` if partitions would be lost, `NOT_HELD` if too few members confirm them. The node stays a member.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let membership = &*self.node.membership;
-        self.node.check_leads("nodes are let in and out")?;
+        self.node.check_leads("members are added and removed")?;
         // A client that lost the Leader before the response repeats its request.
         if membership.joined().is(id, JoinState::Left) {
             return Ok(LeaveOutcome::default());
         }
         self.check_removable(id)?;
         let handover = Handover::begin(self, id);
-        let mut at_stake = Partitions::new();
+        let mut affected = Partitions::new();
         let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
         let outcome = loop {
             let was_leaving = membership.joined().is(id, JoinState::Leaving);
             let stored = self.replicas_of(id).await;
-            self.node.check_leads("nodes are let in and out")?;
-            at_stake.extend(stored.iter().flatten());
-            at_stake.extend(membership.attributed_to(id));
-            let wanted = self.wanted(&at_stake);
-            let outcome = LeaveOutcome { partitions: in_32_bits(wanted.len()), abandoned: 0 };
+            self.node.check_leads("members are added and removed")?;
+            affected.extend(stored.iter().flatten());
+            affected.extend(membership.attributed_to(id));
+            let required = self.required_partitions(&affected);
+            let outcome = LeaveOutcome { partitions: to_u32(required.len()), abandoned: 0 };
             if membership.joined().is(id, JoinState::Left) {
                 return Ok(outcome);
             }
             let is_running = stored.is_some();
-            if !is_running && membership.is_there(id) {
+            if !is_running && membership.is_alive(id) {
                 // It has just died or is too slow; the failure detector decides which.
                 self.wait(progressed, || format!("{id} is alive but does not list its replicas")).await?;
                 continue;
             }
-            let lost = self.lost_with(id, is_running, &at_stake);
+            let lost = self.lost_with(id, is_running, &affected);
             if force && !is_running {
-                let partitions = in_32_bits(wanted.keys().filter(|id| !lost.contains(id)).count());
-                break LeaveOutcome { partitions, abandoned: in_32_bits(lost.len()) };
+                let partitions = to_u32(required.keys().filter(|id| !lost.contains(id)).count());
+                break LeaveOutcome { partitions, abandoned: to_u32(lost.len()) };
             }
             self.check_nothing_lost(id, is_running, &lost)?;
             let needed = match is_running {
-                true => self.replicas_needed(id, wanted.values().collect())?,
+                true => self.replicas_needed(id, required.values().collect())?,
                 false => BTreeMap::new(),
             };
             if !was_leaving {
@@ -107,10 +107,10 @@ impl Departures {
                 let message = format!("no other member is reachable that could lead in place of {id}");
                 return Err(self.node.fail(Reason::NotHeld, message));
             }
-            let pending = self.unconfirmed(&wanted, &needed).await;
+            let pending = self.unconfirmed(&required, &needed).await;
             // A member may know of a write that has not reached this Leader.
-            let is_synchronised = membership.who_knows_the_same().iter().all(|(_, is_same)| *is_same)
-                && (!is_running || membership.is_there(id));
+            let is_synchronised = membership.peer_agreement().iter().all(|(_, is_same)| *is_same)
+                && (!is_running || membership.is_alive(id));
             if pending == 0 && is_synchronised && membership.joined().is(id, JoinState::Leaving) {
                 break outcome;
             }
@@ -121,15 +121,15 @@ impl Departures {
                 0 => "the members have not agreed on the dataset catalog".to_owned(),
                 _ => format!(
                     "{pending} of the {} of {id} {} not confirmed elsewhere",
-                    plural(wanted.len(), "partition"),
+                    plural(required.len(), "partition"),
                     agree(pending, "is", "are")
                 ),
             })
             .await?;
         };
-        self.node.check_leads("nodes are let in and out")?;
+        self.node.check_leads("members are added and removed")?;
         handover.set_state(JoinState::Left)?;
-        until_told(membership, Some(id)).await;
+        until_propagated(membership, Some(id)).await;
         Ok(outcome)
     }
 
@@ -155,8 +155,9 @@ impl Departures {
         let problem = if !topology.members.contains_key(id) {
             "is not a member of this cluster; see `overlay status`"
         } else if !membership.config().is_removable(id) {
-            "is a process of the configuration. To remove it, delete it from the configuration file on every host and \
-             restart the nodes; first check with `overlay partitions` that other nodes hold its partitions"
+            "is defined in the configuration file. To remove it, delete it from the configuration file on every \
+                 host and restart the nodes; first check with `overlay partitions` that other nodes hold its \
+                 partitions"
         } else if topology.members.len() == 1 {
             "is the only member of this cluster"
         } else {
@@ -166,22 +167,22 @@ impl Departures {
         Err(self.node.fail(Reason::Query, format!("{shown} {problem}")))
     }
 
-    /// Asks a member for the replicas on its disk; `None` if it does not answer as that member.
+    /// Requests the list of replicas on a member's disk. Returns `None` if that member does not respond.
     async fn replicas_of(&self, id: &NodeId) -> Option<Partitions> {
         if id == self.node.me() {
-            return Some(self.data.iter().flat_map(|data| data.copies().ids()).collect());
+            return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
         let link = self.dialer.link(id);
         // Another node may have taken over the address of a dead one.
-        let refusal = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, LIST_TIMEOUT).await.err()?;
-        if refusal.node.as_ref() != Some(id) {
+        let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, LIST_TIMEOUT).await.err()?;
+        if rejection.node.as_ref() != Some(id) {
             return None;
         }
-        Some(link.list_copies(LIST_TIMEOUT).await.ok()?.into_iter().collect())
+        Some(link.list_replicas(LIST_TIMEOUT).await.ok()?.into_iter().collect())
     }
 
     /// Selects the partitions that belong to a retained version or to a write in progress, each with its team.
-    fn wanted(&self, partitions: &Partitions) -> BTreeMap<PartitionId, Team> {
+    fn required_partitions(&self, partitions: &Partitions) -> BTreeMap<PartitionId, Team> {
         let membership = &self.node.membership;
         let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
         let team_of = |id: &PartitionId| {
@@ -193,20 +194,22 @@ impl Departures {
     }
 
     /// Returns the partitions that no handover can save if the member is removed.
-    fn lost_with(&self, id: &NodeId, is_running: bool, at_stake: &Partitions) -> Partitions {
+    fn lost_with(&self, id: &NodeId, is_running: bool, affected: &Partitions) -> Partitions {
         let membership = &self.node.membership;
         let (catalog, available) = (membership.catalog(), membership.available_without(id));
         let lost = catalog.entries().filter(|entry| {
-            let partition = &entry.known.id;
+            let partition = &entry.partition.id;
             // A partition of a configured dataset exists only while a member has its source files.
-            let is_configured = entry.known.dataset.of(&membership.config().datasets).is_some();
-            if is_configured && entry.knowers.as_slice() == std::slice::from_ref(id) {
+            let is_configured = entry.partition.dataset.get_in(&membership.config().datasets).is_some();
+            if is_configured && entry.source_nodes.as_slice() == std::slice::from_ref(id) {
                 return true;
             }
             // A node that died while loading had replicas that it never announced.
-            !is_running && !available.contains(partition) && (at_stake.contains(partition) || entry.knowers.is_empty())
+            !is_running
+                && !available.contains(partition)
+                && (affected.contains(partition) || entry.source_nodes.is_empty())
         });
-        lost.map(|entry| entry.known.id).collect()
+        lost.map(|entry| entry.partition.id).collect()
     }
 
     fn check_nothing_lost(&self, id: &NodeId, is_running: bool, lost: &Partitions) -> Result<(), Failure> {
@@ -232,9 +235,9 @@ impl Departures {
         let (joined, members) = (membership.joined(), membership.topology().data_members());
         let mut needed = BTreeMap::new();
         for team in teams {
-            let of_team = members.iter().filter(|(_, of)| *of == team).map(|(member, _)| member);
+            let of_team = members.iter().filter(|(_, member_team)| *member_team == team).map(|(member, _)| member);
             let staying = of_team.filter(|member| *member != id && !joined.is(member, JoinState::Leaving));
-            let (alive, absent): (Vec<&NodeId>, Vec<&NodeId>) = staying.partition(|member| membership.is_there(member));
+            let (alive, absent): (Vec<&NodeId>, Vec<&NodeId>) = staying.partition(|member| membership.is_alive(member));
             let count = match membership.config().replicas_with(&joined) {
                 Replicas::Count(count) => (alive.len() + absent.len()).min(count as usize),
                 Replicas::All => alive.len() + absent.len(),
@@ -259,34 +262,36 @@ impl Departures {
         Ok(needed)
     }
 
-    /// Counts the partitions that are not yet served and stored by all their new holders, or have too few of those.
-    async fn unconfirmed(&self, wanted: &BTreeMap<PartitionId, Team>, needed: &BTreeMap<Team, usize>) -> usize {
+    /// Counts the partitions that are not yet served and stored by all their new replica nodes, or that have too few of
+    /// them.
+    async fn unconfirmed(&self, required: &BTreeMap<PartitionId, Team>, needed: &BTreeMap<Team, usize>) -> usize {
         let membership = &self.node.membership;
         let (joined, placement) = (membership.joined(), membership.placement());
         let mut served: Vec<(&PartitionId, &Vec<NodeId>)> = Vec::new();
-        for (id, team) in wanted {
-            let Some(holders) = placement.as_ref().and_then(|placement| placement.holders.get(id)) else { continue };
-            if holders.len() >= needed.get(team).copied().unwrap_or(1)
-                && holders.iter().all(|holder| !joined.is(holder, JoinState::Leaving))
-                && membership.is_held_by_all(id, holders)
+        for (id, team) in required {
+            let Some(nodes) = placement.as_ref().and_then(|placement| placement.holders.get(id)) else { continue };
+            if nodes.len() >= needed.get(team).copied().unwrap_or(1)
+                && nodes.iter().all(|holder| !joined.is(holder, JoinState::Leaving))
+                && membership.is_held_by_all(id, nodes)
             {
-                served.push((id, holders));
+                served.push((id, nodes));
             }
         }
-        if served.len() < wanted.len() {
-            return wanted.len() - served.len();
+        if served.len() < required.len() {
+            return required.len() - served.len();
         }
-        let holders: BTreeSet<&NodeId> = served.iter().flat_map(|(_, holders)| holders.iter()).collect();
-        let lists = join_all(holders.iter().map(|holder| self.replicas_of(holder))).await;
+        let replica_nodes: BTreeSet<&NodeId> =
+            served.iter().flat_map(|(_, replica_nodes)| replica_nodes.iter()).collect();
+        let lists = join_all(replica_nodes.iter().map(|holder| self.replicas_of(holder))).await;
         let stored: BTreeMap<&NodeId, Partitions> =
-            holders.into_iter().zip(lists.into_iter().map(Option::unwrap_or_default)).collect();
+            replica_nodes.into_iter().zip(lists.into_iter().map(Option::unwrap_or_default)).collect();
         served.iter().filter(|(id, holders)| !holders.iter().all(|holder| stored[holder].contains(*id))).count()
     }
 
     /// Pauses before the next poll, or fails if there was no progress for too long.
     async fn wait(&self, progressed: Instant, problem: impl FnOnce() -> String) -> Result<(), Failure> {
         if progressed.elapsed() >= PROGRESS_TIMEOUT {
-            let message = format!("{} after {} s; it stays a member", problem(), PROGRESS_TIMEOUT.as_secs());
+            let message = format!("{} after {} s; the node remains a member", problem(), PROGRESS_TIMEOUT.as_secs());
             return Err(self.node.fail(Reason::NotHeld, message));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

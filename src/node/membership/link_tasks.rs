@@ -1,4 +1,5 @@
-//! The tasks that keep this node's links: hello, then news as it comes, and without any an empty word a second.
+//! The tasks that maintain this node's links. Each performs a handshake, then sends announcements as they change, or a
+//! heartbeat every second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,29 +14,29 @@ use tokio::time::Instant;
 
 use super::Membership;
 use crate::node::runtime::context::NodeContext;
-use crate::node::runtime::injected_faults::LessonsInForce;
+use crate::node::runtime::injected_faults::ActiveLessons;
 use crate::node::runtime::os;
 use crate::rpc::peer_link::{PeerLink, PeerLinks};
 
-/// How often a node speaks when there is nothing to say.
+/// The heartbeat interval.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a neighbour may take. Generous: on a busy machine a process waits for its turn.
+/// The timeout for one exchange. It is generous because a process on a busy machine may wait for the CPU.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a failed exchange.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after a refusal, which only a person can mend.
-const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a rejection, which usually requires operator action.
+const REJECTED_PAUSE: Duration = Duration::from_secs(2);
 /// Round trips in one catalog exchange. More would delay the link's heartbeat.
 const SHARED_ROUNDS_MAX: usize = 4;
 
-/// Makes links to the processes of the configuration, with this node's greeting.
+/// Creates connections to other members, and this node's handshake messages.
 #[derive(Clone)]
 pub struct Dialer {
     connector: SharedConnector,
     membership: Arc<Membership>,
     hello: Hello,
     key: ClusterKey,
-    lessons: Option<LessonsInForce>,
+    lessons: Option<ActiveLessons>,
 }
 
 impl Dialer {
@@ -43,7 +44,7 @@ impl Dialer {
         connector: SharedConnector,
         node: &NodeContext,
         key: ClusterKey,
-        lessons: Option<LessonsInForce>,
+        lessons: Option<ActiveLessons>,
     ) -> Dialer {
         let membership = &node.membership;
         let hello = Hello {
@@ -56,7 +57,7 @@ impl Dialer {
         Dialer { connector, membership: Arc::clone(membership), hello, key, lessons }
     }
 
-    /// A connection that dials when it is first used, at the address that the process has then.
+    /// Returns a lazy connection to a peer. The peer's address is looked up when the connection is dialled.
     pub fn link(&self, peer: &NodeId) -> PeerLink {
         let mut connector = Arc::clone(&self.connector);
         if let Some(lessons) = &self.lessons {
@@ -72,20 +73,20 @@ impl Dialer {
         PeerLink::new(Arc::clone(&self.connector), Arc::new(move || Some(address.clone())), self.key.clone())
     }
 
-    /// Returns a greeting in the name of `id`, which any other process with that id refuses with `ID_IN_USE`.
+    /// Returns a handshake in the name of `id`, which any other process with that id rejects with `ID_IN_USE`.
     pub fn hello_as(&self, id: &NodeId) -> Hello {
         Hello { process_id: id.clone(), ..self.hello.clone() }
     }
 
-    /// What this node says first over a link of that kind.
+    /// Returns this node's handshake for a link of the given kind.
     pub fn hello(&self, kind: LinkKind) -> Hello {
         Hello { kind, ..self.hello.clone() }
     }
 }
 
-/// Keeps one link: a configured one until the node ends, an adopted one until the peer refuses it or stays away. Gives
-/// why it ended.
-pub async fn keep_link(
+/// Maintains one link: a configured link until the node stops, and an adopted link until the peer rejects it or stays
+/// unreachable. Returns the reason why the link ended.
+pub async fn maintain_link(
     membership: Arc<Membership>,
     links: Arc<PeerLinks>,
     neighbor: NodeId,
@@ -95,90 +96,90 @@ pub async fn keep_link(
     let mut link = link;
     let is_configured = hello.kind == LinkKind::Configured;
     let down_after = membership.config().membership.probes().down_after;
-    // Who is asked to take a link and is not there is not waited for.
-    let mut patience = if hello.kind == LinkKind::Adopted { Duration::ZERO } else { down_after };
-    let mut heard = Instant::now();
-    let news = membership.news(&neighbor);
-    // The connection before this one, if it did not answer in time: its scans may only be waiting for a busy peer.
-    let mut silent: Option<PeerLink> = None;
+    // Do not wait for an adoption candidate that is unreachable.
+    let mut unreachable_timeout = if hello.kind == LinkKind::Adopted { Duration::ZERO } else { down_after };
+    let mut last_success_at = Instant::now();
+    let wakeup = membership.link_notifier(&neighbor);
+    // The previous connection, if it timed out. It stays open because its scans may only be waiting for a busy peer.
+    let mut timed_out: Option<PeerLink> = None;
     'greet: loop {
         let hello = Hello { incarnation: membership.instance().incarnation, ..hello.clone() };
-        let greeted = match link.hello(hello, EXCHANGE_TIMEOUT).await {
-            Ok(answer) if answer.process_id == neighbor => answer,
-            Ok(answer) => {
-                let refusal = format!("{} answers at the address of {neighbor}", answer.process_id);
+        let handshake = match link.hello(hello, EXCHANGE_TIMEOUT).await {
+            Ok(response) if response.process_id == neighbor => response,
+            Ok(response) => {
+                let rejection = format!("found node {} at the address of {neighbor}", response.process_id);
                 if !is_configured {
-                    return refusal;
+                    return rejection;
                 }
-                tracing::error!("{refusal}");
-                membership.refused(refusal);
-                tokio::time::sleep(REFUSED_PAUSE).await;
+                tracing::error!("{rejection}");
+                membership.link_rejected(rejection);
+                tokio::time::sleep(REJECTED_PAUSE).await;
                 continue 'greet;
             }
             Err(failure) => {
-                let refused = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
+                let rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
                 match failure.reason {
-                    Some(Reason::IdInUse) => membership.id_refused(&neighbor),
-                    // The member tables differ: one of the two has not heard of a join or a removal.
+                    Some(Reason::IdInUse) => membership.id_rejected(&neighbor),
+                    // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
                         exchange_shared(&membership, &link, &neighbor).await;
                     }
                     _ => {}
                 }
-                if !is_configured && (refused || heard.elapsed() >= patience) {
+                if !is_configured && (rejected || last_success_at.elapsed() >= unreachable_timeout) {
                     return failure.to_string();
                 }
-                if refused {
-                    tracing::error!(%neighbor, %failure, "the link is refused");
-                    membership.refused(format!("{neighbor} refuses the link: {failure}"));
+                if rejected {
+                    tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
+                    membership.link_rejected(format!("{neighbor} rejected the link: {failure}"));
                 }
-                membership.untold(&neighbor, None, failure.kind == FailureKind::Unavailable);
-                // Not even a new connection brings an answer: whoever waits for rows is to hear now, and ask elsewhere.
-                if let Some(silent) = silent.take() {
-                    silent.give_up();
+                membership.exchange_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
+                // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.
+                if let Some(previous) = timed_out.take() {
+                    previous.abandon();
                 }
                 if failure.kind == FailureKind::DeadlineExceeded {
-                    silent = Some(replaced(&mut link, &neighbor, &links));
+                    timed_out = Some(replace_connection(&mut link, &neighbor, &links));
                 }
-                tokio::time::sleep(if refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
+                tokio::time::sleep(if rejected { REJECTED_PAUSE } else { RETRY_PAUSE }).await;
                 continue 'greet;
             }
         };
-        membership.at_least_incarnation(greeted.newest_incarnation);
-        membership.greeted(&neighbor, &greeted);
-        silent = None;
-        (patience, heard) = (down_after, Instant::now());
+        membership.catch_up_incarnation(handshake.newest_incarnation);
+        membership.handshake_succeeded(&neighbor, &handshake);
+        timed_out = None;
+        (unreachable_timeout, last_success_at) = (down_after, Instant::now());
         loop {
-            // Marked before reading, so that what comes in between wakes the next round.
-            let _ = news.notified().now_or_never();
+            // Clear the notification before reading, so that a change in between triggers the next round.
+            let _ = wakeup.notified().now_or_never();
             let outgoing = membership.outgoing(&neighbor);
-            let asked = Instant::now();
-            match link.announce(outgoing.news.clone(), EXCHANGE_TIMEOUT).await {
-                Ok(answer) => {
-                    let restarted = answer.nonce != greeted.nonce;
-                    membership.told(&neighbor, &outgoing, &answer, asked.elapsed());
-                    heard = Instant::now();
+            let sent_at = Instant::now();
+            match link.announce(outgoing.update.clone(), EXCHANGE_TIMEOUT).await {
+                Ok(response) => {
+                    let restarted = response.nonce != handshake.nonce;
+                    membership.exchange_succeeded(&neighbor, &outgoing, &response, sent_at.elapsed());
+                    last_success_at = Instant::now();
                     if restarted {
                         continue 'greet;
                     }
                     // A neighbour that never calls back may be dialling this node's previous address.
-                    let is_unheard = membership.has_joined_nodes() && !membership.is_there(&neighbor);
-                    if is_unheard || membership.knows_otherwise(&neighbor) {
+                    let is_silent = membership.has_joined_nodes() && !membership.is_alive(&neighbor);
+                    if is_silent || membership.differs_from(&neighbor) {
                         exchange_shared(&membership, &link, &neighbor).await;
                     }
                 }
                 Err(failure) => {
-                    let gone = failure.kind == FailureKind::Unavailable;
-                    membership.untold(&neighbor, Some(outgoing), gone);
+                    let is_down = failure.kind == FailureKind::Unavailable;
+                    membership.exchange_failed(&neighbor, Some(outgoing), is_down);
                     if failure.kind == FailureKind::DeadlineExceeded {
-                        silent = Some(replaced(&mut link, &neighbor, &links));
+                        timed_out = Some(replace_connection(&mut link, &neighbor, &links));
                     }
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue 'greet;
                 }
             }
-            // News wakes at once; without any, the interval keeps the link counted as live.
-            let _ = tokio::time::timeout(ANNOUNCE_INTERVAL, news.notified()).await;
+            // A new announcement wakes the task immediately. Otherwise the timeout triggers a heartbeat.
+            let _ = tokio::time::timeout(ANNOUNCE_INTERVAL, wakeup.notified()).await;
         }
     }
 }
@@ -200,16 +201,16 @@ async fn exchange_shared(membership: &Membership, link: &PeerLink, neighbor: &No
     }
 }
 
-/// Puts a new connection in the place of one that did not answer in time, which is given back: whatever holds that up
-/// must not hold up the link once the peer is back.
-fn replaced(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks) -> PeerLink {
+/// Replaces a connection that timed out with a new one, and returns the old one. A stalled connection must not block
+/// the link once the peer recovers.
+fn replace_connection(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks) -> PeerLink {
     let next = link.reconnected();
     links.insert(neighbor.clone(), next.clone());
     std::mem::replace(link, next)
 }
 
-/// Looks every second for what time alone changes: links that are silent, members that were waited for.
-pub async fn keep_announcing(membership: Arc<Membership>) {
+/// Checks every second for changes caused by the passage of time, such as silent links and expired grace periods.
+pub async fn run_membership_ticks(membership: Arc<Membership>) {
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

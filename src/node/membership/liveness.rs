@@ -1,4 +1,5 @@
-//! Who is alive, as [`overlay_cluster::liveness`] judges it, and so whose announcements count.
+//! Tracks which members are alive, according to [`overlay_cluster::liveness`], and therefore whose announcements are
+//! valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use overlay_core::moment::Moment;
 
 use super::{Membership, MembershipState, STARTUP_GRACE};
 
-/// What the failure detector needs to know of a member.
+/// The information that the failure detector needs about a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeTarget {
     pub incarnation: u64,
@@ -74,7 +75,8 @@ impl LivenessTable {
     fn update(&mut self, topology: &Topology, me: &NodeId, announcements: &Announcements, now: Moment) {
         self.members.retain(|id, _| topology.members.contains_key(id));
         for id in topology.members.keys() {
-            let liveness = if id == me { Liveness::OWN } else { Liveness::of(self.evidence(id, announcements, now)) };
+            let liveness =
+                if id == me { Liveness::OWN } else { Liveness::from_evidence(self.evidence(id, announcements, now)) };
             let (before, since) = self.members.entry(id.clone()).or_insert((liveness, now));
             if before.state != liveness.state {
                 *since = now;
@@ -91,53 +93,53 @@ impl LivenessTable {
         Evidence {
             probes: self.verdicts.get(id).copied(),
             is_reachable: announcements.is_reachable(id),
-            is_draining: announcements.last_of(id).is_some_and(|last| last.state == NodeState::Draining),
+            is_draining: announcements.get_including_expired(id).is_some_and(|last| last.state == NodeState::Draining),
             is_new: self.members.get(id).is_none_or(has_just_joined),
         }
     }
 }
 
 impl Membership {
-    /// All who have ever announced themselves, this node too.
+    /// Returns every member that has ever announced itself, including this node.
     pub fn probe_targets(&self) -> Vec<(NodeId, ProbeTarget)> {
         let target = |id: &NodeId| {
             let (incarnation, port, is_reachable) = self.with_announcements(|all| {
-                all.last_of(id).map(|said| (said.incarnation, said.gossip_port, all.is_reachable(id)))
+                all.get_including_expired(id).map(|last| (last.incarnation, last.gossip_port, all.is_reachable(id)))
             })?;
             Some((id.clone(), ProbeTarget { incarnation, address: self.gossip_address(id, port)?, is_reachable }))
         };
         self.topology().members.keys().filter_map(target).collect()
     }
 
-    /// Where a member is probed: where it is dialled, at the port that it has announced for that.
+    /// Returns a member's probe address: its dial address, with the announced gossip port if there is one.
     fn gossip_address(&self, id: &NodeId, port: Option<u16>) -> Option<String> {
         let dialled = self.dial_address(id)?;
         let Some(port) = port else { return Some(dialled) };
         dialled.rsplit_once(':').map(|(host, _)| format!("{host}:{port}"))
     }
 
-    /// What the failure detector says from now on.
+    /// Records the failure detector's latest verdicts.
     pub fn set_verdicts(&self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
         self.lock().liveness.set_verdicts(verdicts);
         self.announce_self();
     }
 
-    /// How a member stands, and for how long that has been its state.
+    /// Returns a member's liveness and the time it has spent in that state.
     pub fn liveness(&self, id: &NodeId) -> Option<(Liveness, Duration)> {
         let now = (self.clock)();
         self.lock().liveness.get(id).map(|(liveness, since)| (liveness, now.since(since)))
     }
 
-    /// Judges every member anew; to be called after news, and every second.
-    pub(super) fn review(&self, state: &mut MembershipState, now: Moment) {
-        for returned in state.announcements.find_reachable(now) {
-            // Others may have started while it was forgotten here.
+    /// Re-evaluates the liveness of every member. Must be called after each new announcement and every second.
+    pub(super) fn update_liveness(&self, state: &mut MembershipState, now: Moment) {
+        for returned in state.announcements.update_reachability(now) {
+            // Other nodes may have started while this announcement was expired here.
             state.propagate(&returned, None);
         }
         state.liveness.update(&self.topology(), &self.me, &state.announcements, now);
-        let forgotten = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
-        if !forgotten.is_empty() {
-            tracing::warn!(nodes = ?forgotten, "not heard any more");
+        let expired = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
+        if !expired.is_empty() {
+            tracing::warn!(nodes = ?expired, "lost contact with members");
         }
         self.follow_succession(state, now);
     }

@@ -1,4 +1,4 @@
-//! What this node says of itself: its state, what it knows and holds.
+//! Builds this node's own announcement: its state, its partition list and the partitions that it serves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use overlay_core::stats::PartitionStats;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
 
-use super::{Membership, MembershipState, ProcessFacts};
+use super::{Membership, MembershipState, ProcessProperties};
 
 /// The part of this node's announcement that no other component determines.
 ///
@@ -28,7 +28,7 @@ impl LocalState {
     pub(super) fn new(
         origin: NodeId,
         incarnation: u64,
-        process: ProcessFacts,
+        process: ProcessProperties,
         holds_data: bool,
         known: Option<Vec<KnownPartition>>,
     ) -> LocalState {
@@ -140,12 +140,13 @@ impl LocalState {
 }
 
 impl Membership {
-    /// Says what this node is, has and hears, if that is news; to be called every second and after every change.
+    /// Publishes a new announcement if this node's state, partitions or links have changed. Must be called every second
+    /// and after every change.
     pub fn announce_self(&self) {
         let now = (self.clock)();
         {
             let mut state = self.lock();
-            self.review(&mut state, now);
+            self.update_liveness(&mut state, now);
             self.announce_once(&mut state, now);
             // The announcement may have changed this node's links, and with them its Leader.
             let report = self.sync_report(&state);
@@ -153,7 +154,7 @@ impl Membership {
                 self.announce_once(&mut state, now);
             }
         }
-        self.bump();
+        self.notify_changed();
     }
 
     fn announce_once(&self, state: &mut MembershipState, now: Moment) {
@@ -177,11 +178,11 @@ impl Membership {
         if state.announcements.get(&self.me) != Some(&own) {
             state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own }, now);
             state.propagate(&self.me, None);
-            self.review(state, now);
+            self.update_liveness(state, now);
         }
     }
 
-    /// This node holds what is in the store from now on.
+    /// Announces that this node serves the partitions in `store`.
     pub fn set_held(&self, store: &Store, node_state: NodeState) {
         {
             let own = &mut self.lock().own;
@@ -191,8 +192,8 @@ impl Membership {
         self.announce_self();
     }
 
-    /// This node has the files of these partitions from now on, and holds what is in the store: said in one
-    /// announcement. `list` gives them, and is given those that were told of before.
+    /// Publishes a new list of source partitions and the contents of `store` in one announcement. `list` receives the
+    /// previously announced list and returns the new one.
     pub fn set_known(
         &self,
         list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
@@ -208,8 +209,9 @@ impl Membership {
         self.announce_self();
     }
 
-    /// Rows and bounds of partitions that were named before they were read; told with the next announcement.
-    pub fn count(&self, counted: &BTreeMap<PartitionId, PartitionStats>) {
+    /// Adds the row counts and bounds of partitions that were listed before they were read. They are published with the
+    /// next announcement.
+    pub fn add_partition_stats(&self, counted: &BTreeMap<PartitionId, PartitionStats>) {
         self.lock().own.add_stats(counted);
     }
 
@@ -221,7 +223,7 @@ impl Membership {
         }
     }
 
-    /// Copies of these partitions are set aside as damaged; told within a second.
+    /// Records the partitions whose replicas are quarantined as corrupt. They are announced within a second.
     pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
         self.lock().own.set_quarantined(partitions);
     }
@@ -231,7 +233,7 @@ impl Membership {
         self.lock().own.set_disk_bytes_free(free);
     }
 
-    /// This node takes no new work.
+    /// Announces that this node accepts no new work.
     pub fn set_draining(&self) {
         self.lock().own.set_node_state(NodeState::Draining);
         self.announce_self();

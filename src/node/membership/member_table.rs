@@ -1,5 +1,5 @@
-//! The nodes that joined this overlay, as this one knows them: kept on its disk, changed by Leaders, compared with
-//! neighbours. Whoever is known is heard, placed on, and linked to as the configuration's nodes are.
+//! This node's replica of the table of joined members. It is stored on disk, changed by Leaders and reconciled with
+//! neighbours. Announcements, placement and links treat joined members like configured ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,10 +57,10 @@ impl MemberTable {
             self.handed_over = held_by_others(&next);
         }
         for (id, node) in next.members().filter(|(id, _)| self.nodes.member(id).is_none()) {
-            tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "joined the overlay");
+            tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "a node joined the cluster");
         }
         for (id, _) in self.nodes.members().filter(|(id, _)| next.is(id, JoinState::Left)) {
-            tracing::info!(%id, "has left the overlay");
+            tracing::info!(%id, "a node left the cluster");
         }
         self.digest = next.digest();
         self.nodes = next;
@@ -68,7 +68,7 @@ impl MemberTable {
 }
 
 impl Membership {
-    /// All of them, those that left included.
+    /// Returns the member table, including members that have left.
     pub fn joined(&self) -> JoinedNodes {
         self.lock().members.nodes().clone()
     }
@@ -110,11 +110,11 @@ impl Membership {
 
     /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a
     /// link of its own: then the member table decides between the two, so that only one of them stops.
-    pub fn id_refused(&self, neighbor: &NodeId) {
+    pub fn id_rejected(&self, neighbor: &NodeId) {
         let now = (self.clock)();
         let state = &mut *self.lock();
         if state.neighbors.live_links(&self.me, &state.announcements, now).is_empty() {
-            state.neighbors.record_id_refusal(neighbor);
+            state.neighbors.record_id_rejection(neighbor);
         }
     }
 
@@ -132,31 +132,31 @@ impl Membership {
                 "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
                 join_host_port(&later.host, later.port)
             )),
-            None => state.neighbors.id_refused_by().map(|neighbor| format!("{neighbor} has a link to it")),
+            None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
         }
     }
 
-    /// Returns the partitions that are placed on a member, or that it had when it was last heard.
+    /// Returns the partitions that are placed on a member, or that it last announced.
     pub fn attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
         let state = self.lock();
-        let placed = state.placer.current().into_iter().flat_map(|placement| placement.holds(id));
-        let announced = state.announcements.last_of(id).into_iter();
-        let announced = announced.flat_map(|said| said.holds.iter().chain(said.copies.iter()));
-        announced.chain(state.inventories.manifest().held_by(id)).copied().chain(placed).collect()
+        let placed = state.placer.current().into_iter().flat_map(|placement| placement.partitions_on(id));
+        let announced = state.announcements.get_including_expired(id).into_iter();
+        let announced = announced.flat_map(|last| last.holds.iter().chain(last.copies.iter()));
+        announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
     }
 
     /// Returns the partitions that a live member other than `id` can supply.
     pub fn available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
         let state = self.lock();
         let mut available = BTreeSet::new();
-        for said in state.announcements.iter().filter(|said| said.origin != *id) {
-            available.extend(said.holds.iter().chain(said.copies.iter()).copied());
-            available.extend(said.known.iter().flat_map(|known| known.iter().map(|known| known.id)));
+        for announcement in state.announcements.iter().filter(|announcement| announcement.origin != *id) {
+            available.extend(announcement.holds.iter().chain(announcement.copies.iter()).copied());
+            available.extend(announcement.known.iter().flat_map(|known| known.iter().map(|known| known.id)));
         }
         available
     }
 
-    /// Says something new of a node that joined. When this returns, it is on this node's disk.
+    /// Updates a member's entry. The change is on this node's disk when the call returns.
     pub fn change_joined(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
         {
             let mut state = self.lock();
@@ -170,17 +170,17 @@ impl Membership {
         Ok(())
     }
 
-    /// Takes in what a neighbour knows of them.
-    pub fn merge_joined(&self, said: JoinedNodes) {
+    /// Merges a neighbour's member table into this node's.
+    pub fn merge_joined(&self, theirs: JoinedNodes) {
         {
             let mut state = self.lock();
             let mut next = state.members.nodes().clone();
-            if !next.merge_all(&said) {
+            if !next.merge_all(&theirs) {
                 return;
             }
-            // Others know it; from them it comes again.
+            // A failed write is not fatal: the table can be recovered from other nodes.
             if let Err(error) = self.state_dir.store_own(JOINED_FILE, &next) {
-                tracing::warn!(%error, "who joined could not be stored");
+                tracing::warn!(%error, "cannot store the member table");
             }
             self.set_joined(&mut state, next);
         }
@@ -196,7 +196,7 @@ impl Membership {
         self.topology.send_replace(Arc::new(topology));
     }
 
-    /// Follows who is in the overlay.
+    /// Subscribes to changes of the topology.
     pub fn topologies(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
         self.topology.subscribe()
     }
@@ -205,7 +205,7 @@ impl Membership {
 /// Builds the topology. A removed node stays in its own until it has stopped.
 pub(super) fn topology_of(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
     let configured = config.topology();
-    let mut topology = joined.within(&configured, version);
+    let mut topology = joined.extend_topology(&configured, version);
     topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
     topology
 }
@@ -218,14 +218,14 @@ fn held_by_others(
 ) -> BTreeSet<PartitionId> {
     let is_held = |id: &PartitionId, holder: &NodeId| {
         let stays = !joined.is(holder, JoinState::Leaving) && !joined.is(holder, JoinState::Left);
-        stays && announcements.get(holder).is_some_and(|said| said.holds.binary_search(id).is_ok())
+        stays && announcements.get(holder).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
     };
     let placed = placement.into_iter().flat_map(|placement| &placement.holders);
-    let held = placed.filter(|(id, holders)| !holders.is_empty() && holders.iter().all(|holder| is_held(id, holder)));
+    let held = placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|holder| is_held(id, holder)));
     held.map(|(id, _)| *id).collect()
 }
 
-/// Those that others shall take the place of.
+/// Returns the members that are handing their partitions over.
 pub(super) fn leaving(joined: &JoinedNodes) -> impl Iterator<Item = &NodeId> {
     joined.members().filter(|(_, node)| node.state == JoinState::Leaving).map(|(id, _)| id)
 }

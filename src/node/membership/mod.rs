@@ -1,9 +1,29 @@
-//! What this node knows of the overlay and says of itself: announcements in and out, live links, placement.
+//! This node's view of the cluster: members, announcements, links, the dataset catalog and placement.
 //!
-//! The state is synchronous and behind one lock; the tasks in [`super::membership::link_tasks`] and [`super::data::placement_follower`] act on it. It
-//! consists of the components listed in `MembershipState`. Each has its own module, which also holds the methods of
-//! [`Membership`] that take the lock, combine that component with others, and announce the result. [`peer_state`] and
-//! [`overview`] provide views for other tasks and for queries. Scans are assigned by `routing`.
+//! The state is synchronous and behind one lock; the tasks in [`link_tasks`] and [`super::data::placement_follower`]
+//! act on it. Each component of `MembershipState` has its own module, which also holds the methods of [`Membership`]
+//! that take the lock, combine that component with others, and announce the result.
+//!
+//! State:
+//!
+//! - [`local_state`]: this node's own announcement.
+//! - [`exchange`]: link state and the announcements queued for each neighbour.
+//! - [`liveness`]: which members are alive.
+//! - [`member_table`]: the members that joined at run time.
+//! - [`datasets`]: the replica of the dataset catalog.
+//! - [`inventories`]: the stored partition list of every member.
+//! - [`placement`]: the current placement, and its computation on the Leader.
+//! - [`synchronization`]: agreement with the other members.
+//! - [`peer_state`], [`overview`]: views for other tasks and for queries.
+//!
+//! Tasks and services:
+//!
+//! - [`link_tasks`], [`adopted_links`]: maintain configured and dynamic links.
+//! - [`probing`]: runs the failure detector.
+//! - [`join`], [`join_tokens`], [`identity`]: admit nodes and keep their ids unique.
+//! - [`leave`], [`retirement`]: remove nodes and dispose of their files.
+//! - [`key_file`], [`key_rotation`], [`known_hosts`]: store and rotate the cluster key, and identify callers without
+//!   it.
 
 pub(crate) mod adopted_links;
 pub mod datasets;
@@ -31,7 +51,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, Novelty};
+use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
 use overlay_cluster::routing::{LiveLoads, MemberRole, Topology, succession};
@@ -42,7 +62,7 @@ use overlay_core::moment::Moment;
 use overlay_engine::message::NodeInstance;
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
-use overlay_transport::services::{News, NewsAnswer};
+use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
 use tokio::sync::{Notify, watch};
 
 use super::runtime::state_dir::StateDir;
@@ -60,27 +80,27 @@ use placement::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
-/// How long after its start a node has heard of all who are there.
+/// The time after startup within which a node expects announcements from all live members.
 pub const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
-/// Shared by all tasks of a node.
+/// A node's view of the cluster, shared by all of its tasks.
 pub struct Membership {
     me: NodeId,
     config: Arc<Config>,
     nonce: u64,
-    /// Who is in the overlay.
+    /// The current members and the links between them.
     topology: watch::Sender<Arc<Topology>>,
-    /// Who leads, as this node sees it, in which of its lives; 0 until it was heard.
+    /// The Leader as this node sees it. Its incarnation is 0 until it has announced itself.
     leadership: watch::Sender<NodeInstance>,
     clock: Clock,
     state_dir: StateDir,
     state: GuardedState<MembershipState>,
     /// The placement this node acts on.
     placement: watch::Sender<Option<Arc<Placement>>>,
-    /// Bumped whenever an announcement changed what is known, and every second.
+    /// Incremented whenever an announcement changes the state, and every second.
     changed: watch::Sender<u64>,
-    /// Told when a node replies that it has less to do than cores.
-    room_told: Notify,
+    /// Notified when another node reports idle cores.
+    capacity_reported: Notify,
 }
 
 /// The components behind the membership lock. They share one lock because an announcement is a snapshot of all of them.
@@ -110,28 +130,28 @@ impl MembershipState {
     }
 }
 
-/// What stays the same while a process runs.
-pub struct ProcessFacts {
-    /// A random number.
+/// Properties that do not change while a process runs.
+pub struct ProcessProperties {
+    /// A random number that identifies the process.
     pub nonce: u64,
-    /// Where it listens.
+    /// The address that the process listens on.
     pub address: Arc<str>,
     /// See [`Announcement::gossip_port`].
     pub gossip_port: Option<u16>,
-    /// For scans.
+    /// The number of cores available for scans.
     pub cores: u32,
 }
 
 impl Membership {
-    /// The state at the start of a process: what the folder remembers, nobody heard. `list` gives the days that this
-    /// node has, and is given those that it told of last.
+    /// Restores the state from the state directory, with no announcements from other nodes yet. `list` receives the
+    /// partition list that this node last announced and returns the current one.
     pub fn new(
         me: NodeId,
         config: Arc<Config>,
         clock: Clock,
         state_dir: StateDir,
         list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
-        process: ProcessFacts,
+        process: ProcessProperties,
     ) -> Result<Membership, super::runtime::state_dir::StateError> {
         let (incarnation, nonce) = (state_dir.next_incarnation()?, process.nonce);
         let inventories = InventoryStore::open(&state_dir)?;
@@ -139,7 +159,7 @@ impl Membership {
         let datasets = CatalogReplica::open(&state_dir, nonce)?;
         let members = MemberTable::open(&state_dir, &config)?;
         let topology = member_table::topology_of(&config, members.nodes(), &me, 0);
-        let known = list(inventories.manifest().known_by(&me));
+        let known = list(inventories.manifest().reported_by(&me));
         let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
         let now = clock();
         let state = MembershipState {
@@ -165,7 +185,7 @@ impl Membership {
             state: GuardedState::new(state),
             placement: watch::Sender::new(placement),
             changed: watch::Sender::new(0),
-            room_told: Notify::new(),
+            capacity_reported: Notify::new(),
         };
         membership.announce_self();
         Ok(membership)
@@ -175,87 +195,87 @@ impl Membership {
         self.state.lock()
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     pub fn me(&self) -> &NodeId {
         &self.me
     }
 
-    /// The cluster's configuration.
+    /// Returns the cluster's configuration.
     pub fn config(&self) -> &Arc<Config> {
         &self.config
     }
 
-    /// Who is in the overlay now.
+    /// Returns the current topology.
     pub fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.topology.borrow())
     }
 
-    /// This node as the others see it.
+    /// Returns this node's role in the topology.
     pub fn member(&self) -> MemberRole {
-        self.topology().members.get(&self.me).expect("a node is a member of its own overlay").clone()
+        self.topology().members.get(&self.me).expect("a node is always in its own topology").clone()
     }
 
-    /// The Leader as it was heard last.
+    /// Returns the current Leader as this node sees it.
     pub fn leader(&self) -> NodeInstance {
         self.leadership.borrow().clone()
     }
 
-    /// The folder with this node's files.
+    /// Returns this node's state directory.
     pub fn state_dir(&self) -> &StateDir {
         &self.state_dir
     }
 
-    /// The random number of this process.
+    /// Returns the random number that identifies this process.
     pub fn nonce(&self) -> u64 {
         self.nonce
     }
 
-    /// This start of this node.
+    /// Returns this node's id and current incarnation.
     pub fn instance(&self) -> NodeInstance {
         NodeInstance { id: self.me.clone(), incarnation: self.lock().own.incarnation() }
     }
 
-    /// Notified whenever the neighbour may have something to be told.
-    pub fn news(&self, neighbor: &NodeId) -> Arc<Notify> {
+    /// Returns a handle that is notified whenever announcements may be queued for the neighbour.
+    pub fn link_notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
         self.lock().neighbors.notifier(neighbor)
     }
 
-    /// Follows the placement this node acts on.
+    /// Subscribes to changes of the placement.
     pub fn placements(&self) -> watch::Receiver<Option<Arc<Placement>>> {
         self.placement.subscribe()
     }
 
-    /// Follows what is known of others.
+    /// Subscribes to changes of the membership state.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Whether this node is the Leader.
+    /// Returns whether this node is the Leader.
     pub fn is_leader(&self) -> bool {
         self.leadership.borrow().id == self.me
     }
 
-    /// Tells when somebody else leads, or the Leader was started again.
+    /// Subscribes to changes of Leader, including a restart of the same Leader.
     pub fn leader_changes(&self) -> watch::Receiver<NodeInstance> {
         self.leadership.subscribe()
     }
 
-    /// Finds out who leads, and follows its placement.
+    /// Determines the current Leader and adopts its placement.
     fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
-        let is_young = now < state.liveness.grace_end();
+        let is_starting = now < state.liveness.grace_end();
         let topology = self.topology();
         state.liveness.update_unlinked(&topology, &self.me, &state.announcements, now);
-        // At a start links come up one by one.
-        let mut gone = if is_young { BTreeSet::new() } else { state.liveness.unlinked(now) };
+        // Links come up one at a time during startup.
+        let mut gone = if is_starting { BTreeSet::new() } else { state.liveness.unlinked(now) };
         // A leaving node accepts no more writes, and another node completes its removal.
         gone.extend(member_table::leaving(state.members.nodes()).cloned());
         let is_eligible = state.own.node_state() != NodeState::Draining && !gone.contains(&self.me);
         let own = is_eligible.then_some(state.own.incarnation());
-        let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_young);
-        // A node that ends leads to its end where there is nobody else.
+        let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_starting);
+        // A stopping node continues to lead if there is no other candidate.
         let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
-        let said = state.announcements.get(&id).filter(|_| id != self.me);
-        if let Some(placement) = said.and_then(|said| said.placement.clone()) {
+        let leader_announcement = state.announcements.get(&id).filter(|_| id != self.me);
+        if let Some(placement) = leader_announcement.and_then(|announcement| announcement.placement.clone()) {
             self.adopt_placement(state, placement);
         }
         if id == self.me && !self.is_leader() {
@@ -264,7 +284,7 @@ impl Membership {
         let leader = NodeInstance { id, incarnation };
         self.leadership.send_if_modified(|before| {
             if before.id != leader.id {
-                tracing::warn!(leader = %leader.id, before = %before.id, "another node leads");
+                tracing::warn!(leader = %leader.id, before = %before.id, "the Leader changed");
             }
             let is_new = *before != leader;
             *before = leader;
@@ -272,50 +292,50 @@ impl Membership {
         });
     }
 
-    fn bump(&self) {
+    fn notify_changed(&self) {
         self.lock().neighbors.notify_pending();
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Takes a neighbour's news in. Everything new is passed on to the other neighbours.
-    pub fn receive(&self, news: News) -> Result<NewsAnswer, Failure> {
+    /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.
+    pub fn receive(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
         let now = (self.clock)();
-        let mut wanted = Vec::new();
+        let mut resend = Vec::new();
         let (mut fresh, mut raised) = (false, false);
         let (incarnation, is_back) = {
             let state = &mut *self.lock();
-            let Some(is_back) = state.neighbors.record_call(&news.from, now) else {
-                let message = format!("{} has no link to {}", self.me, news.from);
+            let Some(is_back) = state.neighbors.record_call(&update.from, now) else {
+                let message = format!("{} has no link to {}", self.me, update.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).at(&self.me));
             };
-            for announcement in news.announcements {
+            for announcement in update.announcements {
                 let origin = announcement.origin.clone();
-                let base = news.bases.get(&origin);
-                let Some(announcement) = state.neighbors.decode(&news.from, announcement, base, &state.announcements)
+                let base = update.bases.get(&origin);
+                let Some(announcement) = state.neighbors.decode(&update.from, announcement, base, &state.announcements)
                 else {
-                    wanted.push(origin);
+                    resend.push(origin);
                     continue;
                 };
                 let number = announcement.number();
                 let received = state.announcements.receive(announcement, now);
-                if state.announcements.get(&origin).is_some_and(Announcement::lacks_known) {
-                    wanted.push(origin.clone());
+                if state.announcements.get(&origin).is_some_and(Announcement::lacks_partition_list) {
+                    resend.push(origin.clone());
                 }
                 match received {
-                    Novelty::Fresh | Novelty::NeedsKnown => {
+                    ReceiveOutcome::Fresh | ReceiveOutcome::NeedsPartitionList => {
                         fresh = true;
-                        state.propagate(&origin, Some(&news.from));
+                        state.propagate(&origin, Some(&update.from));
                     }
-                    Novelty::Impostor { incarnation } => {
+                    ReceiveOutcome::Impostor { incarnation } => {
                         state.own.supersede(incarnation);
                         raised = true;
                     }
-                    Novelty::Stale if state.announcements.newest(&origin) > Some(number) => {
-                        // The sender is behind. If the origin itself is, nothing that it says will be news until it
-                        // hears what is remembered of it, and counts on from there.
-                        state.neighbors.enqueue(&news.from, origin);
+                    ReceiveOutcome::Stale if state.announcements.newest(&origin) > Some(number) => {
+                        // The sender is out of date. If it is the origin itself, its announcements are ignored until it
+                        // receives the newer one and continues numbering from there.
+                        state.neighbors.enqueue(&update.from, origin);
                     }
-                    Novelty::Stale | Novelty::Unconfigured => {}
+                    ReceiveOutcome::Stale | ReceiveOutcome::Unconfigured => {}
                 }
             }
             (state.own.incarnation(), is_back)
@@ -326,19 +346,22 @@ impl Membership {
         if is_back || fresh {
             self.announce_self();
         }
-        Ok(NewsAnswer { wanted, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
+        Ok(AnnounceResponse { resend, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
     }
 
     fn raise_incarnation(&self, incarnation: u64) {
-        tracing::warn!(incarnation, "the overlay remembers a later start of this node; counting on from there");
+        tracing::warn!(
+            incarnation,
+            "the cluster has seen a later incarnation of this node; continuing from that number"
+        );
         if let Err(error) = self.state_dir.set_incarnation(incarnation) {
             tracing::warn!(%error, "the incarnation could not be stored");
         }
         self.announce_self();
     }
 
-    /// Counts on from a higher incarnation that a neighbour remembers.
-    pub fn at_least_incarnation(&self, newest: u64) {
+    /// Raises this node's incarnation above `newest` if a neighbour has seen a higher one than the current.
+    pub fn catch_up_incarnation(&self, newest: u64) {
         let raised = {
             let own = &mut self.lock().own;
             (own.incarnation() < newest).then(|| own.supersede(newest))

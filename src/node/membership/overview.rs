@@ -1,4 +1,4 @@
-//! The overlay as the leaves of a query at this node see it.
+//! The view of the cluster that the leaves of this node's queries use to assign scans.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,40 +7,40 @@ use std::time::Duration;
 use overlay_cluster::routing::assignment::{Order, Snapshot};
 use overlay_cluster::routing::path::shortest;
 use overlay_cluster::routing::{Cores, Load};
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::Overview;
 use overlay_engine::exchange::scan_relay::ScanRelay;
 
 use super::Membership;
 
-/// For how long a node's word tells what its cores have to do. Busy nodes reply many times a second. One that has said
-/// nothing for so long may stand still, and what it was ordered must not keep the others from work; or it is at long
-/// scans, and queries more do little harm. Higher: who needs the others waits so long for one that stands still.
-const SPOKE_WITHIN: Duration = Duration::from_millis(250);
+/// How long a node's load report remains valid. Busy nodes reply many times per second. A node that has been silent for
+/// longer is either stalled, in which case its pending scans must not keep the other nodes idle, or running long scans,
+/// in which case additional queries do little harm. A higher value lets a stalled node delay queries for longer.
+const LOAD_REPORT_TTL: Duration = Duration::from_millis(250);
 
-/// What the leaves of a query at this node see.
+/// The [`Overview`] backed by this node's membership state.
 pub struct NodeOverview {
     pub membership: Arc<Membership>,
     pub relay: Arc<ScanRelay>,
 }
 
 impl Membership {
-    /// The cores of the other nodes that scan, as far as they told just now; none if none did.
-    pub fn cores_of_others(&self) -> Option<Cores> {
+    /// Returns the core usage of the other scanning nodes that reported their load recently, or `None` if none did.
+    pub fn peer_cores(&self) -> Option<Cores> {
         let (now, topology) = ((self.clock)(), self.topology());
         let state = self.lock();
-        let loads = state.announcements.iter().map(|said| (&said.origin, said.load)).filter_map(|(node, announced)| {
+        let loads = state.announcements.iter().map(|peer| (&peer.origin, peer.load)).filter_map(|(node, announced)| {
             let scans = *node != self.me && topology.holds_data(node);
-            let spoke_at = state.loads.replied_at(node).filter(|at| now.since(*at) <= SPOKE_WITHIN);
-            spoke_at.filter(|_| scans).map(|_| state.loads.load(node, announced, now))
+            let reported_at = state.loads.reported_at(node).filter(|at| now.since(*at) <= LOAD_REPORT_TTL);
+            reported_at.filter(|_| scans).map(|_| state.loads.load(node, announced, now))
         });
-        Cores::of(loads)
+        Cores::from_loads(loads)
     }
 
-    /// Waits until a node replies that it has less to do than cores.
-    pub async fn room_told(&self) {
-        self.room_told.notified().await;
+    /// Waits until a node reports idle cores.
+    pub async fn capacity_reported(&self) {
+        self.capacity_reported.notified().await;
     }
 }
 
@@ -49,14 +49,14 @@ impl Overview for NodeOverview {
         let (now, topology) = ((self.membership.clock)(), self.membership.topology());
         let mut snapshot = {
             let state = self.membership.lock();
-            let said = &state.announcements;
-            let mut snapshot = Snapshot::of(self.membership.me.clone(), &topology, said);
+            let announcements = &state.announcements;
+            let mut snapshot = Snapshot::new(self.membership.me.clone(), &topology, announcements);
             for (node, view) in &mut snapshot.nodes {
                 view.load = state.loads.load(node, view.load, now);
             }
             snapshot
         };
-        // What this node holds it knows better than its last announcement.
+        // The local store is more recent than this node's last announcement.
         if let Some(own) = snapshot.nodes.get_mut(&self.membership.me) {
             own.holds = Arc::new(self.relay.store.ids().into_iter().collect());
             own.alive = true;
@@ -64,38 +64,38 @@ impl Overview for NodeOverview {
         snapshot
     }
 
-    fn replied(&self, node: &NodeId, load: Load) {
-        // A name that is no member's is kept by nobody.
+    fn record_load(&self, node: &NodeId, load: Load) {
+        // Do not track load for ids that are not members.
         if self.membership.topology().members.contains_key(node) {
             let now = (self.membership.clock)();
-            self.membership.lock().loads.replied(node, load, now);
-            if load.has_room() {
-                self.membership.room_told.notify_one();
+            self.membership.lock().loads.record_report(node, load, now);
+            if load.has_idle_core() {
+                self.membership.capacity_reported.notify_one();
             }
         }
     }
 
-    fn ordered(&self, orders: &[Order]) {
+    fn record_orders(&self, orders: &[Order]) {
         let now = (self.membership.clock)();
         let mut state = self.membership.lock();
         for order in orders {
-            let holder = order.path.holder();
-            state.loads.ordered(holder, in_32_bits(order.partitions.len()), now);
+            let holder = order.path.destination();
+            state.loads.record_assignment(holder, to_u32(order.partitions.len()), now);
         }
     }
 
-    fn may_return(&self, id: &PartitionId, gone: Option<&NodeId>) -> bool {
+    fn may_reconnect(&self, id: &PartitionId, gone: Option<&NodeId>) -> bool {
         self.membership.may_return(id, gone)
     }
 
-    fn last_holder(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
-        let holder = self.membership.last_holders(id).into_iter().next().or_else(|| {
+    fn last_replica_node(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
+        let holder = self.membership.last_replica_nodes(id).into_iter().next().or_else(|| {
             let placement = self.membership.placement()?;
             placement.holders.get(id).and_then(|holders| holders.first().cloned())
         })?;
         let topology = self.membership.topology();
         let team = topology.members.get(&holder).map(|member| &member.team);
-        let prefer = |node: &NodeId| team.is_some_and(|team| topology.is_of_team(node, team));
+        let prefer = |node: &NodeId| team.is_some_and(|team| topology.is_in_team(node, team));
         let path = shortest(&topology.links, &self.membership.me, &holder, &prefer, &BTreeSet::new());
         Some((holder, path.map(|path| path.nodes().to_vec()).unwrap_or_default()))
     }

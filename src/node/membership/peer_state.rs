@@ -1,4 +1,4 @@
-//! What was heard of others, for those who ask: who lives, who holds what, whether the Leader is heard.
+//! Read-only queries about other members: liveness, replica locations and contact with the Leader.
 
 use overlay_cluster::routing::adoption::LeaderContact;
 use overlay_cluster::routing::announcements::{Announcements, NodeState};
@@ -9,7 +9,7 @@ use super::Membership;
 use crate::config::join_host_port;
 
 impl Membership {
-    /// How this node is, and what it waits for.
+    /// Returns this node's state and a description of anything it is waiting for.
     pub fn node_state(&self) -> (NodeState, String) {
         let state = self.lock();
         let mut waiting = String::new();
@@ -18,17 +18,17 @@ impl Membership {
             let address = self.config.process(&leader).map(|process| join_host_port(&process.host, process.port));
             waiting = format!("{leader}{}", address.map(|address| format!(" at {address}")).unwrap_or_default());
         }
-        if let Some(refusal) = state.neighbors.refusal() {
-            let gap = if waiting.is_empty() { "" } else { "; " };
-            waiting = format!("{waiting}{gap}{refusal}");
+        if let Some(rejection) = state.neighbors.rejection() {
+            let separator = if waiting.is_empty() { "" } else { "; " };
+            waiting = format!("{waiting}{separator}{rejection}");
         }
         (state.own.node_state(), waiting)
     }
 
-    /// Whether and how this node hears the Leader.
-    pub fn heard_of_leader(&self) -> LeaderContact {
+    /// Returns the state of this node's contact with the Leader.
+    pub fn leader_contact(&self) -> LeaderContact {
         let (leader, topology) = (self.leader().id, self.topology());
-        // Who leads because it hears nobody before it may be the one that is cut off.
+        // A node that leads only because its predecessors are unreachable may itself be the one that is cut off.
         let is_stand_in = leader == self.me && topology.succession().first() != Some(&&self.me);
         let state = self.lock();
         let up: Graph = state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
@@ -37,7 +37,7 @@ impl Membership {
             is_isolated: state.neighbors.live_links(&self.me, &state.announcements, now).is_empty(),
             leader_at: match leader == self.me {
                 true => Some(now).filter(|_| !is_stand_in),
-                false => state.neighbors.last_answer_towards(&self.me, &leader, &state.announcements),
+                false => state.neighbors.last_response_towards(&self.me, &leader, &state.announcements),
             },
             configured_path: match leader == self.me {
                 true => up.neighbors(&self.me).next().is_some(),
@@ -46,61 +46,64 @@ impl Membership {
         }
     }
 
-    /// Whether a link to this node would lead the peer to whoever leads: without it somebody can be reached from here,
-    /// this node included, who comes before it in succession. That holds too while the Leader is gone and nobody has
-    /// taken its place yet. The first in succession leads itself, and wants to be heard.
-    pub fn leads_on_without(&self, peer: &NodeId) -> bool {
+    /// Returns whether a link to this node would connect `peer` to the Leader.
+    ///
+    /// This is the case if a node that precedes `peer` in the succession, possibly this one, is reachable without
+    /// passing through `peer`. It also holds while the Leader is down and has no successor yet. The first node in the
+    /// succession is always accepted, because it leads and must reach the others.
+    pub fn can_route_to_leader(&self, peer: &NodeId) -> bool {
         let topology = self.topology();
         if topology.succession().first() == Some(&peer) {
             return true;
         }
-        let others = self.lock().announcements.graph().among(&|node| node != peer).reachable(&self.me);
-        let is_there = |node: &&NodeId| *node == peer || **node == self.me || others.contains(*node);
-        topology.succession().into_iter().find(is_there) != Some(peer)
+        let others = self.lock().announcements.graph().subgraph(&|node| node != peer).reachable(&self.me);
+        let is_reachable = |node: &&NodeId| *node == peer || **node == self.me || others.contains(*node);
+        topology.succession().into_iter().find(is_reachable) != Some(peer)
     }
 
-    /// Whether one that holds the partition may be well and only behind nodes that are not there, `gone` among them:
-    /// then it adopts a link within seconds. Of a node that is gone itself, neighbours that are there know it.
+    /// Returns whether a node that stores the partition may be healthy but cut off behind unreachable nodes, including
+    /// `gone`. Such a node adopts a link within seconds. If the node itself were down, its reachable neighbours would
+    /// have detected it.
     pub fn may_return(&self, id: &PartitionId, gone: Option<&NodeId>) -> bool {
         let topology = self.topology();
         let state = self.lock();
         let reachable = state.announcements.graph().reachable(&self.me);
-        let is_there = |node: &NodeId| Some(node) != gone && (*node == self.me || reachable.contains(node));
-        let is_behind = |node: &NodeId| *node != self.me && !topology.links.neighbors(node).any(is_there);
+        let is_reachable = |node: &NodeId| Some(node) != gone && (*node == self.me || reachable.contains(node));
+        let is_cut_off = |node: &NodeId| *node != self.me && !topology.links.neighbors(node).any(is_reachable);
         self.config.adopt_links
-            && state.announcements.iter().any(|said| said.holds.binary_search(id).is_ok() && is_behind(&said.origin))
+            && state.announcements.iter().any(|peer| peer.holds.binary_search(id).is_ok() && is_cut_off(&peer.origin))
     }
 
-    /// The highest incarnation ever heard of a node.
+    /// Returns the highest incarnation ever seen for a node.
     pub fn newest_incarnation(&self, node: &NodeId) -> u64 {
         self.lock().announcements.newest(node).map_or(0, |(incarnation, _)| incarnation)
     }
 
-    /// Runs a function on the announcements of the nodes alive.
+    /// Calls `read` with the announcements of the live nodes.
     pub fn with_announcements<T>(&self, read: impl FnOnce(&Announcements) -> T) -> T {
         read(&self.lock().announcements)
     }
 
-    /// Where a partition was held last, as far as anybody said.
-    pub fn last_holders(&self, id: &PartitionId) -> Vec<NodeId> {
-        self.lock().inventories.manifest().last_holders(id)
+    /// Returns the nodes that last announced a partition, whether or not they are alive.
+    pub fn last_replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
+        self.lock().inventories.manifest().last_replica_nodes(id)
     }
 
-    /// Who holds a partition now, of the nodes alive.
-    pub fn holders(&self, id: &PartitionId) -> Vec<NodeId> {
+    /// Returns the live nodes that currently serve a partition.
+    pub fn replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
         let state = self.lock();
-        let holders = state.announcements.iter().filter(|said| said.holds.binary_search(id).is_ok());
-        holders.map(|said| said.origin.clone()).collect()
+        let serving = state.announcements.iter().filter(|peer| peer.holds.binary_search(id).is_ok());
+        serving.map(|peer| peer.origin.clone()).collect()
     }
 
-    /// Whether all of these hold the partition. Nobody is not enough.
+    /// Returns whether all of `nodes` serve the partition. Returns false if `nodes` is empty.
     pub fn is_held_by_all(&self, id: &PartitionId, nodes: &[NodeId]) -> bool {
-        let holders = self.holders(id);
-        !nodes.is_empty() && nodes.iter().all(|node| holders.contains(node))
+        let serving = self.replica_nodes(id);
+        !nodes.is_empty() && nodes.iter().all(|node| serving.contains(node))
     }
 
-    /// Whether all hold the partition that should, and this node is none of them. Never while this node is leaving:
-    /// it keeps its replicas until the Leader has confirmed the handover.
+    /// Returns whether the partition is placed only on other nodes and all of them serve it. Always false while this
+    /// node is leaving, because it keeps its replicas until the Leader has confirmed the handover.
     pub fn is_held_elsewhere(&self, id: &PartitionId) -> bool {
         if self.is_leaving() {
             return false;
@@ -109,11 +112,11 @@ impl Membership {
         holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
     }
 
-    /// Returns how many nodes must have a partition before a replica of it on `holder`'s team may be deleted.
-    pub fn replicas_required(&self, holder: &NodeId) -> usize {
+    /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.
+    pub fn replicas_required(&self, node: &NodeId) -> usize {
         let (members, joined) = (self.topology().data_members(), self.joined());
         let leaving: Vec<&NodeId> = super::member_table::leaving(&joined).collect();
-        let team = members.iter().filter(|(id, team)| members.get(holder) == Some(team) && !leaving.contains(id));
+        let team = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
         match self.config.replicas_with(&joined) {
             Replicas::Count(count) => team.count().min(count as usize),
             // Requiring every member would let one dead member retain all uploads.
@@ -121,8 +124,8 @@ impl Membership {
         }
     }
 
-    /// Whether a node is alive, as far as this one heard.
-    pub fn is_there(&self, node: &NodeId) -> bool {
+    /// Returns whether a node is alive, according to the announcements received.
+    pub fn is_alive(&self, node: &NodeId) -> bool {
         *node == self.me || self.lock().announcements.get(node).is_some()
     }
 }

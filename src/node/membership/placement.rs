@@ -1,5 +1,5 @@
-//! Which partitions there are, and at the Leader who shall hold them; everybody else follows the Leader's placement.
-//! Where a partition belongs is decided by [`overlay_cluster::routing::placement`].
+//! Builds the catalog of all partitions and, on the Leader, computes their placement. Other nodes adopt the Leader's
+//! placement. The algorithm is in [`overlay_cluster::routing::placement`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use overlay_cluster::datasets::DatasetCatalog;
 use overlay_cluster::routing::Topology;
 use overlay_cluster::routing::announcements::Announcements;
 use overlay_cluster::routing::inventory::KnownPartition;
-use overlay_cluster::routing::placement::{Placement, PlacementInput, ToPlace, place};
+use overlay_cluster::routing::placement::{PartitionToPlace, Placement, PlacementInput, place};
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
 
@@ -23,13 +23,13 @@ use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const PLACEMENT_FILE: &str = "placement.json";
 
-/// How much longer a member is waited for that is alive, while no link leads to it: it is busy as a rule, and copies would
-/// be made in vain. Not for ever, since nobody can ask it.
+/// The extra time before re-replication for a member that is alive but unreachable over links. Such a member is usually
+/// just busy, so new replicas would be wasted. The wait is limited because the member cannot serve queries.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(30);
 
 /// The placement that this node follows, and the state from which a Leader computes the next one.
 ///
-/// Invariants: every new version of the placement is passed to the journal, and `gone` is a subset of `away_since`.
+/// Invariants: every new version of the placement is passed to the journal, and `gone` is a subset of `absent_since`.
 pub(super) struct Placer {
     current: Option<Arc<Placement>>,
     journal: Journal,
@@ -37,7 +37,7 @@ pub(super) struct Placer {
     catalog: Option<(CatalogKey, Arc<CatalogSnapshot>)>,
     placed_from: Option<(PlacementKey, Availability)>,
     /// When each absent data member disappeared. Every node tracks this, because any may become the Leader.
-    away_since: BTreeMap<NodeId, Moment>,
+    absent_since: BTreeMap<NodeId, Moment>,
     /// The members that have been absent for long enough to have their replicas placed elsewhere.
     gone: BTreeSet<NodeId>,
 }
@@ -51,8 +51,8 @@ impl Placer {
             changes.iter().for_each(|change| placement = change.toggled(&placement));
             Arc::new(placement)
         });
-        let (away_since, gone) = Default::default();
-        Ok(Placer { current, journal, catalog: None, placed_from: None, away_since, gone })
+        let (absent_since, gone) = Default::default();
+        Ok(Placer { current, journal, catalog: None, placed_from: None, absent_since, gone })
     }
 
     pub(super) fn current(&self) -> Option<&Arc<Placement>> {
@@ -81,16 +81,17 @@ impl Placer {
         repair_after: Duration,
         now: Moment,
     ) {
-        self.away_since.retain(|member, _| announcements.get(member).is_none());
+        self.absent_since.retain(|member, _| announcements.get(member).is_none());
         for member in topology.data_members().into_keys().filter(|member| announcements.get(member).is_none()) {
             // Just after the start, live members may not have announced themselves yet.
-            self.away_since.entry(member).or_insert(now.max(liveness.grace_end()));
+            self.absent_since.entry(member).or_insert(now.max(liveness.grace_end()));
         }
-        let patience = |member: &NodeId| {
+        let repair_delay = |member: &NodeId| {
             repair_after + if liveness.has_ended(member) == Some(false) { UNREACHABLE_GRACE } else { Duration::ZERO }
         };
-        let is_gone = |member: &NodeId, since: Moment| self.gone.contains(member) || now >= since + patience(member);
-        let gone = self.away_since.iter().filter(|(member, since)| is_gone(member, **since));
+        let is_gone =
+            |member: &NodeId, since: Moment| self.gone.contains(member) || now >= since + repair_delay(member);
+        let gone = self.absent_since.iter().filter(|(member, since)| is_gone(member, **since));
         self.gone = gone.map(|(member, _)| member.clone()).collect();
     }
 
@@ -103,7 +104,7 @@ impl Placer {
         incarnation: u64,
         announcements: &Announcements,
     ) -> Option<PlacementKey> {
-        let previous = self.current().map(|held| (held.leader.clone(), held.incarnation, held.version));
+        let previous = self.current().map(|current| (current.leader.clone(), current.incarnation, current.version));
         let (catalog, gone) = (Arc::clone(catalog), self.gone.clone());
         let key = PlacementKey { catalog, preparing, gone, absent, incarnation, previous };
         let Some((before, availability)) = &mut self.placed_from else { return Some(key) };
@@ -111,8 +112,8 @@ impl Placer {
     }
 
     /// Remembers the inputs of the placement that is being computed.
-    fn record_inputs(&mut self, key: PlacementKey, partitions: &[ToPlace], announcements: &Announcements) {
-        let partitions = partitions.iter().map(|partition| (partition.id, partition.is_within_reach)).collect();
+    fn record_inputs(&mut self, key: PlacementKey, partitions: &[PartitionToPlace], announcements: &Announcements) {
+        let partitions = partitions.iter().map(|partition| (partition.id, partition.is_fetchable)).collect();
         self.placed_from = Some((key, Availability { files: files_of(announcements), partitions }));
     }
 
@@ -179,15 +180,15 @@ impl Availability {
 }
 
 fn files_of(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
-    announcements.iter().map(|said| [Arc::clone(&said.holds), Arc::clone(&said.copies)]).collect()
+    announcements.iter().map(|peer| [Arc::clone(&peer.holds), Arc::clone(&peer.copies)]).collect()
 }
 
 fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
-    announcements.iter().any(|said| {
+    announcements.iter().any(|peer| {
         let is_listed = |known: &Arc<Vec<KnownPartition>>| known.binary_search_by_key(id, |known| known.id).is_ok();
-        said.holds.binary_search(id).is_ok()
-            || said.copies.binary_search(id).is_ok()
-            || said.known.iter().any(is_listed)
+        peer.holds.binary_search(id).is_ok()
+            || peer.copies.binary_search(id).is_ok()
+            || peer.known.iter().any(is_listed)
     })
 }
 
@@ -203,20 +204,20 @@ impl Membership {
         let Some(key) = key else { return };
         let gone = key.gone.iter().chain(leaving(state.members.nodes())).cloned().collect();
         let preparing = key.preparing.as_ref().map(|next| self.build_catalog(state, &topology, next));
-        let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.known.id);
+        let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
         let pending = prepared.filter(|id| catalog.entry(id).is_none()).collect();
         let mut seen = BTreeSet::new();
-        // Versions of a data set have most days in common.
+        // Versions of a dataset share most of their partitions.
         let entries = catalog.entries().chain(preparing.iter().flat_map(|next| next.entries()));
-        let partitions = entries.filter(|entry| seen.insert(entry.known.id)).map(|entry| ToPlace {
-            id: entry.known.id,
-            csv_bytes: entry.known.csv_bytes,
+        let partitions = entries.filter(|entry| seen.insert(entry.partition.id)).map(|entry| PartitionToPlace {
+            id: entry.partition.id,
+            csv_bytes: entry.partition.csv_bytes,
             team: entry.team.clone(),
-            knowers: entry.knowers.clone(),
-            is_within_reach: is_available(&state.announcements, &entry.known.id),
-            is_added: entry.known.dataset.of(&self.config.datasets).is_none(),
+            nodes_with_files: entry.source_nodes.clone(),
+            is_fetchable: is_available(&state.announcements, &entry.partition.id),
+            is_added: entry.partition.dataset.get_in(&self.config.datasets).is_none(),
         });
-        let partitions: Vec<ToPlace> = partitions.collect();
+        let partitions: Vec<PartitionToPlace> = partitions.collect();
         state.placer.record_inputs(key, &partitions, &state.announcements);
         let placement = place(&PlacementInput {
             leader: self.me.clone(),
@@ -239,7 +240,7 @@ impl Membership {
         self.adopt_placement(state, Arc::new(placement));
     }
 
-    /// Keeps since when members that hold data are away, and who is gone.
+    /// Updates which data members are absent, and which have been absent for long enough to be replaced.
     pub(super) fn note_absence(&self, state: &mut MembershipState, now: Moment) {
         let repair_after = Duration::from_secs(self.config.repair_after_s);
         state.placer.note_absence(&self.topology(), &state.announcements, &state.liveness, repair_after, now);
@@ -251,12 +252,12 @@ impl Membership {
         }
     }
 
-    /// Made anew only when one of the lists that it is made of is another: every query asks for it.
-    /// A digest stands for the list it is of.
+    /// Returns the catalog. Every query needs it, so it is cached and rebuilt only when the digest of one of its inputs
+    /// changes.
     pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<CatalogSnapshot> {
         let topology = self.topology();
         let lists =
-            state.announcements.iter().map(|said| (said.origin.clone(), said.known_digest, said.known.is_some()));
+            state.announcements.iter().map(|peer| (peer.origin.clone(), peer.known_digest, peer.known.is_some()));
         let key = CatalogKey {
             topology_version: topology.version,
             lists: lists.collect(),
@@ -280,12 +281,12 @@ impl Membership {
         CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added)
     }
 
-    /// The Leader's view of all partitions, as of now.
+    /// Returns the current catalog of all partitions.
     pub fn catalog(&self) -> Arc<CatalogSnapshot> {
         self.catalog_of(&mut self.lock())
     }
 
-    /// The placement as it stands.
+    /// Returns the current placement.
     pub fn placement(&self) -> Option<Arc<Placement>> {
         self.lock().placer.current().cloned()
     }

@@ -1,7 +1,7 @@
-//! Runs the [`FailureDetector`], on a thread of its own: a node that has too much to do still answers probes.
+//! Runs the [`FailureDetector`] on a dedicated thread, so that an overloaded node still responds to probes.
 //!
-//! That thread waits for no lock under which a disk is written, and for no name server. A second task, among the
-//! node's others, tells it whom to probe and where, and brings its verdicts to [`Membership`].
+//! That thread never waits for DNS, or for a lock that is held during disk writes. A second task on the node's main
+//! runtime supplies it with the members' addresses and passes its verdicts to [`Membership`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,79 +26,80 @@ use crate::config::{ProcessConfig, join_host_port};
 use crate::node::NodeError;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::environment::Environment;
-use crate::node::runtime::injected_faults::LessonsInForce;
+use crate::node::runtime::injected_faults::ActiveLessons;
 
-/// How long a name may take to be looked up; it is tried again with the next news.
-const RESOLVE_MAX: Duration = Duration::from_secs(1);
-/// How often members are spoken to that links lead to and probes do not, `gossip_fanout` of them at a time.
+/// The timeout for a DNS lookup. A failed lookup is retried on the next membership change.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to contact members that are reachable over links but not by probes, `gossip_fanout` at a time.
 const RECALL_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest that datagrams which keep coming put off what is due.
+/// The maximum time for which a stream of incoming datagrams may delay timers.
 const TIMERS_LATE_MAX: Duration = Duration::from_millis(50);
 
-/// Whom to probe, this node among them, and where.
+/// The members to probe, including this node, with their addresses.
 type Roster = BTreeMap<NodeId, (ProbeTarget, SocketAddr)>;
 type Verdicts = BTreeMap<NodeId, ProbeVerdict>;
 
 /// The socket for probes.
 pub struct GossipPort {
     socket: Arc<dyn DatagramSocket>,
-    /// What others are told; `None`: it has the number of the port that they dial.
+    /// The port to announce, or `None` if it has the same number as the gRPC port.
     pub advertised: Option<u16>,
 }
 
 impl GossipPort {
-    /// The configured port. Without one that with the number of `grpc_port`, or any if that is taken.
+    /// Binds the configured gossip port. If none is configured, binds the port with the number of `grpc_port`, or any
+    /// free port if that one is in use.
     pub async fn open(
         process: &ProcessConfig,
         grpc_port: u16,
         environment: &Environment,
         thread: &Handle,
     ) -> Result<GossipPort, NodeError> {
-        let address = |port| join_host_port(process.listening().0, port);
+        let address = |port| join_host_port(process.bind_address().0, port);
         let bind = async |port| {
             let (network, address) = (Arc::clone(&environment.datagrams), address(port));
             let socket = thread.spawn(async move { network.bind(&address).await }).await??;
             let advertised = Some(socket.port()?).filter(|port| *port != grpc_port);
             io::Result::Ok(GossipPort { socket, advertised })
         };
-        let wanted = process.gossip_port.unwrap_or(grpc_port);
-        let bound = match bind(wanted).await {
+        let preferred = process.gossip_port.unwrap_or(grpc_port);
+        let bound = match bind(preferred).await {
             Err(error) if process.gossip_port.is_none() => {
-                tracing::warn!(%error, port = wanted, "the UDP port for probes cannot be had; taking any other");
+                tracing::warn!(%error, port = preferred, "cannot bind the UDP port for probes; using a free port instead");
                 bind(0).await
             }
             bound => bound,
         };
-        let address = format!("{} (UDP, gossip_port)", address(wanted));
+        let address = format!("{} (UDP, gossip_port)", address(preferred));
         bound.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })
     }
 }
 
-/// What probing takes.
+/// The resources needed to run the failure detector.
 pub struct Prober {
     pub node: Arc<NodeContext>,
     pub port: GossipPort,
     pub key: ClusterKey,
-    pub lessons: Option<LessonsInForce>,
+    pub lessons: Option<ActiveLessons>,
 }
 
 impl Prober {
-    /// Probes on `thread` until `end` is done, and then says that this node leaves.
+    /// Probes on `thread` until `shutdown` completes, and then notifies the other members that this node is leaving.
     pub fn start(
         self,
         tasks: &mut JoinSet<Result<(), NodeError>>,
         thread: &Handle,
-        end: impl Future<Output = ()> + Send + 'static,
+        shutdown: impl Future<Output = ()> + Send + 'static,
     ) {
         let membership = Arc::clone(&self.node.membership);
         let (me, settings) = (membership.instance(), membership.config().membership.probes());
         let detector = FailureDetector::new(&me.id, me.incarnation, &settings, membership.nonce());
-        let (roster, roster_seen) = watch::channel(Roster::new());
-        let (verdicts, verdicts_seen) = watch::channel(Verdicts::new());
-        let mediating = mediate(membership, Arc::clone(&self.port.socket), roster, verdicts_seen);
+        let (roster, roster_receiver) = watch::channel(Roster::new());
+        let (verdicts, verdicts_receiver) = watch::channel(Verdicts::new());
+        let mediating = mediate(membership, Arc::clone(&self.port.socket), roster, verdicts_receiver);
         tasks.spawn(async move { match mediating.await {} });
         let probing = async move {
-            self.probe(detector, roster_seen, verdicts, end).await;
+            self.probe(detector, roster_receiver, verdicts, shutdown).await;
             Ok(())
         };
         tasks.spawn_on(probing, thread);
@@ -109,21 +110,21 @@ impl Prober {
         mut detector: FailureDetector,
         mut rosters: watch::Receiver<Roster>,
         verdicts: watch::Sender<Verdicts>,
-        end: impl Future<Output = ()>,
+        shutdown: impl Future<Output = ()>,
     ) {
-        // Two clusters of one machine have no key, and may come to have each other's ports.
+        // Sign with the fingerprint too: two clusters on one machine may end up using each other's ports.
         let cluster = self.node.fingerprint.to_string();
         let mut random = fastrand::Rng::with_seed(self.node.membership.nonce());
         let mut buffer = [0; SIGNATURE_BYTES + DATAGRAM_BYTES_MAX];
         let (mut roster, mut recall_at, mut late_since) = (Roster::new(), Moment::START, None);
-        tokio::pin!(end);
+        tokio::pin!(shutdown);
         loop {
             let (now, due) = (self.node.now(), detector.next_due().map_or(recall_at, |due| due.min(recall_at)));
             late_since = (due <= now).then(|| late_since.unwrap_or(now));
             let may_receive = late_since.is_none_or(|since| now.since(since) < TIMERS_LATE_MAX);
             tokio::select! {
                 biased;
-                () = &mut end => break,
+                () = &mut shutdown => break,
                 Ok(()) = rosters.changed() => {
                     let before = std::mem::replace(&mut roster, rosters.borrow_and_update().clone());
                     for (id, (target, _)) in roster.iter().filter(|(id, entry)| before.get(*id) != Some(*entry)) {
@@ -139,9 +140,9 @@ impl Prober {
                     detector.advance(now);
                     if recall_at <= now {
                         recall_at = now + RECALL_INTERVAL;
-                        let missed = missed(&roster, &verdicts.borrow(), self.node.me());
+                        let missed = unconfirmed_members(&roster, &verdicts.borrow(), self.node.me());
                         let fanout = self.node.membership.config().membership.gossip_fanout;
-                        random.choose_multiple(missed, fanout).into_iter().for_each(|id| detector.recall(id, roster[id].0.incarnation, now));
+                        random.choose_multiple(missed, fanout).into_iter().for_each(|id| detector.reconnect(id, roster[id].0.incarnation, now));
                     }
                 }
             }
@@ -156,20 +157,20 @@ impl Prober {
         while let Some((to, datagram)) = detector.next_datagram() {
             let is_cut = self.lessons.as_ref().is_some_and(|lessons| lessons.is_cut(self.node.me(), &to));
             if let Some((_, address)) = roster.get(&to).filter(|_| !is_cut) {
-                // One that cannot be sent is one that got lost, which is what probes are there to find.
+                // Treat a send error as packet loss, which probes are designed to detect.
                 let _ = self.port.socket.send(&self.key.sign(cluster, &datagram), *address).await;
             }
         }
     }
 }
 
-/// Those that links lead to, and probes do not.
-fn missed<'a>(roster: &'a Roster, verdicts: &Verdicts, me: &NodeId) -> Vec<&'a NodeId> {
+/// Returns the members that are reachable over links but that probes do not report as alive.
+fn unconfirmed_members<'a>(roster: &'a Roster, verdicts: &Verdicts, me: &NodeId) -> Vec<&'a NodeId> {
     let reachable = roster.iter().filter(|(id, (target, _))| target.is_reachable && *id != me).map(|(id, _)| id);
     reachable.filter(|id| verdicts.get(*id) != Some(&ProbeVerdict::Alive)).collect()
 }
 
-/// Between the detector and the rest of the node.
+/// Passes probe targets to the failure detector and its verdicts to the membership.
 async fn mediate(
     membership: Arc<Membership>,
     socket: Arc<dyn DatagramSocket>,
@@ -181,9 +182,9 @@ async fn mediate(
         let locate = async |(id, target): (NodeId, ProbeTarget)| {
             let before = roster.borrow().get(&id).cloned();
             let address = match before {
-                // A name may mean another host after a start, or after the network was away.
-                Some((known, address)) if known == target || !target.is_reachable => address,
-                _ => tokio::time::timeout(RESOLVE_MAX, socket.resolve(&target.address)).await.ok()?.ok()?,
+                // Resolve again after a restart or a network outage, because the name may then refer to another host.
+                Some((previous, address)) if previous == target || !target.is_reachable => address,
+                _ => tokio::time::timeout(RESOLVE_TIMEOUT, socket.resolve(&target.address)).await.ok()?.ok()?,
             };
             Some((id, (target, address)))
         };
@@ -195,13 +196,13 @@ async fn mediate(
                 let verdicts = verdicts.borrow_and_update().clone();
                 membership.set_verdicts(verdicts);
             }
-            // Its sender is the membership's, which is held here.
+            // This cannot fail: the sender belongs to `membership`, which this task owns.
             _ = changes.changed() => {}
         }
     }
 }
 
-/// Wakes nobody unless it is news.
+/// Sends `value` only if it differs from the current one, to avoid needless wakeups.
 fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     if *channel.borrow() != value {
         channel.send_replace(value);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use overlay_core::{NodeId, PartitionId};
-use overlay_ingest::{Copies, Disk, PartitionCopy};
+use overlay_ingest::{Disk, PartitionReplica, ReplicaStore};
 
 use crate::config::Config;
 use crate::node::runtime::state_dir::StateDir;
@@ -30,14 +30,14 @@ impl RetiredDirectory {
     pub(crate) fn new(config: &Config, state: &StateDir, held_elsewhere: BTreeSet<PartitionId>) -> RetiredDirectory {
         RetiredDirectory {
             directory: state.path().to_owned(),
-            replica_directories: [state.copies(), state.uploads()],
+            replica_directories: [state.replicas_dir(), state.uploads_dir()],
             archive: config.state_dir.join(REMOVED),
             held_elsewhere,
         }
     }
 
     /// Finds the directory of a node that was removed while it was not running, and so has confirmed no replica.
-    pub fn of_stopped(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
+    pub fn for_stopped_node(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
         let state = StateDir::open(config, id, &Disk::default()).map_err(io::Error::other)?;
         Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))
     }
@@ -49,7 +49,7 @@ impl RetiredDirectory {
         for directory in self.replica_directories.iter().filter(|directory| directory.exists()) {
             for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
-                // The stem also covers a replica that was set aside as damaged.
+                // The file stem also matches a quarantined replica.
                 let id: Option<PartitionId> = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
                 match id.is_some_and(|id| self.held_elsewhere.contains(&id)) {
                     true => fs::remove_dir_all(path)?,
@@ -63,30 +63,32 @@ impl RetiredDirectory {
         fs::create_dir_all(&self.archive)?;
         let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
         let free = (1..u32::MAX).map(|n| self.archive.join(format!("{name}-{n}"))).find(|path| !path.exists());
-        let kept = free.ok_or(io::ErrorKind::AlreadyExists)?;
-        fs::rename(&self.directory, &kept)?;
-        Ok(Some(kept))
+        let destination = free.ok_or(io::ErrorKind::AlreadyExists)?;
+        fs::rename(&self.directory, &destination)?;
+        Ok(Some(destination))
     }
 }
 
-/// Copies the replicas that removed nodes left in the state directory to a node that is about to start; returns how
-/// many. The originals stay, because the node may have joined another cluster, which deletes what it does not know.
+/// Copies the replicas that removed nodes left in the state directory to a node that is about to start, and returns
+/// their number. The originals stay, because the node may have joined another cluster, which deletes unknown
+/// partitions.
 pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let Ok(archived) = fs::read_dir(config.state_dir.join(REMOVED)) else { return Ok(0) };
     let disk = Disk::default();
-    let open = |directory: &Path| Copies::open(directory, &disk).map(|(copies, _)| copies).map_err(io::Error::other);
+    let open =
+        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(copies, _)| copies).map_err(io::Error::other);
     let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
-    let own = open(&state.copies())?;
+    let own = open(&state.replicas_dir())?;
     for node in archived {
         let node = node?.path();
-        for directory in [state.copies(), state.uploads()] {
-            let kept = open(&node.join(directory.file_name().unwrap_or_default()))?;
-            for partition in kept.ids() {
-                let Some(cache) = kept.get(&partition) else { continue };
+        for directory in [state.replicas_dir(), state.uploads_dir()] {
+            let retained = open(&node.join(directory.file_name().unwrap_or_default()))?;
+            for partition in retained.ids() {
+                let Some(cache) = retained.get(&partition) else { continue };
                 let Some(entry) = cache.manifest().partition(partition.date) else { continue };
-                // A damaged replica must not keep the others out.
-                let Ok(copy) = PartitionCopy::of_cache(&cache, entry) else { continue };
-                own.keep(&copy).map_err(io::Error::other)?;
+                // A corrupt replica must not prevent the others from being restored.
+                let Ok(copy) = PartitionReplica::from_cache(&cache, entry) else { continue };
+                own.store(&copy).map_err(io::Error::other)?;
             }
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is *synchronised*
 //! from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor has the proposal
-//! and commits the same change. `docs/consistency.md` states the resulting guarantees.
+//! and commits the same change. `docs/design/consistency.md` states the resulting guarantees.
 
 use std::time::Duration;
 
@@ -124,19 +124,20 @@ impl Membership {
     /// Returns how many nodes, this one included, have this node's catalog on disk, and how many are reachable.
     pub fn catalog_replicas(&self) -> (usize, usize) {
         let state = self.lock();
-        let reachable = || state.announcements.iter().filter(|said| state.announcements.is_reachable(&said.origin));
-        (reachable().filter(|said| has_stored_catalog(said, &state)).count(), reachable().count())
+        let reachable = || state.announcements.iter().filter(|peer| state.announcements.is_reachable(&peer.origin));
+        (reachable().filter(|peer| has_stored_catalog(peer, &state)).count(), reachable().count())
     }
 
     /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Only then is it
     /// certain that no member refers to a partition that this catalog does not.
     pub fn is_catalog_everywhere(&self) -> bool {
         let (topology, state) = (self.topology(), self.lock());
-        let has_it = |member| {
-            let said = state.announcements.get(member);
-            state.announcements.is_reachable(member) && said.is_some_and(|said| has_stored_catalog(said, &state))
+        let has_catalog = |member| {
+            let announcement = state.announcements.get(member);
+            state.announcements.is_reachable(member)
+                && announcement.is_some_and(|announcement| has_stored_catalog(announcement, &state))
         };
-        state.sync.is_synchronized((self.clock)()) && topology.members.keys().all(has_it)
+        state.sync.is_synchronized((self.clock)()) && topology.members.keys().all(has_catalog)
     }
 
     /// Marks this node as synchronised if the members agree. A Leader then commits the pending proposal, whether it is
@@ -157,7 +158,7 @@ impl Membership {
     pub(super) fn sync_report(&self, state: &MembershipState) -> SyncReport {
         let leader_term = match self.is_leader() {
             true => Some(state.sync.term),
-            false => state.announcements.get(&self.leader().id).map(|said| said.sync.term),
+            false => state.announcements.get(&self.leader().id).map(|leader| leader.sync.term),
         };
         SyncReport {
             term: state.sync.term,
@@ -176,12 +177,12 @@ impl Membership {
     fn dissenters(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
         let (announcements, sync) = (&state.announcements, &state.sync);
         let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
-        let dissents = |said: &Announcement| {
-            let is_equal = said.shared_digest == state.shared_digest() && said.sync.lists_digest == lists_digest;
-            match said.state {
+        let dissents = |peer: &Announcement| {
+            let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
+            match peer.state {
                 // It commits nothing more and synchronises when it restarts, but this node may lack its last commits.
-                NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&said.origin),
-                _ => !is_equal || (is_leader && said.sync.leader_term != sync.term),
+                NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
+                _ => !is_equal || (is_leader && peer.sync.leader_term != sync.term),
             }
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
@@ -189,10 +190,10 @@ impl Membership {
         let gone = state.liveness.unlinked(now);
         let is_awaited = |member: &&NodeId| match announcements.get(member) {
             _ if **member == self.me => false,
-            Some(said) if announcements.is_reachable(member) => dissents(said),
+            Some(peer) if announcements.is_reachable(member) => dissents(peer),
             _ if is_connecting => !self.is_known_down(state, member),
             // It is behind a failed node and will adopt a link.
-            Some(said) => !gone.contains(*member) && dissents(said),
+            Some(peer) => !gone.contains(*member) && dissents(peer),
             None => false,
         };
         self.topology().members.keys().filter(is_awaited).cloned().collect()
@@ -202,10 +203,10 @@ impl Membership {
     /// to it. This spares a restarted node the grace period when a member has been down for a while.
     fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
         let is_witness =
-            |said: &&Announcement| said.origin != self.me && state.announcements.is_reachable(&said.origin);
+            |peer: &&Announcement| peer.origin != self.me && state.announcements.is_reachable(&peer.origin);
         let mut witnesses = state.announcements.iter().filter(is_witness).peekable();
         witnesses.peek().is_some()
-            && witnesses.all(|said| said.sync.down.contains(member))
+            && witnesses.all(|peer| peer.sync.down.contains(member))
             && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)
     }
 }

@@ -1,7 +1,7 @@
-//! What a query is charged for work at the Leader: its plan, what the plan computes, and the chunks that are encoded
-//! and sent. What other nodes spend comes with their answers, and what is held the registry knows itself.
+//! Measures the cost of a query's work on the Leader: planning, execution, and encoding and sending chunks. Other nodes
+//! report their costs with their results, and the registry tracks retained memory itself.
 //!
-//! How cost becomes a share is fairness' to say; here it is only measured and handed on.
+//! This module only measures and forwards costs. The fairness strategy converts them into shares.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ use overlay_core::{NodeId, PartitionId, Team};
 use overlay_engine::exchange::coverage::CoverageSink;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
-use overlay_scheduler::fairness::{Cost, TurnOrder};
+use overlay_scheduler::fairness::{Cost, CpuOrder};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::{Flow, Share};
@@ -29,13 +29,13 @@ use overlay_scheduler::share::{Flow, Share};
 use crate::leader::query_registry::QueryRegistry;
 use crate::node::runtime::context::NodeContext;
 
-/// What it takes to take in a request that is refused, and to say so: the server's part of HTTP/2 and gRPC, which no
-/// turn is taken for. Of thousands a second, 0.08 ms were counted on one machine and 0.05 on another, twice as quick.
-/// It is not much, but under a flood it would come out of everybody's share.
-const REFUSAL: Duration = Duration::from_micros(70);
+/// The cost of receiving and rejecting a request: the server's HTTP/2 and gRPC work, which runs outside the CPU pool.
+/// At thousands of requests per second, it measured 0.08 ms on one machine and 0.05 ms on another that is twice as
+/// fast. The cost is small, but during a flood it would otherwise reduce every team's share.
+const REJECTION_COST: Duration = Duration::from_micros(70);
 
-/// The client as which a team's additions are known.
-const ADDITIONS: u64 = 0;
+/// The client id under which a team's dataset writes are billed.
+const WRITES_CLIENT: u64 = 0;
 
 /// Measures the work done on the Leader and charges it to the registry and the CPU pool.
 ///
@@ -46,24 +46,24 @@ pub struct Billing {
     /// Schedules planning and encoding together with this node's scans.
     pool: CpuPool,
     /// The nodes that run on the same cores as `pool`.
-    rivals: BTreeSet<NodeId>,
+    colocated: BTreeSet<NodeId>,
     /// Measures the CPU time of the calling thread.
     work_clock: Clock,
 }
 
-/// Charges when it is dropped, so that a query that is cancelled or late pays as well.
-pub(crate) struct RivalsBill<'a> {
+/// Charges a query for the CPU time of colocated nodes. It charges on drop, so cancelled and timed-out queries pay too.
+pub(crate) struct ColocatedCpuCharge<'a> {
     billing: &'a Billing,
     share: Share,
     sink: &'a CoverageSink,
 }
 
-impl Drop for RivalsBill<'_> {
+impl Drop for ColocatedCpuCharge<'_> {
     fn drop(&mut self) {
-        if self.billing.rivals.is_empty() || std::thread::panicking() {
+        if self.billing.colocated.is_empty() || std::thread::panicking() {
             return;
         }
-        let work = self.sink.work().into_iter().filter(|work| self.billing.rivals.contains(&work.node));
+        let work = self.sink.work().into_iter().filter(|work| self.billing.colocated.contains(&work.node));
         let cost = |work: NodeWork| {
             let links = work.route.len().saturating_sub(1) as u64;
             Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) }.core_time()
@@ -72,8 +72,10 @@ impl Drop for RivalsBill<'_> {
     }
 }
 
-/// Work on an answer, which counts as its flow's backlog until this is dropped. It belongs to the job, and not to who waits for
-/// that: a reader that stops is never asked again, and would have others held for work that is long done.
+/// Counts work on a result as its flow's backlog until dropped.
+///
+/// The job owns this guard, not the task that awaits the job. A stalled reader is never polled again, and would hold
+/// other flows back for work that finished long ago.
 pub(crate) struct Backlog {
     /// Weak, because `Billing` owns the pool, which owns the job.
     billing: Weak<Billing>,
@@ -83,11 +85,11 @@ pub(crate) struct Backlog {
 impl Drop for Backlog {
     fn drop(&mut self) {
         if let Some(billing) = self.billing.upgrade()
-            && let Some(mut registry) = billing.registry.lock_if_sound()
+            && let Some(mut registry) = billing.registry.lock_unless_poisoned()
         {
-            // Only beside other processes on these cores. Where all work takes turns here, holding a team for one that is
-            // modest gains nothing, and the slower of its scans took a third longer by it.
-            let lingers_from = (!billing.rivals.is_empty()).then(|| billing.node.now());
+            // Linger only if other processes share these cores. If the local pool schedules all work, holding one team
+            // back for a lightly loaded one gains nothing, and made its slower scans take a third longer.
+            let lingers_from = (!billing.colocated.is_empty()).then(|| billing.node.now());
             registry.work_done(&self.share, lingers_from);
         }
     }
@@ -98,10 +100,10 @@ impl Billing {
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,
         pool: CpuPool,
-        rivals: BTreeSet<NodeId>,
+        colocated: BTreeSet<NodeId>,
         work_clock: Clock,
     ) -> Billing {
-        Billing { node, registry, pool, rivals, work_clock }
+        Billing { node, registry, pool, colocated, work_clock }
     }
 
     /// Returns the pool that schedules this node's CPU work.
@@ -109,27 +111,27 @@ impl Billing {
         &self.pool
     }
 
-    /// Of work that takes turns by this share; none where work is done as it comes.
+    /// Registers pending work for a share. Returns `None` if work is scheduled in order of arrival.
     pub(crate) fn backlog(self: &Arc<Self>, share: &Share) -> Option<Backlog> {
         (share.weight > 0).then(|| {
-            self.registry.lock().work_waits(share);
+            self.registry.lock().work_queued(share);
             Backlog { billing: Arc::downgrade(self), share: share.clone() }
         })
     }
 
-    /// Charges a team for a request that was refused.
-    pub(crate) fn bill_refusal(&self, share: &Share) {
+    /// Charges a team for a rejected request.
+    pub(crate) fn bill_rejection(&self, share: &Share) {
         let by_share = {
             let mut registry = self.registry.lock();
-            registry.charge_beside(share, Cost::cpu(REFUSAL));
-            registry.turn_order() == TurnOrder::ByShare
+            registry.charge_overhead(share, Cost::cpu(REJECTION_COST));
+            registry.scheduling_order() == CpuOrder::ByShare
         };
         if by_share {
-            self.pool.charge(share, REFUSAL);
+            self.pool.charge(share, REJECTION_COST);
         }
     }
 
-    /// Whom a query is billed to, and with which weight.
+    /// Returns the flow, client and weight under which a query is billed.
     pub(crate) fn share_for(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
         self.share_of(id, spec.team.as_ref(), checksum(client.as_bytes()))
     }
@@ -140,64 +142,66 @@ impl Billing {
         Share { flow: Flow(team.cloned()), client, query: id, weight }
     }
 
-    /// Does what a day that was added takes, in turn with queries, and bills it like one to its team. Additions of a team
-    /// are one of its clients.
-    pub(crate) async fn in_turn_with_queries<T>(
+    /// Runs work for an added partition under the same scheduling as queries, and bills it to the team. All of a team's
+    /// writes count as one client.
+    pub(crate) async fn run_write_job<T>(
         &self,
-        day: &PartitionId,
+        partition: &PartitionId,
         team: Option<&Team>,
         work: impl Future<Output = T>,
     ) -> T {
-        let known = team.filter(|team| self.node.membership.config().teams.contains_key(*team));
-        let share = self.share_of(QueryId(day.digest), known, ADDITIONS);
-        let turn = self.pool.long_turn(&share).await;
-        let done = work.await;
-        let cost = Cost::cpu(turn.elapsed());
-        drop(turn);
-        self.registry.lock().charge_beside(&share, cost);
-        done
+        let configured_team = team.filter(|team| self.node.membership.config().teams.contains_key(*team));
+        let share = self.share_of(QueryId(partition.digest), configured_team, WRITES_CLIENT);
+        let slice = self.pool.long_time_slice(&share).await;
+        let output = work.await;
+        let cost = Cost::cpu(slice.elapsed());
+        drop(slice);
+        self.registry.lock().charge_overhead(&share, cost);
+        output
     }
 
-    /// The share by which nodes do a query's work.
-    pub(crate) fn turn_share(&self, id: QueryId) -> Share {
-        self.registry.lock().turn_share(id)
+    /// Returns the share under which nodes schedule a query's work.
+    pub(crate) fn scheduling_share(&self, id: QueryId) -> Share {
+        self.registry.lock().scheduling_share(id)
     }
 
-    /// Charges what it took to make a query's plan.
+    /// Charges a query for its planning time.
     pub(crate) fn bill_planning(&self, id: QueryId, cpu: Duration) {
         self.registry.lock().charge(id, Cost::cpu(cpu), 0);
     }
 
-    /// What other processes took of this node's cores counts here as turns that the team had. Else a team whose work is
-    /// at five holders would get five times the cores of one whose work is here, as that of front ends is. The idea is that of
-    /// distributed start-time fair queueing (Wang and Merchant, FAST 2007).
-    pub(crate) fn rivals_bill<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> RivalsBill<'a> {
-        RivalsBill { billing: self, share: self.turn_share(id), sink }
+    /// Returns a guard that charges the team, in the local pool, for the CPU time that colocated processes spend on a
+    /// query.
+    ///
+    /// Without this, a team whose work runs on five nodes would get five times the CPU of a team whose work runs here,
+    /// as frontend work does. This follows distributed start-time fair queueing (Wang and Merchant, FAST 2007).
+    pub(crate) fn charge_colocated_cpu<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> ColocatedCpuCharge<'a> {
+        ColocatedCpuCharge { billing: self, share: self.scheduling_share(id), sink }
     }
 
-    /// Does it, and says what its threads computed for it; it may wait meanwhile, and change threads when it does.
-    pub(crate) async fn computed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
+    /// Runs `work` and returns its output and CPU time. The future may wait and move between threads.
+    pub(crate) async fn measure_cpu<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
         let (mut work, mut cpu) = (pin!(work), Duration::ZERO);
-        let done = poll_fn(|context| {
+        let measured = poll_fn(|context| {
             let start = (self.work_clock)();
             let polled = work.as_mut().poll(context);
             cpu += (self.work_clock)().since(start);
             polled
         });
-        (done.await, cpu)
+        (measured.await, cpu)
     }
 
-    /// The next rows of a plan. What the plan computes for them here is metered, unless it meters itself; waiting for
-    /// nodes is not.
-    pub(crate) async fn next_arrived(
+    /// Returns the next rows of a plan. Adds the local CPU time to `meter`, which is `None` if the plan meters itself.
+    /// Time spent waiting for other nodes is not counted.
+    pub(crate) async fn next_rows(
         &self,
-        arrivals: &mut BoxStream<'static, Result<RowSlice>>,
+        rows: &mut BoxStream<'static, Result<RowSlice>>,
         meter: Option<&Meter>,
     ) -> Option<Result<RowSlice>> {
         poll_fn(|context| {
-            let Some(meter) = meter else { return arrivals.poll_next_unpin(context) };
+            let Some(meter) = meter else { return rows.poll_next_unpin(context) };
             let start = (self.work_clock)();
-            let polled = arrivals.poll_next_unpin(context);
+            let polled = rows.poll_next_unpin(context);
             meter.add(Usage { cpu: (self.work_clock)().since(start), ..Usage::default() });
             polled
         })

@@ -12,32 +12,32 @@ use crate::node::runtime::context::NodeContext;
 
 /// The approximate time that a query takes from its start to send its scan requests. With a lower value, several
 /// queries start for the same idle core. With a higher one, cores stay idle for longer.
-const ORDERED_WITHIN: Duration = Duration::from_millis(5);
+const SCAN_REQUEST_DELAY: Duration = Duration::from_millis(5);
 
 /// Combines the state of the local pool with the loads that other nodes report.
 ///
-/// Invariant: a core of another node does not count as idle within [`ORDERED_WITHIN`] of the start of a query.
+/// Invariant: a core of another node does not count as idle within [`SCAN_REQUEST_DELAY`] of the start of a query.
 pub struct CoreMonitor {
     node: Arc<NodeContext>,
     pool: CpuPool,
     /// Whether this node also scans.
     holds_data: bool,
     /// Whether other nodes run on the same cores.
-    has_rivals: bool,
+    has_colocated_nodes: bool,
     /// When the last query started, in nanoseconds of the node's clock.
     started: AtomicU64,
 }
 
 /// The cores that can scan, on this node and on others.
-pub struct KnownCores {
+pub struct CoreSnapshot {
     /// The number of cores of the largest node.
-    pub most: usize,
-    pub is_one_idle: bool,
+    pub max_per_node: usize,
+    pub has_idle_core: bool,
 }
 
 impl CoreMonitor {
-    pub fn new(node: Arc<NodeContext>, pool: CpuPool, holds_data: bool, has_rivals: bool) -> CoreMonitor {
-        CoreMonitor { node, pool, holds_data, has_rivals, started: AtomicU64::new(0) }
+    pub fn new(node: Arc<NodeContext>, pool: CpuPool, holds_data: bool, has_colocated_nodes: bool) -> CoreMonitor {
+        CoreMonitor { node, pool, holds_data, has_colocated_nodes, started: AtomicU64::new(0) }
     }
 
     /// Records that a query starts now.
@@ -48,22 +48,22 @@ impl CoreMonitor {
 
     /// Returns whether the local pool becoming idle can allow a queued query to start.
     pub fn is_pool_relevant(&self) -> bool {
-        self.holds_data || self.has_rivals
+        self.holds_data || self.has_colocated_nodes
     }
 
     /// Returns the current estimate.
-    pub fn snapshot(&self) -> KnownCores {
-        let here = self.holds_data.then(|| (self.pool.width(), self.pool.is_idle()));
-        let others = self.node.membership.cores_of_others().map(|others| {
+    pub fn snapshot(&self) -> CoreSnapshot {
+        let local = self.holds_data.then(|| (self.pool.width(), self.pool.is_idle()));
+        let others = self.node.membership.peer_cores().map(|others| {
             // A query that has just started has not requested its scans yet, and may be about to use the idle core.
             let started = Moment::after(Duration::from_nanos(self.started.load(Ordering::Relaxed)));
-            (others.of_largest, others.have_room() && self.node.now().since(started) >= ORDERED_WITHIN)
+            (others.per_node_max, others.has_spare_capacity() && self.node.now().since(started) >= SCAN_REQUEST_DELAY)
         });
         // Without any report, no core is known to be busy.
-        let known = here.into_iter().chain(others).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
-        let (most, is_one_idle) = known.unwrap_or((self.pool.width(), true));
+        let combined = local.into_iter().chain(others).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
+        let (max_per_node, is_one_idle) = combined.unwrap_or((self.pool.width(), true));
         // Workers that share this node's cores can be idle while this node keeps those cores busy.
-        let is_taken_here = self.has_rivals && self.pool.load().1 > 0;
-        KnownCores { most, is_one_idle: is_one_idle && !is_taken_here }
+        let is_busy_locally = self.has_colocated_nodes && self.pool.load().1 > 0;
+        CoreSnapshot { max_per_node, has_idle_core: is_one_idle && !is_busy_locally }
     }
 }

@@ -1,4 +1,4 @@
-//! Errors of the engine as failures for a client: what it can do about them, and where it happened.
+//! Converts engine errors into client failures, which carry a reason code and the node where the error occurred.
 
 use datafusion::error::DataFusionError;
 use overlay_core::NodeId;
@@ -8,23 +8,23 @@ use overlay_engine::exchange::leaf_reader::ReadError;
 use overlay_engine::planning::session::PlanError;
 use overlay_engine::planning::sql_error::{planner_message, without_internals};
 
-/// Why a query could not be planned, for its client.
+/// Converts a planning error.
 pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
     match error {
         PlanError::Invalid(message) => Failure::new(Reason::Query, message),
-        PlanError::Refused(refused) => Failure::new(Reason::SqlRefused, refused.to_string()),
+        PlanError::Rejected(rejection) => Failure::new(Reason::SqlRefused, rejection.to_string()),
         PlanError::Failed(message) => Failure::new(Reason::Plan, message),
     }
     .at(me)
 }
 
-/// The query's time is over, and nothing more is known.
+/// Returns the failure for an expired deadline whose cause is unknown.
 pub(crate) fn expired(me: &NodeId) -> Failure {
-    let message = "the query's time was over before it ended";
+    let message = "the query did not finish before its deadline";
     Failure::new(Reason::Deadline, message).at(me)
 }
 
-/// Why a plan broke off, for its client.
+/// Converts an execution error.
 pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
     let fail = |reason, message: String| Failure::new(reason, message).at(me);
     if let Some(read) = find_read_error(error) {
@@ -47,7 +47,7 @@ pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
                     FailureKind::InvalidArgument => Reason::Execution,
                     _ => Reason::Engine,
                 };
-                Failure::new(reason, without_internals(message)).at(node).by(route)
+                Failure::new(reason, without_internals(message)).at(node).with_route(route)
             }
             ReadError::Violation(violation) => {
                 let node = violation.node().map_or_else(|| me.clone(), NodeId::from);
@@ -56,17 +56,17 @@ pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
             ReadError::Cancelled => fail(Reason::Cancelled, read.to_string()),
         };
     }
-    let text = without_internals(&error.strip_backtrace());
+    let message = without_internals(&error.strip_backtrace());
     match error.find_root() {
-        DataFusionError::ResourcesExhausted(words) => fail(Reason::Memory, words.clone()),
+        DataFusionError::ResourcesExhausted(detail) => fail(Reason::Memory, detail.clone()),
         root @ DataFusionError::Internal(_) => fail(Reason::Engine, planner_message(root)),
         root @ DataFusionError::NotImplemented(_) => fail(Reason::Execution, planner_message(root)),
-        // What is left are faults of the values that the query computes with: a cast, a division.
-        _ => fail(Reason::Execution, text),
+        // The remaining errors are caused by the query's values, such as a failed cast or a division by zero.
+        _ => fail(Reason::Execution, message),
     }
 }
 
-/// The reader's own error, however deep the plan wrapped it.
+/// Finds a `ReadError` at any depth of the error chain.
 fn find_read_error(error: &DataFusionError) -> Option<&ReadError> {
     let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = source {

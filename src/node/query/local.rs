@@ -1,5 +1,5 @@
-//! `--local`: the same leaf and the same coverage over the data of this host, without Leader, admission or chunks. A
-//! reference to compare with; it never says what is right.
+//! Implements `--local`: runs queries over this host's data with the same leaf operator and coverage checks, but
+//! without a Leader, admission or chunks. It is a baseline for comparison, not a correctness oracle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use overlay_cluster::routing::{Load, forwarding};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
-use overlay_core::api::request::Ask;
+use overlay_core::api::request::QueryKind;
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, Role};
@@ -26,59 +26,67 @@ use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{NodeInstance, ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::session::Engine;
-use overlay_engine::storage::store::{HeldPartition, Store};
+use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::schema::observations;
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
 use rayon::prelude::*;
 
 use super::failure::{plan_failure, read_failure};
 use crate::config::Config;
-use crate::leader::coverage_check::judge;
-use crate::leader::unassigned_days::{LeftOut, LeftOutDay};
+use crate::leader::coverage_check::verify;
+use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
 use crate::node::data::local_partitions::LocalData;
 use crate::node::{NodeError, PROTOCOL_VERSION};
 
-/// The data of all configured teams, in this process.
-pub struct LocalOverlay {
+/// A query engine over the data of all configured teams, loaded into this process.
+pub struct LocalQueryEngine {
     relay: Arc<ScanRelay>,
     engine: Engine,
-    /// By data set, as is what is left out of it.
+    /// Indexed by dataset, as is `unassigned`.
     tables: Arc<Vec<PinnedTable>>,
-    left_out: Vec<LeftOut>,
+    unassigned: Vec<UnassignedDaySet>,
     remark: Option<String>,
 }
 
-impl LocalOverlay {
-    /// Loads everything; from the cache, else by parsing.
-    pub fn open(config: &Config) -> Result<LocalOverlay, NodeError> {
+impl LocalQueryEngine {
+    /// Loads all data from the cache, or by parsing CSV files if there is no cache.
+    pub fn open(config: &Config) -> Result<LocalQueryEngine, NodeError> {
         let store = Arc::new(Store::default());
         let names = config.tables();
-        let (mut tables, mut all_left_out, mut remark) = (Vec::new(), Vec::new(), None);
-        for (id, dataset) in DatasetId::each(&config.datasets) {
-            let (mut partitions, mut left_out) = (Vec::new(), LeftOut::of(id, &names));
+        let (mut tables, mut all_unassigned, mut remark) = (Vec::new(), Vec::new(), None);
+        for (id, dataset) in DatasetId::enumerate(&config.datasets) {
+            let (mut partitions, mut unassigned) = (Vec::new(), UnassignedDaySet::new(id, &names));
             for (team, range) in &config.team_ranges() {
                 let root = &dataset.root;
                 let data_error =
                     |source| NodeError::Data { team: team.to_string(), dataset_root: root.clone(), source };
                 let data = LocalData::open(dataset, *range).map_err(data_error)?;
                 remark = remark.or(data.remark());
-                for known in data.all_days().iter().filter(|known| config.team_of_date(known.id.date).is_none()) {
+                for known in data.all_partitions().iter().filter(|known| config.team_of_date(known.id.date).is_none()) {
                     let rows = known.stats.as_ref().map(|stats| stats.rows);
-                    left_out.insert(known.id.date, LeftOutDay { team: None, rows });
+                    unassigned.insert(known.id.date, UnassignedDay { team: None, rows });
                 }
                 partitions.extend(load(&data, &store).map_err(data_error)?);
             }
-            tables.push(PinnedTable::new(&dataset.table, partitions, left_out.dates()));
-            all_left_out.push(left_out);
+            tables.push(PinnedTable::new(&dataset.table, partitions, unassigned.dates()));
+            all_unassigned.push(unassigned);
         }
         let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
-        Ok(LocalOverlay { left_out: all_left_out, remark, ..LocalOverlay::over(store, tables, memory)? })
+        Ok(LocalQueryEngine {
+            unassigned: all_unassigned,
+            remark,
+            ..LocalQueryEngine::from_store(store, tables, memory)?
+        })
     }
 
-    /// Of tables whose partitions are in the store; plans may hold so many bytes.
-    pub fn over(store: Arc<Store>, tables: Vec<PinnedTable>, memory: usize) -> Result<LocalOverlay, NodeError> {
+    /// Creates an engine over tables whose partitions are in `store`. Plans may use up to `memory` bytes.
+    pub fn from_store(
+        store: Arc<Store>,
+        tables: Vec<PinnedTable>,
+        memory: usize,
+    ) -> Result<LocalQueryEngine, NodeError> {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
         let names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -97,33 +105,34 @@ impl LocalOverlay {
             functions: engine.functions(),
             cache: None,
         });
-        Ok(LocalOverlay { relay, engine, tables: Arc::new(tables), left_out: Vec::new(), remark: None })
+        Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), remark: None })
     }
 
-    /// What a person should know of where the rows come from; `None` if all is as usual.
+    /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.
     pub fn data_remark(&self) -> Option<&str> {
         self.remark.as_deref()
     }
 
-    /// Answers one query with UTC as the session time zone; the batches go to `each` as they come.
-    pub async fn answer(
+    /// Runs one query with UTC as the session time zone, and passes the batches to `on_batch` as they arrive.
+    pub async fn query(
         &self,
-        ask: &Ask,
+        kind: &QueryKind,
         limit: Option<u64>,
         deadline: Duration,
-        each: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
+        on_batch: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
-        self.answer_by(ScanPath::Any, ask, RowSelection { limit, ..RowSelection::default() }, deadline, each).await
+        self.query_with(ScanPath::Any, kind, RowSelection { limit, ..RowSelection::default() }, deadline, on_batch)
+            .await
     }
 
-    /// Like [`LocalOverlay::answer`], with a given scan path and session time zone.
-    pub async fn answer_by(
+    /// Like [`LocalQueryEngine::query`], with a given scan path and session time zone.
+    pub async fn query_with(
         &self,
         scan_path: ScanPath,
-        ask: &Ask,
-        wanted: RowSelection,
+        kind: &QueryKind,
+        selection: RowSelection,
         deadline: Duration,
-        mut each: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
+        mut on_batch: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
         let me = &self.relay.me;
         let start = (self.relay.clock)();
@@ -134,36 +143,38 @@ impl LocalOverlay {
             weight: 1,
             leader: NodeInstance { id: me.clone(), incarnation: u64::from(PROTOCOL_VERSION) },
             relay: Arc::clone(&self.relay),
-            overview: Arc::new(OnlyHere(Arc::clone(&self.relay))),
+            overview: Arc::new(SingleNodeOverview(Arc::clone(&self.relay))),
             tables: Arc::clone(&self.tables),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             turn: 0,
             allow_partial: false,
-            stop: Stop::default(),
+            stop: CancelToken::default(),
             deadline: start + deadline,
             sink: Arc::default(),
             scan_path,
             meter: Arc::default(),
         });
-        let plan = self.engine.plan(&context, ask, wanted).await.map_err(|error| plan_failure(error, me))?;
+        let plan = self.engine.plan(&context, kind, selection).await.map_err(|error| plan_failure(error, me))?;
         let planned = (self.relay.clock)().since(start);
         let schema = plan.schema();
-        each(&schema, None)?;
+        on_batch(&schema, None)?;
         let mut rows = 0;
         let mut batches = plan.execute(false).map_err(|error| read_failure(&error, me))?;
         while let Some(arrived) = batches.next().await {
             let batch = arrived.and_then(|arrived| Ok(arrived.to_batch()?));
             let batch = batch.map_err(|error| read_failure(&error, me))?;
             rows += batch.num_rows() as u64;
-            each(&schema, Some(batch))?;
+            on_batch(&schema, Some(batch))?;
         }
         drop(batches);
         drop(plan);
-        let (mut coverage, work) = judge(&context.sink, &self.tables, 0, Vec::new())?;
-        let lacking = context.sink.lacking();
-        let of = |(dataset, left_out): (DatasetId, &LeftOut)| left_out.days(|date| lacking.contains(&(dataset, *date)));
-        coverage.left_out = DatasetId::each(&self.left_out).flat_map(of).collect();
+        let (mut coverage, work) = verify(&context.sink, &self.tables, 0, Vec::new())?;
+        let lacking = context.sink.unassigned_days();
+        let unassigned_days = |(dataset, unassigned): (DatasetId, &UnassignedDaySet)| {
+            unassigned.days(|date| lacking.contains(&(dataset, *date)))
+        };
+        coverage.left_out = DatasetId::enumerate(&self.unassigned).flat_map(unassigned_days).collect();
         Ok(Footer {
             id: QueryId(0),
             state: QueryState::Ready,
@@ -179,20 +190,20 @@ impl LocalOverlay {
     }
 }
 
-/// Puts all partitions of a range into the store.
+/// Loads all partitions of a range into the store.
 fn load(data: &LocalData, store: &Store) -> Result<Vec<PinnedPartition>, overlay_ingest::Error> {
     let load = |known: &KnownPartition| {
         let Some(partition) = data.load(&known.id)? else { return Ok(None) };
-        store.insert(HeldPartition::new(&partition));
+        store.insert(MemoryPartition::new(&partition));
         Ok(Some(PinnedPartition { id: known.id, stats: Some(partition.stats) }))
     };
-    data.known().par_iter().filter_map(|known| load(known).transpose()).collect()
+    data.partitions().par_iter().filter_map(|known| load(known).transpose()).collect()
 }
 
-/// Everything is held here.
-struct OnlyHere(Arc<ScanRelay>);
+/// A cluster view in which this process stores every partition.
+struct SingleNodeOverview(Arc<ScanRelay>);
 
-impl Overview for OnlyHere {
+impl Overview for SingleNodeOverview {
     fn snapshot(&self) -> Snapshot {
         let view = NodeView {
             team: None,
@@ -208,12 +219,12 @@ impl Overview for OnlyHere {
         }
     }
 
-    fn last_holder(&self, _: &overlay_core::PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
+    fn last_replica_node(&self, _: &overlay_core::PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
         None
     }
 }
 
-/// There is nobody to ask.
+/// A remote scanner that always fails, because there are no other nodes.
 struct NoLinks;
 
 impl RemoteScan for NoLinks {

@@ -1,4 +1,16 @@
-//! TODO
+//! Query processing on the Leader, from submission to the delivery of the last chunk.
+//!
+//! - [`service`]: the API that all frontends call.
+//! - [`runner`]: starts admitted queries and drives each to completion.
+//! - [`planner`]: plans a query once the partitions that it needs are available.
+//! - [`runtimes`]: chooses the threads for each stage of a query.
+//! - [`core_monitor`]: estimates idle cores for admission.
+//! - [`billing`]: measures the cost of queries and charges it to teams.
+//! - [`result_cache`]: looks up and records results in the host cache.
+//! - [`spill`], [`spill_files`]: store result rows in memory and on disk.
+//! - [`failure`]: converts engine errors into client failures.
+//! - [`forwarding`]: forwards queries from other nodes to the Leader.
+//! - [`local`]: runs queries without a cluster, for `--local`.
 
 pub(crate) mod billing;
 pub(crate) mod core_monitor;

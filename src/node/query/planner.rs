@@ -1,10 +1,12 @@
-//! Plans a query, and lets it wait a moment where what it needs is just about to come: after a start of the Leader,
-//! until those who live have spoken; while a data set is ingested again, until the nodes of a team agree; while a
-//! partition is loaded where it was placed.
+//! Plans a query, waiting briefly for transient conditions to clear:
 //!
-//! It decides only when to plan. What is still missing when the moment is over is refused here if nobody can know what
-//! the answer should be, and else is the reader's to name. A query is pinned to one manifest, the one it is planned
-//! with last; nothing that comes later is in its answer.
+//! - after the Leader starts, until the live members have announced their partitions;
+//! - while a dataset is re-ingested, until the nodes of a team agree;
+//! - while a partition is being loaded on the node where it was placed.
+//!
+//! This module decides only when to plan. When the wait expires, the query is rejected if the set of partitions is
+//! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the manifest of its final
+//! plan, and its result includes no later changes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +16,7 @@ use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::moment::Moment;
 use overlay_core::plural::agree;
 use overlay_core::{NodeId, PartitionId};
@@ -24,7 +26,7 @@ use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::query_plan::QueryPlan;
 use overlay_engine::planning::session::Engine;
-use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 
 use super::billing::Billing;
 use super::failure::{expired, plan_failure};
@@ -32,22 +34,22 @@ use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::node::membership::{AGREEMENT_TIMEOUT, NodeOverview, STARTUP_GRACE};
 use crate::node::runtime::context::NodeContext;
 
-/// How long a query waits for things to settle, at most: nodes look for new data every second. Longer rides
-/// out slower disks; a disagreement that only a person can end is told so much later.
+/// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
+/// tolerates slower disks, but delays the error for a conflict that needs an operator.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
-/// The least pause between two looks: whatever announcements come, a waiting query plans no more often.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// Before its deadline a query says what it waits for.
+/// The minimum pause between two planning attempts, however many announcements arrive.
+const REPLAN_PAUSE: Duration = Duration::from_millis(50);
+/// A query stops waiting this long before its deadline, so that its error can name the cause.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
-/// Longer SQL gets no turn beside the others to be planned in: it may hold it for long. People write up to some hundred
-/// bytes.
+/// Longer statements are planned as long jobs, because they may occupy a slot for a long time. Handwritten SQL has at
+/// most a few hundred bytes.
 const SHORT_SQL_BYTES: usize = 1024;
 
-/// What a query would have to wait for.
+/// The reason why a query must wait.
 enum WaitReason {
-    /// Nobody can say yet what a right answer is.
+    /// The set of partitions that a correct result needs is not known yet.
     Unknown(Failure),
-    /// A partition is on its way.
+    /// A partition is being loaded or is about to become reachable.
     NotHeld,
 }
 
@@ -95,25 +97,27 @@ impl QueryPlanner {
         self.node.membership.until_synchronized(time_left.min(AGREEMENT_TIMEOUT)).await
     }
 
-    /// Plans the query as soon as what it touches has settled, or there is no time left to wait.
+    /// Plans the query as soon as the partitions that it reads have settled, or when no time is left to wait.
     ///
-    /// Errors: those of planning; `NEVER_ANNOUNCED` and `CONFLICT` if it is still not known what there is.
+    /// # Errors
+    ///
+    /// Planning errors, and `NEVER_ANNOUNCED` or `CONFLICT` if the set of partitions is still unknown.
     pub(crate) async fn settled_plan(
         &self,
         id: QueryId,
         spec: &QuerySpec,
-        stop: &Stop,
+        cancel: &CancelToken,
         deadline: Moment,
     ) -> Result<ReadyPlan, Failure> {
         let until = (self.node.now() + SETTLE_MAX).min(deadline.before(DEADLINE_MARGIN));
-        // From before the first look, so that no change is missed.
+        // Subscribe before the first check, so that no change is missed.
         let mut changes = self.node.membership.changes();
         loop {
             changes.mark_unchanged();
             let catalog = self.node.membership.catalog();
             let time_is_up = self.node.now() >= until;
-            if let Some((failure, is_coming)) = self.unheard(catalog.unheard()) {
-                if is_coming && !time_is_up {
+            if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported()) {
+                if is_transient && !time_is_up {
                     self.pause(&mut changes, until).await;
                     continue;
                 }
@@ -121,25 +125,27 @@ impl QueryPlanner {
                     return Err(failure);
                 }
             }
-            let context = self.context(id, spec, stop, deadline, &catalog);
+            let context = self.context(id, spec, cancel, deadline, &catalog);
             let planning_since = self.node.now();
             let plan = {
-                let share = self.billing.turn_share(id);
-                let turn = match &spec.ask {
-                    Ask::Sql(sql) if sql.len() > SHORT_SQL_BYTES => self.billing.pool().long_turn(&share).await,
-                    _ => self.billing.pool().turn(&share).await,
+                let share = self.billing.scheduling_share(id);
+                let slice = match &spec.kind {
+                    QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES => {
+                        self.billing.pool().long_time_slice(&share).await
+                    }
+                    _ => self.billing.pool().time_slice(&share).await,
                 };
-                let wanted = RowSelection {
+                let selection = RowSelection {
                     limit: spec.limit,
                     fixed_order: spec.fixed_order,
                     time_zone: spec.time_zone,
                     parameters_only: spec.parameters_only,
                 };
-                let (plan, cpu) = self.billing.computed(self.engine.plan(&context, &spec.ask, wanted)).await;
-                drop(turn);
+                let (plan, cpu) = self.billing.measure_cpu(self.engine.plan(&context, &spec.kind, selection)).await;
+                drop(slice);
                 self.billing.bill_planning(id, cpu);
-                plan.map_err(|error| match stop.reason() {
-                    Some(StopReason::Deadline) => expired(self.node.me()),
+                plan.map_err(|error| match cancel.reason() {
+                    Some(CancelReason::Deadline) => expired(self.node.me()),
                     _ => plan_failure(error, self.node.me()),
                 })?
             };
@@ -157,12 +163,12 @@ impl QueryPlanner {
         &self,
         id: QueryId,
         spec: &QuerySpec,
-        stop: &Stop,
+        cancel: &CancelToken,
         deadline: Moment,
         catalog: &CatalogSnapshot,
     ) -> Arc<QueryContext> {
         let config = self.node.membership.config();
-        let share = self.billing.turn_share(id);
+        let share = self.billing.scheduling_share(id);
         Arc::new(QueryContext {
             query: id,
             team: spec.team.clone(),
@@ -176,7 +182,7 @@ impl QueryPlanner {
             asynchronous: config.strategies.async_forwarding,
             turn: self.turn.fetch_add(1, Ordering::Relaxed),
             allow_partial: spec.allow_partial,
-            stop: stop.clone(),
+            stop: cancel.clone(),
             deadline,
             sink: Arc::default(),
             scan_path: ScanPath::Any,
@@ -188,54 +194,56 @@ impl QueryPlanner {
         NodeOverview { membership: Arc::clone(&self.node.membership), relay: Arc::clone(&self.relay) }
     }
 
-    /// Waits for news of the overlay, which come every second at least.
+    /// Waits for a membership change, which is signalled at least once per second.
     async fn pause(&self, changes: &mut tokio::sync::watch::Receiver<u64>, until: Moment) {
         let left = until.since(self.node.now());
-        tokio::time::sleep(LOOK_PAUSE.min(left)).await;
-        // Either way it is time to look again; an end of the channel is the end of the node.
+        tokio::time::sleep(REPLAN_PAUSE.min(left)).await;
+        // Check again after either a change or the timeout. The channel closes only when the node stops.
         let _ = tokio::time::timeout(left, changes.changed()).await;
     }
 
-    /// Whether those who live may not have spoken yet, because this node has only just started.
-    fn is_young(&self) -> bool {
+    /// Returns whether this node started so recently that live members may not have announced themselves yet.
+    fn is_starting(&self) -> bool {
         self.node.now().since_start() < STARTUP_GRACE
     }
 
-    /// Members of which nobody knows what they have, as a failure; and whether their word may come in a moment.
-    fn unheard(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
+    /// Returns the failure for members whose partitions are unknown, and whether their announcements are expected soon.
+    /// Returns `None` if `members` is empty.
+    fn unannounced_failure(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
         let first = members.first()?;
         let names = overlay_core::ids::names(members, ", ");
         let verb = agree(members.len(), "has", "have");
-        let message = format!("{names} {verb} never announced, so nobody knows which dates are missing");
+        let message =
+            format!("cannot verify that the result is complete: {names} {verb} never announced a partition list");
         let failure = self.node.fail(Reason::NeverAnnounced, message);
-        // One that is heard lacks only its list, which was asked for already.
-        let is_heard = |node: &NodeId| self.node.membership.is_there(node);
-        let is_coming = self.is_young() || members.iter().any(is_heard);
-        Some((Failure { node: Some(first.clone()), ..failure }, is_coming))
+        // For a live member only the list is missing, and it has already been requested.
+        let is_alive = |node: &NodeId| self.node.membership.is_alive(node);
+        let is_transient = self.is_starting() || members.iter().any(is_alive);
+        Some((Failure { node: Some(first.clone()), ..failure }, is_transient))
     }
 
-    /// What the query has to wait for, if that may come in a moment.
+    /// Returns the reason for the query to wait, if there is one that may clear soon.
     fn unsettled(&self, catalog: &CatalogSnapshot, touched: &[PartitionId]) -> Option<WaitReason> {
         let conflict = catalog.manifests().iter().find_map(|manifest| {
             let is_touched =
-                |date| manifest.partitions.get(date).is_some_and(|entry| touched.contains(&entry.known.id));
-            let (date, said) = manifest.conflicts.iter().find(|(date, _)| is_touched(*date))?;
-            Some((manifest.left_out.table(), date, said))
+                |date| manifest.partitions.get(date).is_some_and(|entry| touched.contains(&entry.partition.id));
+            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_touched(*date))?;
+            Some((manifest.unassigned.table(), date, reports))
         });
-        if let Some((table, date, said)) = conflict {
+        if let Some((table, date, reports)) = conflict {
             let of_table = table.as_ref().map(|table| format!(" of {table}")).unwrap_or_default();
-            let said = said.iter().map(|(node, id)| format!("{node} says {id}")).collect::<Vec<_>>().join(", ");
+            let versions = reports.iter().map(|(node, id)| format!("{node} has {id}")).collect::<Vec<_>>().join(", ");
             let message =
-                format!("the nodes disagree about {date}{of_table}: {said}; run overlay-ingest on the same files");
+                format!("the nodes disagree about {date}{of_table}: {versions}; run overlay-ingest on the same files");
             return Some(WaitReason::Unknown(self.node.fail(Reason::Conflict, message)));
         }
         let snapshot = self.overview().snapshot();
         let reachable = snapshot.graph.reachable(self.node.me());
         let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
         let placement = self.node.membership.placement();
-        let is_coming = |id: &PartitionId| {
-            let holders = || snapshot.nodes.iter().filter(|(_, view)| view.alive && view.holds.contains(id));
-            if holders().any(|(node, _)| is_up(node)) {
+        let is_available_soon = |id: &PartitionId| {
+            let replica_nodes = || snapshot.nodes.iter().filter(|(_, view)| view.alive && view.holds.contains(id));
+            if replica_nodes().any(|(node, _)| is_up(node)) {
                 return false;
             }
             if self.node.membership.may_return(id, None) {
@@ -246,8 +254,8 @@ impl QueryPlanner {
                 let view = snapshot.nodes.get(node);
                 view.is_some_and(|view| view.alive && !view.holds.contains(id)) && is_up(node)
             };
-            self.is_young() || placed.is_some_and(|placed| placed.iter().any(will_load))
+            self.is_starting() || placed.is_some_and(|placed| placed.iter().any(will_load))
         };
-        touched.iter().any(is_coming).then_some(WaitReason::NotHeld)
+        touched.iter().any(is_available_soon).then_some(WaitReason::NotHeld)
     }
 }

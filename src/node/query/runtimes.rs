@@ -1,4 +1,4 @@
-//! Chooses the runtime for each stage of a query. [`super::runner`] gives the reasons for the choices.
+//! Chooses the runtime for each stage of a query. [`super::runner`] explains the choices.
 
 use tokio::runtime::Handle;
 

@@ -1,7 +1,9 @@
-//! What every front end calls: opens queries, hands out their chunks, cancels them, tells how they stand.
+//! The query API that every frontend calls: submits queries, delivers their chunks, cancels them and reports their
+//! status.
 //!
-//! It judges what can be judged before anything is parsed or queued; who may start is admission's to say, and what a
-//! chunk is, delivery's. A front end turns its protocol into these calls, and never goes around them.
+//! This module performs the validation that is possible before a query is parsed or queued. Admission decides when a
+//! query starts, and [`crate::delivery`] forms its chunks. Frontends translate their protocols into these calls and
+//! never bypass them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +19,10 @@ use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, QuerySpec, TIME_LEFT_MAX};
-use overlay_core::api::response::{AnswerHead, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::request::{QueryKind, QuerySpec, TIME_LEFT_MAX};
+use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
 use overlay_engine::planning::sql_parameters;
-use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRefusal};
+use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Share};
 use overlay_transport::chunk_message::ChunkMessage;
@@ -32,35 +34,38 @@ use crate::delivery::SpillReadCache;
 use crate::leader::query_registry::{ChunkLookup, ReadyChunks};
 use crate::node::runtime::context::NodeContext;
 
-/// How often a waiting reader shows that it is still there, well within `idle_s`.
+/// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
-/// A message of no more bytes, made from no larger blocks, is encoded by the thread that sends it: that takes less than
-/// to hand it to another. So does one that is only copied.
-const ENCODED_HERE_BYTES: u64 = 32 << 10;
-/// How long the end of an answer is waited for that could be read in parts. Longer has more of them read by several
-/// readers at the same time, and lets the first rows of the others wait.
+/// A message up to this size, built from blocks up to this size, is encoded on the sending thread, which is cheaper
+/// than switching threads. So is a message that only needs to be copied.
+const INLINE_ENCODE_BYTES_MAX: u64 = 32 << 10;
+/// How long to wait for a result to finish so that it can be read in parts. A longer wait lets more results be read in
+/// parallel, but delays the first rows of the others.
 const PARTS_WAIT: Duration = Duration::from_millis(50);
-/// A query's text parts beyond the SQL statement.
+/// The maximum length of a query's strings, other than the SQL statement.
 const NAME_BYTES_MAX: usize = 256;
-/// What a client may call itself.
+/// The maximum length of a client id.
 const CLIENT_BYTES_MAX: usize = 64;
 
-/// The queries of clients. Cheap to clone.
+/// The query API for clients. Cheap to clone.
 #[derive(Clone)]
 pub struct QueryService {
     runner: Arc<QueryRunner>,
 }
 
 impl QueryService {
-    /// Of the queries that this runs.
+    /// Creates the API for the queries that `runner` executes.
     pub fn new(runner: Arc<QueryRunner>) -> QueryService {
         QueryService { runner }
     }
 
-    /// Lets a query in, or says why not. With `wait` it returns when the query has ended.
+    /// Submits a query for admission. If `spec.wait` is set, returns when the query has finished.
     ///
-    /// Errors: what can be judged at once, as `INVALID_ARGUMENT`; `RESOURCE_EXHAUSTED` with a time to come back when
-    /// the queue is full or memory short; with `wait`, whatever the query fails with.
+    /// # Errors
+    ///
+    /// - `INVALID_ARGUMENT` if validation fails.
+    /// - `RESOURCE_EXHAUSTED`, with a retry delay, if the queue is full or memory is low.
+    /// - With `spec.wait`, any failure of the query.
     pub async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         self.check(&spec, client)?;
         let (runner, node) = (&self.runner, &self.runner.node);
@@ -74,15 +79,15 @@ impl QueryService {
         let cores = runner.cores.snapshot();
         let offered = {
             let mut registry = runner.registry();
-            registry.tell_cores(cores.most, cores.is_one_idle);
+            registry.set_cores(cores.max_per_node, cores.has_idle_core);
             registry.offer(id, spec, share.clone(), now + time_left, now)
         };
         if let Err(failure) = offered {
-            runner.billing.bill_refusal(&share);
+            runner.billing.bill_rejection(&share);
             return Err(failure.at(node.me()));
         }
         let _connected = ReaderGuard::new(runner, id);
-        runner.pump();
+        runner.start_queued();
         if wait {
             self.until_ended(id, cancel_on_disconnect).await?;
         }
@@ -103,7 +108,8 @@ impl QueryService {
         })
     }
 
-    /// A client that goes away while it waits has no stream yet whose end would tell.
+    /// Waits until the query has finished. A waiting client has no stream whose end would signal a disconnect, so
+    /// dropping this future does.
     async fn until_ended(&self, id: QueryId, cancel_on_disconnect: bool) -> Result<(), Failure> {
         let mut guard = CancelOnDrop { runner: Arc::clone(&self.runner), id, armed: cancel_on_disconnect };
         let changes = self.runner.registry().changes(id);
@@ -116,7 +122,8 @@ impl QueryService {
         self.runner.registry().failure(id).map_or(Ok(()), Err)
     }
 
-    /// One chunk, as soon as it is there. Everything up to `acknowledged_through` was read, and may go.
+    /// Returns one chunk as soon as it is available. Chunks up to `acknowledged_through` have been read and may be
+    /// freed.
     pub async fn chunk(
         &self,
         id: QueryId,
@@ -130,14 +137,15 @@ impl QueryService {
         self.next_message(id, index, Some(index.saturating_add(1)), true).await
     }
 
-    /// The columns of an answer, once its first rows are there. One that is to be read in parts is waited for a little
-    /// longer, since it has parts only once it has ended. Counts as attention, not as a read.
-    pub async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure> {
+    /// Returns the columns of a result once its first rows are available. If the result is to be read in parts, waits
+    /// briefly for it to finish, because only a finished result has parts. Keeps the query alive, but does not count as
+    /// a read.
+    pub async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure> {
         let _connected = ReaderGuard::new(&self.runner, id);
         let schema = loop {
             let now = self.runner.node.now();
-            let asked = self.runner.registry().columns(id, now);
-            match asked {
+            let lookup = self.runner.registry().columns(id, now);
+            match lookup {
                 Ok(schema) => break schema,
                 Err(ChunkLookup::Failed(failure)) => return Err(failure),
                 Err(ChunkLookup::NotYet { mut changed }) => self.wait_for_change(id, &mut changed).await,
@@ -145,7 +153,7 @@ impl QueryService {
                 Err(ChunkLookup::Ready(ready)) => break ready.schema,
             }
         };
-        let mut head = AnswerHead { schema, total_chunks: None, total_records: None };
+        let mut head = ResultHeader { schema, total_chunks: None, total_records: None };
         if self.runner.registry().spec(id).is_ok_and(|spec| spec.in_parts) {
             if let Ok(ended) = tokio::time::timeout(PARTS_WAIT, self.until_ended(id, false)).await {
                 ended?;
@@ -156,8 +164,8 @@ impl QueryService {
         Ok(head)
     }
 
-    /// The chunks from an index on, several in a message, to the end or the first failure. With `until_index` they are a
-    /// part, which ends before that one, and losing it ends nothing.
+    /// Streams the chunks from `from_index`, several per message, until the end or the first failure. With
+    /// `until_index`, streams only the part before that index, and a disconnect does not cancel the query.
     pub fn stream(
         &self,
         id: QueryId,
@@ -171,7 +179,7 @@ impl QueryService {
             if let Some(through) = acknowledged_through {
                 registry.acknowledge(id, through, service.runner.node.now());
             }
-            // Everything is acknowledged: only the footer is left to be told.
+            // All chunks are acknowledged; only the footer remains to be sent.
             if let (Some(total), Some(footer)) = (registry.total_chunks(id), registry.footer(id))
                 && from_index == total
                 && until_index.is_none()
@@ -193,31 +201,32 @@ impl QueryService {
         };
         let runner = Arc::clone(&service.runner);
         let (guard, reader) = (CancelOnDrop { runner, id, armed }, ReaderGuard::new(&service.runner, id));
-        let first = Some((guard, from_index, true, None::<Ahead>));
+        let first = Some((guard, from_index, true, None::<PrefetchedMessage>));
         stream::unfold(first, move |state| {
-            // Also while the last message is written and sent.
-            let _as_long_as_the_stream = &reader;
+            // Keep the reader registered until the last message has been sent.
+            let _reader = &reader;
             let service = service.clone();
             async move {
-                let (mut guard, index, with_schema, ahead) = state?;
-                let message = match ahead {
-                    Some(ahead) => ahead.message(&service.runner.node).await,
+                let (mut guard, index, with_schema, prefetch) = state?;
+                let message = match prefetch {
+                    Some(prefetch) => prefetch.message(&service.runner.node).await,
                     None => service.next_message(id, index, until_index, with_schema).await,
                 };
                 let end = message.as_ref().map_or(index, |message| index + message.chunks.len() as u64);
                 let next = match &message {
                     Ok(_) if until_index.is_some_and(|until| end >= until) => None,
                     Ok(message) if message.footer.is_none() => {
-                        Some((guard, end, false, Some(Ahead::make(&service, id, end, until_index))))
+                        Some((guard, end, false, Some(PrefetchedMessage::spawn(&service, id, end, until_index))))
                     }
-                    // The end. One that would not have come back for the rows before will not come back for them now.
+                    // The last message. A client that cancels on disconnect will not return for the rows.
                     Ok(_) => {
                         if std::mem::take(&mut guard.armed) {
-                            service.runner.registry().read_to_the_end(id);
+                            service.runner.registry().release_result(id);
                         }
                         None
                     }
-                    // Nobody reads on: what still runs ends with the stream.
+                    // The client stops reading after a failure, so a query that is still running is cancelled with the
+                    // stream.
                     Err(_) => {
                         guard.armed &= service.status(id).is_ok_and(|status| !status.state.has_ended());
                         None
@@ -230,19 +239,19 @@ impl QueryService {
         .boxed()
     }
 
-    /// Ends the query, or frees its result; gives the state that it was in.
+    /// Cancels the query or frees its result. Returns its previous state.
     pub fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
         let before = self.runner.registry().cancel(id, "cancelled by the client", self.runner.node.now())?;
-        self.runner.pump();
+        self.runner.start_queued();
         Ok(before)
     }
 
-    /// How far a query is.
+    /// Returns a query's status.
     pub fn status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
         self.runner.registry().status(id)
     }
 
-    /// The tables that a statement can name, with their columns.
+    /// Returns the tables that a statement can refer to, with their schemas.
     pub fn tables(&self) -> Vec<(String, SchemaRef)> {
         let (catalog, schema) = (self.runner.node.membership.catalog(), self.runner.planner.engine().schema());
         let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
@@ -251,51 +260,51 @@ impl QueryService {
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
-        sql_parameters::numbered(sql).map_err(|refused| self.refused(&refused))
+        sql_parameters::numbered(sql).map_err(|rejection| self.sql_failure(&rejection))
     }
 
-    /// The statement with the values of this row in the places of its parameters.
+    /// Returns the statement with its parameters replaced by the values in the row.
     pub fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {
-        sql_parameters::bind(sql, values).map_err(|refused| self.refused(&refused))
+        sql_parameters::bind(sql, values).map_err(|rejection| self.sql_failure(&rejection))
     }
 
-    fn refused(&self, refused: &SqlRefusal) -> Failure {
-        self.runner.node.fail(Reason::SqlRefused, refused.to_string())
+    fn sql_failure(&self, sql_failure: &SqlRejection) -> Failure {
+        self.runner.node.fail(Reason::SqlRefused, sql_failure.to_string())
     }
 
-    /// Puts another fairness strategy in force, unless none is named; gives the one in force.
+    /// Switches to the named fairness strategy, if any, and returns the name of the active one.
     pub fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure> {
         let (runner, node) = (&self.runner, &self.runner.node);
         if !node.membership.is_leader() {
             let leader = node.membership.leader().id;
-            let message = format!("{} decides nothing; {leader} is the Leader", node.me());
+            let message = format!("{} is not the Leader; send the request to {leader}", node.me());
             return Err(node.fail(Reason::NotTheLeader, message));
         }
         if let Some(name) = fairness_strategy {
             let Some(strategy) = fairness::by_name(name) else {
-                let known = fairness::STRATEGIES.iter().map(|line| line.name).collect::<Vec<_>>().join(", ");
+                let names = fairness::STRATEGIES.iter().map(|strategy| strategy.name).collect::<Vec<_>>().join(", ");
                 let shown: String = name.chars().take(64).collect();
-                let message = format!("there is no fairness strategy {shown:?}; there are {known}");
+                let message = format!("unknown fairness strategy {shown:?}; available strategies: {names}");
                 return Err(node.fail(Reason::Strategy, message));
             };
             runner.registry().set_fairness(strategy);
-            tracing::info!(strategy = name, "another fairness strategy is in force");
-            // What had to wait under the last one may be free to start.
-            runner.pump();
+            tracing::info!(strategy = name, "changed the fairness strategy");
+            // The new strategy may allow waiting queries to start.
+            runner.start_queued();
         }
         Ok(runner.registry().admission().strategy.to_owned())
     }
 
-    /// Looks at what can be judged before anything is parsed or queued.
+    /// Performs the validation that is possible before the query is parsed or queued.
     fn check(&self, spec: &QuerySpec, client: &str) -> Result<(), Failure> {
         let config = self.runner.node.membership.config();
-        if self.runner.node.is_ending() {
+        if self.runner.node.is_shutting_down() {
             return Err(self.runner.node.fail(Reason::Draining, format!("{} is draining", self.runner.node.me())));
         }
         if !self.runner.node.membership.is_leader() {
             let leader = self.runner.node.membership.leader().id;
             let message = format!(
-                "{} takes no queries; ask the Leader, {leader} at {}",
+                "{} is not the Leader; send queries to {leader} at {}",
                 self.runner.node.me(),
                 self.runner.node.address_of(&leader)
             );
@@ -303,28 +312,36 @@ impl QueryService {
         }
         let invalid = |message: String| Err(self.runner.node.fail(Reason::Query, message));
         if client.len() > CLIENT_BYTES_MAX {
-            return invalid(format!("client_id has {} bytes; at most {CLIENT_BYTES_MAX} are taken", client.len()));
+            return invalid(format!("client_id is too long: {} bytes, the limit is {CLIENT_BYTES_MAX}", client.len()));
         }
-        match &spec.ask {
-            Ask::Sql(sql) if sql.len() > SQL_BYTES_MAX => {
-                return invalid(format!("the statement has {} bytes; at most {SQL_BYTES_MAX} are taken", sql.len()));
+        match &spec.kind {
+            QueryKind::Sql(sql) if sql.len() > SQL_BYTES_MAX => {
+                return invalid(format!(
+                    "the statement is too long: {} bytes, the limit is {SQL_BYTES_MAX}",
+                    sql.len()
+                ));
             }
-            Ask::Sql(_) => {}
-            Ask::Range(filter) => {
+            QueryKind::Sql(_) => {}
+            QueryKind::Range(filter) => {
                 let names = filter.columns.iter().chain(&filter.parameter).chain(&filter.table);
                 let names = names.chain(&filter.agency).chain(&filter.site_contains);
                 if names.clone().any(|name| name.len() > NAME_BYTES_MAX) || filter.columns.len() > NAME_BYTES_MAX {
-                    return invalid(format!("a name is longer than {NAME_BYTES_MAX} bytes, or there are too many"));
+                    return invalid(format!(
+                        "a name is longer than {NAME_BYTES_MAX} bytes, or the query lists too many columns"
+                    ));
                 }
                 if let Some(dates) = filter.dates
                     && dates.from > dates.to
                 {
-                    return invalid(format!("the dates end ({}) before they begin ({})", dates.to, dates.from));
+                    return invalid(format!(
+                        "invalid date range: the end date {} is before the start date {}",
+                        dates.to, dates.from
+                    ));
                 }
                 let bounds = [filter.min, filter.max].into_iter().flatten();
                 let bbox = filter.bbox.iter().flat_map(|bbox| [bbox.south, bbox.west, bbox.north, bbox.east]);
                 if bounds.chain(bbox).any(f64::is_nan) {
-                    return invalid("a bound is not a number".to_owned());
+                    return invalid("a concentration bound or bounding box coordinate is not a number".to_owned());
                 }
             }
         }
@@ -333,12 +350,12 @@ impl QueryService {
         {
             let teams = config.teams.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
             let shown: String = team.as_str().chars().take(64).collect();
-            return invalid(format!("there is no team {shown:?}; there are {teams}"));
+            return invalid(format!("unknown team {shown:?}; available teams: {teams}"));
         }
         Ok(())
     }
 
-    /// Waits for a change of the query, showing from time to time that somebody waits.
+    /// Waits for the query to change, and periodically marks it as active so that it does not expire.
     async fn wait_for_change(&self, id: QueryId, changed: &mut watch::Receiver<()>) {
         if tokio::time::timeout(TOUCH_INTERVAL, changed.changed()).await.is_err() {
             let now = self.runner.node.now();
@@ -346,7 +363,7 @@ impl QueryService {
         }
     }
 
-    /// As many chunks from `index` on as one message holds, none from `until` on, once there is one.
+    /// Waits for the chunk at `index`, and returns a message with as many chunks before `until` as fit.
     async fn next_message(
         &self,
         id: QueryId,
@@ -356,11 +373,10 @@ impl QueryService {
     ) -> Result<ChunkMessage, Failure> {
         loop {
             let now = self.runner.node.now();
-            let asked = self.runner.registry().next_chunks(id, index, until, now);
-            match asked {
+            let lookup = self.runner.registry().next_chunks(id, index, until, now);
+            match lookup {
                 ChunkLookup::Failed(failure) => return Err(failure),
-                // The state may have changed between the question and here: the receiver was made under the lock, so
-                // nothing is missed.
+                // The receiver was created under the lock, so a change since the lookup is not missed.
                 ChunkLookup::NotYet { mut changed } => self.wait_for_change(id, &mut changed).await,
                 ChunkLookup::Ready(ready) => return self.encode(id, *ready, with_schema).await,
             }
@@ -387,14 +403,15 @@ impl QueryService {
         }
         let head =
             if with_schema { encode_schema(&schema).map_err(|error| self.encode_failure(&error))? } else { Vec::new() };
-        let is_little = encoding.passes_on(&chunks) || (bytes <= ENCODED_HERE_BYTES && chunks.iter().all(reads_little));
-        let make = move || encoding.message(&chunks, &schema);
-        let (encoded, cpu) = match is_little {
+        let is_cheap = encoding.is_pass_through(&chunks)
+            || (bytes <= INLINE_ENCODE_BYTES_MAX && chunks.iter().all(has_small_blocks));
+        let encode = move || encoding.message(&chunks, &schema);
+        let (encoded, cpu) = match is_cheap {
             true => {
                 let start = (self.runner.relay.work_clock)();
-                (make(), (self.runner.relay.work_clock)().since(start))
+                (encode(), (self.runner.relay.work_clock)().since(start))
             }
-            false => self.in_turn(&share, make).await?,
+            false => self.run_on_pool(&share, encode).await?,
         };
         let node = &self.runner.node;
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
@@ -414,46 +431,46 @@ impl QueryService {
         })
     }
 
-    /// Computes something for a query on the CPU pool, in turn with other work, and says for how long.
-    async fn in_turn<T: Send + 'static>(
+    /// Runs a query's work on the CPU pool under its share, and returns the output and the CPU time.
+    async fn run_on_pool<T: Send + 'static>(
         &self,
         share: &Share,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(T, Duration), Failure> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let clock = Arc::clone(&self.runner.relay.work_clock);
         let backlog = self.runner.billing.backlog(share);
         let job = Box::new(move || {
-            let _until_it_is_done = backlog;
-            // Nobody reads any more.
-            if tell.is_closed() {
+            let _backlog = backlog;
+            // The reader has disconnected.
+            if sender.is_closed() {
                 return;
             }
             let start = clock();
-            let done = work();
-            let _ = tell.send((done, clock().since(start)));
+            let output = work();
+            let _ = sender.send((output, clock().since(start)));
         });
         self.runner.pool().spawn(share, job);
         let node = &self.runner.node;
-        // The pool's threads report no panic; they end only with the node.
-        told.await.map_err(|_| match node.is_ending() {
-            true => node.fail(Reason::Ending, format!("{} is ending", node.me())),
-            false => node.fail(Reason::Encoding, "rows could not be encoded: their encoder panicked"),
+        // The pool does not report panics, and its threads stop only with the node, so any other error is a panic.
+        receiver.await.map_err(|_| match node.is_shutting_down() {
+            true => node.fail(Reason::Ending, format!("{} is shutting down", node.me())),
+            false => node.fail(Reason::Encoding, "cannot encode the rows: the encoder panicked"),
         })
     }
 
-    /// The same for a front end, billed to its query.
+    /// Runs a frontend's work on the CPU pool and bills it to the query.
     pub async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
-        let share = self.runner.billing.turn_share(id);
-        let ((), cpu) = self.in_turn(&share, work).await?;
+        let share = self.runner.billing.scheduling_share(id);
+        let ((), cpu) = self.run_on_pool(&share, work).await?;
         self.runner.registry().charge(id, Cost::cpu(cpu), 0);
         Ok(())
     }
 
-    /// Bills a query for what a front end sends.
+    /// Bills a query for the bytes that a frontend sends.
     pub fn bill_sent(&self, id: QueryId, bytes: u64) {
         self.runner.registry().charge(id, Cost::sent(bytes), 0);
-        self.runner.pool().charge(&self.runner.billing.turn_share(id), Cost::sent(bytes).core_time());
+        self.runner.pool().charge(&self.runner.billing.scheduling_share(id), Cost::sent(bytes).core_time());
     }
 
     fn encode_failure(&self, error: &dyn std::error::Error) -> Failure {
@@ -461,37 +478,41 @@ impl QueryService {
     }
 }
 
-/// Whether a chunk's rows can be had without reading a large block, of which they may be a small part.
-fn reads_little(chunk: &Chunk) -> bool {
-    let read = |piece: &RowSlice| match piece {
+/// Returns whether a chunk can be encoded without decoding a large block, of which its rows may be a small part.
+fn has_small_blocks(chunk: &Chunk) -> bool {
+    let read = |slice: &RowSlice| match slice {
         RowSlice::Batch(_) => 0,
         RowSlice::Packed { block, .. } => block.bytes().len() as u64,
     };
-    chunk.pieces.iter().map(read).sum::<u64>() <= ENCODED_HERE_BYTES
+    chunk.slices.iter().map(read).sum::<u64>() <= INLINE_ENCODE_BYTES_MAX
 }
 
-/// The next message of a stream, made while the one before it is sent: on a busy node each waits for its turn, and else
-/// sending would wait as well. One ahead and no more, so a reader that stops holds two messages beside the one it is
-/// at. Dropped with its stream.
-struct Ahead(JoinSet<Result<ChunkMessage, Failure>>);
+/// The next message of a stream, encoded while the previous one is being sent. On a busy node, encoding waits for the
+/// CPU pool and would otherwise stall sending.
+///
+/// Only one message is prefetched, so a stalled reader holds two messages in addition to its current one. The task is
+/// aborted with the stream.
+struct PrefetchedMessage(JoinSet<Result<ChunkMessage, Failure>>);
 
-impl Ahead {
-    fn make(service: &QueryService, id: QueryId, index: u64, until: Option<u64>) -> Ahead {
+impl PrefetchedMessage {
+    fn spawn(service: &QueryService, id: QueryId, index: u64, until: Option<u64>) -> PrefetchedMessage {
         let service = service.clone();
         let mut task = JoinSet::new();
         task.spawn(async move { service.next_message(id, index, until, false).await });
-        Ahead(task)
+        PrefetchedMessage(task)
     }
 
     async fn message(mut self, node: &NodeContext) -> Result<ChunkMessage, Failure> {
         match self.0.join_next().await {
             Some(Ok(message)) => message,
-            Some(Err(_)) | None => Err(node.fail(Reason::Encoding, "a message could not be made: its task panicked")),
+            Some(Err(_)) | None => {
+                Err(node.fail(Reason::Encoding, "cannot encode the next message: its task panicked"))
+            }
         }
     }
 }
 
-/// A connected client that waits for a query or reads its result. As long as there is one, its result is not evicted.
+/// Marks a client as waiting for a query or reading its result. The result is not evicted while a guard exists.
 struct ReaderGuard {
     runner: Arc<QueryRunner>,
     id: QueryId,
@@ -499,20 +520,20 @@ struct ReaderGuard {
 
 impl ReaderGuard {
     fn new(runner: &Arc<QueryRunner>, id: QueryId) -> ReaderGuard {
-        runner.registry().reader_came(id);
+        runner.registry().add_reader(id);
         ReaderGuard { runner: Arc::clone(runner), id }
     }
 }
 
 impl Drop for ReaderGuard {
     fn drop(&mut self) {
-        if let Some(mut registry) = self.runner.registry.lock_if_sound() {
-            registry.reader_went(self.id);
+        if let Some(mut registry) = self.runner.registry.lock_unless_poisoned() {
+            registry.remove_reader(self.id);
         }
     }
 }
 
-/// Ends a query whose reader went away, if that is what its client wanted.
+/// Cancels a query when its reader disconnects, if the client requested that.
 struct CancelOnDrop {
     runner: Arc<QueryRunner>,
     id: QueryId,
@@ -523,12 +544,12 @@ impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if self.armed {
             let now = self.runner.node.now();
-            let Some(mut registry) = self.runner.registry.lock_if_sound() else { return };
-            // Gone already: then there is nothing to cancel.
-            let _ = registry.cancel(self.id, "the client went away", now);
+            let Some(mut registry) = self.runner.registry.lock_unless_poisoned() else { return };
+            // If the query no longer exists, there is nothing to cancel.
+            let _ = registry.cancel(self.id, "the client disconnected", now);
             drop(registry);
             if !std::thread::panicking() {
-                self.runner.pump();
+                self.runner.start_queued();
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Keeps the rows of results: in memory, and beyond that in files ([`super::spill_files`]). Which rows go there is the
-//! store's decision.
+//! Stores result rows in memory, and spills the excess to files ([`super::spill_files`]). The result store decides
+//! which rows to spill.
 
 use std::io;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::Flow;
 
-use super::spill_files::{Spool, SpoolWriter};
+use super::spill_files::{SpillDirectory, SpillFileWriter};
 use crate::delivery::result::ChunkingParams;
 use crate::delivery::spill::SpillRows;
-use crate::delivery::store::ToMove;
+use crate::delivery::store::SpillCandidate;
 use crate::delivery::{ChunkPlan, SpillReadCache};
 use crate::leader::query_registry::QueryRegistry;
 use crate::node::runtime::context::NodeContext;
@@ -30,25 +30,25 @@ use crate::node::runtime::context::NodeContext;
 /// Stores the rows of results in the registry, and spills them to disk when memory is full.
 ///
 /// Invariant: the registry's lock is never held during disk I/O, and one task at a time moves rows out of memory.
-pub struct ResultSpool {
+pub struct ResultSpiller {
     node: Arc<NodeContext>,
     registry: Arc<GuardedState<QueryRegistry>>,
-    files: Spool,
+    files: SpillDirectory,
     chunking: Arc<dyn Chunking>,
     reservations: ResultReservations,
 }
 
-impl ResultSpool {
+impl ResultSpiller {
     pub fn new(
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,
-        files: Spool,
+        files: SpillDirectory,
         chunking: Arc<dyn Chunking>,
-    ) -> ResultSpool {
+    ) -> ResultSpiller {
         let limits = &node.membership.config().limits;
         let reservations =
             ResultReservations::new(limits.result_bytes_max.saturating_add(limits.result_disk_bytes_max));
-        ResultSpool { node, registry, files, chunking, reservations }
+        ResultSpiller { node, registry, files, chunking, reservations }
     }
 
     /// Waits for space for an estimated number of rows, and reserves it until the returned value is dropped.
@@ -59,7 +59,7 @@ impl ResultSpool {
         schema: &SchemaRef,
         deadline: Moment,
     ) -> Option<Reservation> {
-        self.reservations.wait_for(rows, schema, &Flow(spec.team.clone()), deadline.since(self.node.now())).await
+        self.reservations.reserve(rows, schema, &Flow(spec.team.clone()), deadline.since(self.node.now())).await
     }
 
     pub(crate) fn reserved_bytes(&self) -> u64 {
@@ -80,7 +80,7 @@ impl ResultSpool {
         rows_estimate: Option<u64>,
         meter: &Meter,
     ) -> Result<Arc<dyn Encoding>, Failure> {
-        let unknown = || self.node.fail(Reason::Encoding, format!("no encoding {}", spec.encoding));
+        let unknown = || self.node.fail(Reason::Encoding, format!("unknown encoding {}", spec.encoding));
         let encoding: Arc<dyn Encoding> = encoding::by_name(spec.encoding).map(Arc::from).ok_or_else(unknown)?;
         let chunking = ChunkingParams {
             strategy: Arc::clone(&self.chunking),
@@ -90,78 +90,78 @@ impl ResultSpool {
             chunk_rows_max: self.node.membership.config().limits.chunk_rows_max as usize,
             encoding: Arc::clone(&encoding),
         };
-        self.make_way(id, meter).await;
+        self.free_memory(id, meter).await;
         self.registry.lock().open_result(id, schema, chunking, self.node.now())?;
         Ok(encoding)
     }
 
-    /// Who writes rows of this result to disk.
-    pub(crate) fn writer(&self, id: QueryId) -> SpoolWriter<'_> {
-        SpoolWriter::new(&self.files, id)
+    /// Returns a writer that spills the rows of this result.
+    pub(crate) fn writer(&self, id: QueryId) -> SpillFileWriter<'_> {
+        SpillFileWriter::new(&self.files, id)
     }
 
-    /// Moves rows of any results to disk until memory has room for a small one. If that is not possible, the store
-    /// evicts, or refuses.
-    async fn make_way(&self, id: QueryId, meter: &Meter) {
-        if self.registry.lock().to_move(id).is_none() {
+    /// Spills rows of any results until there is memory for a small result. If that is not possible, the store evicts
+    /// results or rejects the new one.
+    async fn free_memory(&self, id: QueryId, meter: &Meter) {
+        if self.registry.lock().next_spill(id).is_none() {
             return;
         }
-        let _alone = self.files.moving.lock().await;
+        let _guard = self.files.spilling.lock().await;
         loop {
-            let Some(ToMove { id: from, end, portion }) = self.registry.lock().to_move(id) else { return };
+            let Some(SpillCandidate { id: from, end, portion }) = self.registry.lock().next_spill(id) else { return };
             let start = self.node.now();
-            let payload = SpillRows::of(&portion);
+            let payload = SpillRows::new(&portion);
             meter.add(Usage { cpu: self.node.now().since(start), ..Usage::default() });
             let written = match payload {
                 Ok(payload) => self.writer(from).write(payload).await,
                 Err(error) => Err(io::Error::other(error)),
             };
             match written {
-                Ok(Some(batch)) => self.registry.lock().moved(from, end, batch),
+                Ok(Some(batch)) => self.registry.lock().mark_spilled(from, end, batch),
                 Ok(None) => return,
                 Err(error) => {
-                    tracing::warn!(%error, folder = %self.files.folder.display(), "rows could not be moved to disk");
+                    tracing::warn!(%error, folder = %self.files.dir.display(), "cannot spill result rows to disk");
                     return;
                 }
             }
         }
     }
 
-    /// Keeps rows that were accepted, in memory or on disk. None of them if one is too large to be delivered.
-    pub(crate) async fn keep_rows(
+    /// Stores rows in memory or on disk. Stores none of them if any row is too large to deliver.
+    pub(crate) async fn store_rows(
         &self,
-        arrived: RowSlice,
+        rows: RowSlice,
         partial: bool,
         encoding: &dyn Encoding,
-        writer: &mut SpoolWriter<'_>,
+        writer: &mut SpillFileWriter<'_>,
         meter: &Meter,
     ) -> Result<(), Failure> {
         let start = self.node.now();
-        let portions = portions(arrived, encoding).map_err(|error| self.too_large(&error))?;
+        let portions = portions(rows, encoding).map_err(|error| self.too_large(&error))?;
         meter.add(Usage { cpu: self.node.now().since(start), ..Usage::default() });
         for portion in portions {
-            self.keep_portion(portion, partial, writer, meter).await?;
+            self.store_portion(portion, partial, writer, meter).await?;
         }
         Ok(())
     }
 
-    async fn keep_portion(
+    async fn store_portion(
         &self,
         portion: Portion,
         partial: bool,
-        writer: &mut SpoolWriter<'_>,
+        writer: &mut SpillFileWriter<'_>,
         meter: &Meter,
     ) -> Result<(), Failure> {
         let id = writer.id;
-        self.make_way(id, meter).await;
+        self.free_memory(id, meter).await;
         let Some(portion) = self.registry.lock().append(id, portion, partial)? else { return Ok(()) };
         let start = self.node.now();
-        let payload = SpillRows::of(&portion).map_err(|error| self.node.fail(Reason::Encoding, error.to_string()))?;
+        let payload = SpillRows::new(&portion).map_err(|error| self.node.fail(Reason::Encoding, error.to_string()))?;
         meter.add(Usage { cpu: self.node.now().since(start), ..Usage::default() });
         match writer.write(payload).await {
-            Ok(Some(batch)) => self.registry.lock().append_spooled(id, batch),
+            Ok(Some(batch)) => self.registry.lock().append_spilled(id, batch),
             Ok(None) => self.registry.lock().append_in_memory(id, portion),
-            Err(error) => Err(self.spool_failure(&error)),
+            Err(error) => Err(self.write_failure(&error)),
         }
     }
 
@@ -172,40 +172,40 @@ impl ResultSpool {
         }
     }
 
-    /// Rows that could not be written. The query cannot go on; others may hold theirs in memory.
-    fn spool_failure(&self, error: &io::Error) -> Failure {
-        tracing::warn!(%error, folder = %self.files.folder.display(), "rows could not be written to disk");
+    /// Converts a write error. It fails only this query; other results may fit in memory.
+    fn write_failure(&self, error: &io::Error) -> Failure {
+        tracing::warn!(%error, folder = %self.files.dir.display(), "cannot write result rows to disk");
         let reason = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpoolFull,
             _ => Reason::Spool,
         };
         let message = format!(
-            "rows beyond limits.result_bytes_max could not be written below state_dir: {error}; \
-             free space there, or set limits.result_disk_bytes_max to 0"
+            "cannot spill rows in excess of limits.result_bytes_max to state_dir: {error}; free disk space \
+                 there, or set limits.result_disk_bytes_max to 0"
         );
         self.node.fail(reason, message)
     }
 
-    /// The chunk with all its rows, read from disk where they are not in memory.
+    /// Loads a chunk, reading any spilled rows from disk.
     pub(crate) async fn load_chunk(
         &self,
-        cut: ChunkPlan,
-        mut last: SpillReadCache,
+        plan: ChunkPlan,
+        mut cache: SpillReadCache,
     ) -> Result<(Chunk, SpillReadCache), Failure> {
-        if cut.is_in_memory() {
-            let chunk = cut.load(&mut last).map_err(|error| self.not_loaded(&error))?;
-            return Ok((chunk, last));
+        if plan.is_in_memory() {
+            let chunk = plan.load(&mut cache).map_err(|error| self.load_failure(&error))?;
+            return Ok((chunk, cache));
         }
-        let read = self.files.runtime.spawn_blocking(move || cut.load(&mut last).map(|chunk| (chunk, last)));
+        let read = self.files.runtime.spawn_blocking(move || plan.load(&mut cache).map(|chunk| (chunk, cache)));
         match read.await {
-            Ok(loaded) => loaded.map_err(|error| self.not_loaded(&error)),
-            // Its threads end, and so does the node.
-            Err(_) => Err(self.node.fail(Reason::Ending, format!("{} is ending", self.node.me()))),
+            Ok(loaded) => loaded.map_err(|error| self.load_failure(&error)),
+            // The runtime is shutting down with the node.
+            Err(_) => Err(self.node.fail(Reason::Ending, format!("{} is shutting down", self.node.me()))),
         }
     }
 
-    fn not_loaded(&self, error: &dyn std::error::Error) -> Failure {
-        tracing::warn!(%error, folder = %self.files.folder.display(), "rows could not be read from disk");
+    fn load_failure(&self, error: &dyn std::error::Error) -> Failure {
+        tracing::warn!(%error, folder = %self.files.dir.display(), "cannot read spilled rows from disk");
         self.node.fail(Reason::SpoolDamaged, error.to_string())
     }
 }

@@ -1,13 +1,12 @@
-//! The files in which rows of results wait on disk for their readers, in a folder of the node's own that only its owner
-//! may read.
+//! Manages the files that hold spilled result rows, in a directory of the node that only its owner may read.
 //!
-//! Which rows go there is the store's decision, what is written [`crate::delivery::spill`]'s. Here files are made,
-//! written and read on threads that may block, and removed. A result has files of up to [`FILE_BYTES_MAX`], so that a
-//! reader who acknowledges gives space back while the query still runs. No file is open between two accesses, so their
-//! number is bounded by the bytes alone; what a kill left behind is removed at the next start.
+//! The result store decides which rows to spill, and [`crate::delivery::spill`] defines the format. This module
+//! creates, writes, reads and removes the files, on threads that may block. A result is divided into files of up to
+//! [`FILE_BYTES_MAX`], so that acknowledgements free space while the query is still running. No file stays open between
+//! accesses, so only the total size limits their number. Files left by a killed process are removed at the next start.
 //!
-//! Invariant: a file's bytes are taken before they are written and given back when nobody can reach it any more, in
-//! whatever way its query ended; it is removed a moment later, in the background.
+//! Invariant: a file's bytes are reserved before they are written, and released when its last reference is dropped,
+//! however the query ended. The file is then removed in the background.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -20,70 +19,77 @@ use overlay_ingest::disk::{Disk, FileChange};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
-use crate::delivery::spill::{SpillRows, SpilledBatch, SpoolFile, SpoolSpace};
+use crate::delivery::spill::{SpillBudget, SpillFile, SpillRows, SpilledBatch};
 use crate::node::runtime::os;
 use crate::node::runtime::state_dir::StateError;
 
-/// A file that is larger is not continued.
+/// The size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// The folder's name in a node's state.
-const FOLDER: &str = "spool";
+/// The name of the spill directory within the node's state directory.
+const DIR_NAME: &str = "spool";
 
-/// Where the files are.
-pub struct Spool {
-    pub folder: PathBuf,
-    space: Arc<SpoolSpace>,
+/// A node's spill directory.
+pub struct SpillDirectory {
+    pub dir: PathBuf,
+    space: Arc<SpillBudget>,
     disk: Disk,
-    /// Whose threads may block.
+    /// A runtime whose threads may block.
     pub runtime: Handle,
     files: AtomicU64,
-    /// Held by who moves rows out of memory: others wait and find room then.
-    pub moving: Mutex<()>,
+    /// Held while rows are spilled. Other tasks wait for it, and then find that memory is free.
+    pub spilling: Mutex<()>,
 }
 
-impl Spool {
-    /// An empty folder, whatever was in it before: no result outlives its process.
-    pub fn open(state: &Path, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<Spool, StateError> {
-        let folder = state.join(FOLDER);
-        remove(&folder)
-            .and_then(|()| disk.allow(FileChange::CreateFolder, &folder))
-            .and_then(|()| os::create_private_folder(&folder))
-            .map_err(|source| StateError::Io { path: folder.clone(), source })?;
-        let space = Arc::new(SpoolSpace::new(bytes_max));
-        Ok(Spool { folder, space, disk: disk.clone(), runtime, files: AtomicU64::new(0), moving: Mutex::default() })
+impl SpillDirectory {
+    /// Creates an empty spill directory. Existing files are removed, because no result outlives its process.
+    pub fn open(state: &Path, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
+        let dir = state.join(DIR_NAME);
+        remove(&dir)
+            .and_then(|()| disk.allow(FileChange::CreateDir, &dir))
+            .and_then(|()| os::create_private_dir(&dir))
+            .map_err(|source| StateError::Io { path: dir.clone(), source })?;
+        let space = Arc::new(SpillBudget::new(bytes_max));
+        Ok(SpillDirectory {
+            dir,
+            space,
+            disk: disk.clone(),
+            runtime,
+            files: AtomicU64::new(0),
+            spilling: Mutex::default(),
+        })
     }
 
-    /// How much may be in the files, and is.
-    pub fn space(&self) -> &Arc<SpoolSpace> {
+    /// Returns the disk space budget.
+    pub fn space(&self) -> &Arc<SpillBudget> {
         &self.space
     }
 
-    /// Removes every file; the node ends. What cannot be removed now is at the next start.
+    /// Removes all files at shutdown. Files that cannot be removed now are removed at the next start.
     pub fn clear(&self) {
-        if let Err(error) = remove(&self.folder) {
-            tracing::warn!(%error, "rows on disk could not be removed");
+        if let Err(error) = remove(&self.dir) {
+            tracing::warn!(%error, "cannot remove the spill directory");
         }
     }
 }
 
-/// Removes a folder; fine if there is none.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+/// Removes a directory if it exists.
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// One file of one result.
-struct SpooledFile {
+/// One spill file of one result.
+struct DiskSpillFile {
     path: PathBuf,
-    /// Taken from the space.
+    /// The bytes reserved from `space`.
     bytes: AtomicU64,
-    space: Arc<SpoolSpace>,
+    space: Arc<SpillBudget>,
     runtime: Handle,
 }
 
-impl SpoolFile for SpooledFile {
+impl SpillFile for DiskSpillFile {
     fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let mut file = File::open(&self.path)?;
         file.seek(SeekFrom::Start(offset))?;
@@ -93,61 +99,61 @@ impl SpoolFile for SpooledFile {
     }
 }
 
-impl Drop for SpooledFile {
+impl Drop for DiskSpillFile {
     fn drop(&mut self) {
-        self.space.give_back(self.bytes.load(Ordering::Acquire));
+        self.space.release(self.bytes.load(Ordering::Acquire));
         let path = std::mem::take(&mut self.path);
-        // The last handle may go anywhere, also under a lock; to remove a large file takes a while.
+        // Removing a large file is slow, and the last handle may be dropped anywhere, even under a lock.
         self.runtime.spawn_blocking(move || {
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(path = %path.display(), %error, "a file of rows could not be removed");
+                tracing::warn!(path = %path.display(), %error, "cannot remove a spill file");
             }
         });
     }
 }
 
 /// Writes the rows of one result, one batch after another.
-pub struct SpoolWriter<'a> {
-    spool: &'a Spool,
+pub struct SpillFileWriter<'a> {
+    directory: &'a SpillDirectory,
     pub id: QueryId,
-    file: Option<Arc<SpooledFile>>,
+    file: Option<Arc<DiskSpillFile>>,
 }
 
-impl<'a> SpoolWriter<'a> {
-    /// No file is made before there are rows.
-    pub fn new(spool: &'a Spool, id: QueryId) -> SpoolWriter<'a> {
-        SpoolWriter { spool, id, file: None }
+impl<'a> SpillFileWriter<'a> {
+    /// Creates a writer. Its first file is created on the first write.
+    pub fn new(directory: &'a SpillDirectory, id: QueryId) -> SpillFileWriter<'a> {
+        SpillFileWriter { directory, id, file: None }
     }
 
-    /// The file to continue, or a new one.
-    fn file(&mut self) -> Arc<SpooledFile> {
+    /// Returns the current file, or a new one if it is full.
+    fn file(&mut self) -> Arc<DiskSpillFile> {
         if let Some(file) = self.file.as_ref().filter(|file| file.bytes.load(Ordering::Acquire) < FILE_BYTES_MAX) {
             return Arc::clone(file);
         }
-        let number = self.spool.files.fetch_add(1, Ordering::Relaxed);
-        let file = Arc::new(SpooledFile {
-            path: self.spool.folder.join(format!("{}-{number}.rows", self.id)),
+        let number = self.directory.files.fetch_add(1, Ordering::Relaxed);
+        let file = Arc::new(DiskSpillFile {
+            path: self.directory.dir.join(format!("{}-{number}.rows", self.id)),
             bytes: AtomicU64::new(0),
-            space: Arc::clone(&self.spool.space),
-            runtime: self.spool.runtime.clone(),
+            space: Arc::clone(&self.directory.space),
+            runtime: self.directory.runtime.clone(),
         });
         self.file = Some(Arc::clone(&file));
         file
     }
 
-    /// Writes a batch; `None` if there is no space for it.
+    /// Writes a batch. Returns `None` if the disk budget is exhausted.
     pub async fn write(&mut self, payload: SpillRows) -> io::Result<Option<SpilledBatch>> {
         let length = payload.bytes().len() as u64;
-        if !self.spool.space.take(length) {
+        if !self.directory.space.try_reserve(length) {
             return Ok(None);
         }
         let file = self.file();
-        // Counted before it is there: a file that is written half is paid for in full.
+        // Count the bytes before writing, so that a partial write is accounted for in full.
         let offset = file.bytes.fetch_add(length, Ordering::AcqRel);
-        let disk = self.spool.disk.clone();
-        let written = self.spool.runtime.spawn_blocking(move || {
+        let disk = self.directory.disk.clone();
+        let written = self.directory.runtime.spawn_blocking(move || {
             disk.allow(FileChange::Write, &file.path)?;
             let mut open = os::append_to_private_file(&file.path)?;
             open.write_all(payload.bytes())?;

@@ -1,4 +1,4 @@
-//! What a node is, for all parts of it: its place in the overlay, its clock, and what it counts of itself.
+//! The state that all components of a node share: membership, the clock and counters.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -17,20 +17,20 @@ use super::traffic::Traffic;
 use crate::config::fingerprint::Fingerprint;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 
-/// Shared by everything that a node does.
+/// The context shared by all of a node's tasks.
 pub struct NodeContext {
     pub membership: Arc<Membership>,
     pub clock: Clock,
-    /// Of which ids are made that nobody can guess.
+    /// The source of randomness for unguessable ids.
     pub entropy: Entropy,
-    /// Where it listens.
+    /// The node's address.
     pub address: String,
     pub fingerprint: Fingerprint,
-    /// Scans for neighbours that are under way.
+    /// The number of scans running on behalf of neighbours.
     pub scans: AtomicUsize,
-    /// What leaves this node.
+    /// The rate of outgoing rows and bytes.
     pub traffic: Mutex<Traffic>,
-    /// Set to `Some(graceful)` when somebody asks the node to end.
+    /// Set to `Some(graceful)` when shutdown is requested.
     pub shutdown: watch::Sender<Option<bool>>,
 }
 
@@ -43,30 +43,31 @@ impl NodeContext {
         (self.clock)()
     }
 
-    /// A failure that happened here.
+    /// Creates a failure attributed to this node.
     pub fn fail(&self, reason: Reason, message: impl Into<String>) -> Failure {
         Failure::new(reason, message).at(self.me())
     }
 
-    /// Fails where another node leads, and names it. `what` is the Leader's to do, such as `data sets are changed`.
-    pub fn check_leads(&self, what: &str) -> Result<(), Failure> {
+    /// Fails with the Leader's id and address unless this node leads. `action` describes the operation in the passive
+    /// voice, such as `datasets are changed`.
+    pub fn check_leads(&self, action: &str) -> Result<(), Failure> {
         if self.membership.is_leader() {
             return Ok(());
         }
         let leader = self.membership.leader().id;
-        let message = format!("{what} by the Leader, {leader} at {}", self.address_of(&leader));
+        let message = format!("{action} only by the Leader, which is {leader} at {}", self.address_of(&leader));
         Err(self.fail(Reason::NotTheLeader, message))
     }
 
     /// Like [`NodeContext::check_leads`], but also waits until this node has synchronised with the cluster.
-    pub async fn until_leading(&self, what: &str) -> Result<(), Failure> {
-        self.check_leads(what)?;
+    pub async fn until_leading(&self, action: &str) -> Result<(), Failure> {
+        self.check_leads(action)?;
         self.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
-        self.check_leads(what)
+        self.check_leads(action)
     }
 
-    /// Whether it was asked to end.
-    pub fn is_ending(&self) -> bool {
+    /// Returns whether shutdown has been requested.
+    pub fn is_shutting_down(&self) -> bool {
         self.shutdown.borrow().is_some()
     }
 
@@ -74,15 +75,15 @@ impl NodeContext {
         self.traffic.lock()
     }
 
-    /// An id that nobody can guess.
+    /// Generates an unguessable id.
     pub fn new_query_id(&self) -> Result<QueryId, Failure> {
         let mut bytes = [0; 16];
         let filled = (self.entropy)(&mut bytes);
-        filled.map_err(|error| self.fail(Reason::Random, format!("no random bytes: {error}")))?;
+        filled.map_err(|error| self.fail(Reason::Random, format!("cannot obtain random bytes: {error}")))?;
         Ok(QueryId(u128::from_be_bytes(bytes)))
     }
 
-    /// Where a process listens, as far as this host knows: with port 0, only local ones have told.
+    /// Returns a node's address, or `unknown`. With port 0, only the addresses of local nodes are known.
     pub fn address_of(&self, id: &NodeId) -> String {
         self.membership.dial_address(id).unwrap_or_else(|| "unknown".to_owned())
     }

@@ -1,8 +1,8 @@
-//! What a node finds around it: the network, chance, threads, and a disk. Time is tokio's.
+//! A node's external dependencies: the network, randomness, threads and the disk. Time comes from Tokio.
 //!
-//! [`Environment::system`] is that of a process. A simulation brings its own network, one seed for everything that is
-//! drawn, and no threads, so that a whole cluster runs in one and a seed gives one history. Files are real in both; its
-//! disks may be full.
+//! [`Environment::system`] provides the real ones. A simulation supplies its own network, one seed for all randomness,
+//! and no extra threads, so that a whole cluster runs on one thread and each seed determines one history. Files are
+//! real in both cases, but a simulation can make disks appear full.
 
 use std::io;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::threads::{self, SideRuntime};
 
-/// Fills a buffer with bytes that nobody can guess.
+/// A function that fills a buffer with unguessable bytes.
 pub type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
 
-/// What a node is started in.
+/// The environment in which a node runs.
 #[derive(Clone)]
 pub struct Environment {
     pub connector: SharedConnector,
@@ -32,42 +32,42 @@ pub struct Environment {
     pub entropy: Entropy,
     pub threads: Threads,
     pub disk: Disk,
-    /// Whether nodes with one state folder are on one host, and may share sockets and memory.
+    /// Whether nodes with the same state directory are on the same host, and may share sockets and memory.
     pub is_real_host: bool,
 }
 
-/// Where a node computes.
+/// The threads on which a node computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Threads {
-    /// On threads of its own: for scans, for plans, for SQL, and for probes.
-    Own,
-    /// On those of the runtime on which it is started, in turn with everything else there. Computing takes no time
-    /// then.
-    Callers,
+    /// Dedicated threads for scans, plans, SQL and probes.
+    Dedicated,
+    /// The threads of the runtime that starts the node, shared with its other tasks. In a simulation, computation then
+    /// takes no time.
+    Shared,
 }
 
 impl Environment {
-    /// The machine that this process runs on.
+    /// Returns the real environment of this process.
     pub fn system() -> Environment {
         Environment {
             connector: Arc::new(Tcp),
             listener: Arc::new(Tcp),
             datagrams: Arc::new(Udp),
             entropy: Arc::new(|bytes| getrandom::fill(bytes).map_err(io::Error::other)),
-            threads: Threads::Own,
+            threads: Threads::Dedicated,
             disk: Disk::default(),
             is_real_host: true,
         }
     }
 
-    /// The time since now, as long as the runtime's clock goes.
+    /// Returns a clock that starts now and follows the runtime's time.
     pub(crate) fn clock(&self) -> Clock {
         let started = Instant::now();
         Arc::new(move || Moment::after(started.elapsed()))
     }
 
-    /// A number that nobody can guess.
-    pub(crate) fn number(&self) -> io::Result<u64> {
+    /// Returns an unguessable number.
+    pub(crate) fn random_u64(&self) -> io::Result<u64> {
         let mut bytes = [0; 8];
         (self.entropy)(&mut bytes)?;
         Ok(u64::from_le_bytes(bytes))
@@ -75,50 +75,50 @@ impl Environment {
 }
 
 impl Threads {
-    /// Those that scan.
-    pub(crate) fn scans(self, width: usize, clock: &Clock) -> io::Result<CpuPool> {
+    /// Creates the pool for scans.
+    pub(crate) fn scan_pool(self, width: usize, clock: &Clock) -> io::Result<CpuPool> {
         let (workers, perform) = match self {
-            Threads::Own => {
-                let workers = Workers::start(width, threads::begin_to_scan).map_err(io::Error::other)?;
-                (workers, threads::charged_by_work(Arc::clone(clock)))
+            Threads::Dedicated => {
+                let workers = Workers::start(width, threads::init_scan_thread).map_err(io::Error::other)?;
+                (workers, threads::charged_by_cpu_time(Arc::clone(clock)))
             }
-            Threads::Callers => (Workers::Tasks { runtime: Handle::current(), width }, charged_by(Arc::clone(clock))),
+            Threads::Shared => (Workers::Tasks { runtime: Handle::current(), width }, charged_by(Arc::clone(clock))),
         };
-        Ok(CpuPool::over(workers, perform, Arc::clone(clock)))
+        Ok(CpuPool::with_workers(workers, perform, Arc::clone(clock)))
     }
 
-    /// Those that plans run on.
-    pub(crate) fn plans(self, width: usize) -> io::Result<SideRuntime> {
+    /// Creates the runtime for plans.
+    pub(crate) fn plan_runtime(self, width: usize) -> io::Result<SideRuntime> {
         match self {
-            Threads::Own => SideRuntime::for_plans(width),
-            Threads::Callers => Ok(SideRuntime::Callers(Handle::current())),
+            Threads::Dedicated => SideRuntime::for_plans(width),
+            Threads::Shared => Ok(SideRuntime::Shared(Handle::current())),
         }
     }
 
-    /// The one that answers probes.
-    pub(crate) fn probes(self) -> io::Result<SideRuntime> {
+    /// Creates the runtime for probes.
+    pub(crate) fn probe_runtime(self) -> io::Result<SideRuntime> {
         match self {
-            Threads::Own => SideRuntime::for_probes(),
-            Threads::Callers => Ok(SideRuntime::Callers(Handle::current())),
+            Threads::Dedicated => SideRuntime::for_probes(),
+            Threads::Shared => Ok(SideRuntime::Shared(Handle::current())),
         }
     }
 
-    /// Does what may wait for a disk, and keeps nobody else waiting meanwhile.
+    /// Runs work that may block on the disk, without blocking other tasks.
     pub(crate) async fn blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         match self {
-            Threads::Own => tokio::task::spawn_blocking(work).await,
-            Threads::Callers => Ok(work()),
+            Threads::Dedicated => tokio::task::spawn_blocking(work).await,
+            Threads::Shared => Ok(work()),
         }
     }
 
-    /// What tells how long a thread has computed.
+    /// Returns a clock that measures the calling thread's CPU time.
     pub(crate) fn work_clock(self, clock: &Clock) -> Clock {
         match self {
-            Threads::Own => threads::work_clock(Arc::clone(clock)),
-            Threads::Callers => Arc::clone(clock),
+            Threads::Dedicated => threads::work_clock(Arc::clone(clock)),
+            Threads::Shared => Arc::clone(clock),
         }
     }
 }

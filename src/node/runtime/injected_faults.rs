@@ -1,7 +1,7 @@
-//! What is broken on purpose between nodes of this machine: `STATE_DIR/lessons.json`. Commands write it, every node
-//! reads it again and again, so that one that hears nobody can be mended as well.
+//! Faults injected between the nodes of this machine, stored in `STATE_DIR/lessons.json`. Commands write the file and
+//! every node polls it, so that a fault can be removed even from an isolated node.
 //!
-//! Only where the configuration allows lessons, which it may on one machine alone.
+//! Faults apply only if the configuration enables lessons, which is allowed only for a cluster on one machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,23 +13,23 @@ use std::time::Duration;
 use overlay_core::{Link, NodeId};
 use overlay_ingest::Disk;
 use overlay_transport::connector::SharedConnector;
-use overlay_transport::fault_injection::{Disturbance, DisturbedConnector};
+use overlay_transport::fault_injection::{FaultyConnector, LinkFault};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 
 const FILE: &str = "lessons.json";
-/// How often a node looks.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node reads the file.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Links that are cut, and nodes that are slow.
+/// The injected faults: cut links, and slow or paused nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lessons {
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// By how many milliseconds later everything arrives that the node says and is told.
+    /// The delay added to all messages from and to each node, in milliseconds.
     slow: BTreeMap<NodeId, u64>,
-    /// Processes that were told to stand still. Nobody goes by it: it is for people to see.
+    /// The paused processes. This is for display only; nodes do not act on it.
     #[serde(default)]
     paused: BTreeSet<NodeId>,
 }
@@ -39,7 +39,7 @@ fn path(config: &Config) -> PathBuf {
 }
 
 impl Lessons {
-    /// What is broken now. Without a file nothing is.
+    /// Reads the current faults. There are none if the file does not exist.
     pub fn read(config: &Config) -> io::Result<Lessons> {
         match fs::read(path(config)) {
             Ok(text) => serde_json::from_slice(&text).map_err(io::Error::other),
@@ -48,7 +48,7 @@ impl Lessons {
         }
     }
 
-    /// From now on this is broken, and nothing else.
+    /// Replaces the current faults with these.
     pub fn write(&self, config: &Config) -> io::Result<()> {
         if *self == Lessons::default() {
             return match fs::remove_file(path(config)) {
@@ -60,21 +60,21 @@ impl Lessons {
         Disk::default().replace(&path(config), &serde_json::to_vec(self).map_err(io::Error::other)?)
     }
 
-    /// The two hear each other no more.
+    /// Cuts a link in both directions.
     pub fn cut(&mut self, link: &Link) {
         let (a, b) = link.ends();
         self.cut.insert((a.clone(), b.clone()));
     }
 
-    /// The process stands still, or goes on.
-    pub fn pause(&mut self, node: &NodeId, stands_still: bool) {
-        match stands_still {
+    /// Marks a node as paused or resumed.
+    pub fn pause(&mut self, node: &NodeId, is_paused: bool) {
+        match is_paused {
             true => self.paused.insert(node.clone()),
             false => self.paused.remove(node),
         };
     }
 
-    /// Everything from and to the node arrives so much later; by nothing: it is as quick as ever.
+    /// Delays all messages from and to a node. A zero delay removes the fault.
     pub fn slow(&mut self, node: &NodeId, delay: Duration) {
         match u64::try_from(delay.as_millis()).unwrap_or(u64::MAX) {
             0 => self.slow.remove(node),
@@ -82,50 +82,50 @@ impl Lessons {
         };
     }
 
-    /// In words, such as `A-B cut, C 200 ms late`.
-    pub fn in_words(&self) -> Option<String> {
+    /// Describes the faults, such as `A-B cut, C 200 ms late`. Returns `None` if there are none.
+    pub fn describe(&self) -> Option<String> {
         let cut = self.cut.iter().map(|(a, b)| format!("{a}-{b} cut"));
         let paused = self.paused.iter().map(|node| format!("{node} paused"));
-        let words: Vec<String> =
+        let faults: Vec<String> =
             cut.chain(paused).chain(self.slow.iter().map(|(node, ms)| format!("{node} {ms} ms late"))).collect();
-        (!words.is_empty()).then(|| words.join(", "))
+        (!faults.is_empty()).then(|| faults.join(", "))
     }
 
-    fn between(&self, a: &NodeId, b: &NodeId) -> Disturbance {
+    fn between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
         let link = Link::between(a, b);
         let (low, high) = link.ends();
         let delay = |node| self.slow.get(node).copied().unwrap_or(0);
-        Disturbance {
+        LinkFault {
             is_cut: self.cut.contains(&(low.clone(), high.clone())),
             delay: Duration::from_millis(delay(low).saturating_add(delay(high))),
         }
     }
 }
 
-/// What a node has read last.
+/// The faults that a node read most recently.
 #[derive(Clone, Default)]
-pub struct LessonsInForce(Arc<Mutex<Lessons>>);
+pub struct ActiveLessons(Arc<Mutex<Lessons>>);
 
-impl LessonsInForce {
-    /// Connections between the two, which are cut and slow as it says then.
+impl ActiveLessons {
+    /// Wraps a connector so that connections between two nodes are subject to the active faults.
     pub fn disturb(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
-        let (in_force, me, peer) = (self.clone(), me.clone(), peer.clone());
-        Arc::new(DisturbedConnector { connector, now: Arc::new(move || in_force.0.lock().between(&me, &peer)) })
+        let (active, me, peer) = (self.clone(), me.clone(), peer.clone());
+        Arc::new(FaultyConnector { connector, current_fault: Arc::new(move || active.0.lock().between(&me, &peer)) })
     }
 
-    /// Whether the two are not to hear each other.
+    /// Returns whether the link between two nodes is cut.
     pub fn is_cut(&self, me: &NodeId, peer: &NodeId) -> bool {
         self.0.lock().between(me, peer).is_cut
     }
 
-    /// Reads again and again.
+    /// Polls the file until the node stops.
     pub async fn follow(self, config: Arc<Config>) -> std::convert::Infallible {
         loop {
-            // A file that cannot be read is being replaced, or no lesson.
+            // An unreadable file is being replaced or is invalid; keep the previous faults.
             if let Ok(lessons) = Lessons::read(&config) {
                 *self.0.lock() = lessons;
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

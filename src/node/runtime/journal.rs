@@ -34,7 +34,7 @@ impl Journal {
     /// before it was acknowledged, and is ignored. A file that holds a single JSON value is read as a snapshot.
     ///
     /// # Errors
-    /// [`StateError::Damaged`] with the line number if any other line is invalid.
+    /// [`StateError::Corrupt`] with the line number if any other line is invalid.
     pub fn open<S: DeserializeOwned, C: DeserializeOwned>(
         path: PathBuf,
         disk: &Disk,
@@ -47,9 +47,9 @@ impl Journal {
         };
         let mut lines = text.split_inclusive(|byte| *byte == b'\n');
         let first = lines.next().unwrap_or_default();
-        let snapshot = serde_json::from_slice(first).map_err(|error| journal.damaged(format!("line 1: {error}")))?;
+        let snapshot = serde_json::from_slice(first).map_err(|error| journal.corrupt(format!("line 1: {error}")))?;
         let change = |(line, number)| {
-            serde_json::from_slice(line).map_err(|error| journal.damaged(format!("line {number}: {error}")))
+            serde_json::from_slice(line).map_err(|error| journal.corrupt(format!("line {number}: {error}")))
         };
         let changes = lines.filter(|line| line.ends_with(b"\n")).zip(2..).map(change).collect::<Result<_, _>>()?;
         if text.ends_with(b"\n") {
@@ -59,8 +59,8 @@ impl Journal {
     }
 
     /// Returns the error for content that cannot be used.
-    pub fn damaged(&self, what: String) -> StateError {
-        StateError::Damaged { path: self.path.clone(), what }
+    pub fn corrupt(&self, what: String) -> StateError {
+        StateError::Corrupt { path: self.path.clone(), what }
     }
 
     /// Returns whether the last write failed, so that the file lacks changes until the next write succeeds.
@@ -88,7 +88,7 @@ impl Journal {
     }
 
     fn line(&self, value: &impl Serialize) -> Result<Vec<u8>, StateError> {
-        let mut line = serde_json::to_vec(value).map_err(|error| self.damaged(error.to_string()))?;
+        let mut line = serde_json::to_vec(value).map_err(|error| self.corrupt(error.to_string()))?;
         line.push(b'\n');
         Ok(line)
     }

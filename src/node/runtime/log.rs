@@ -1,9 +1,9 @@
-//! A node's log file: where it is, how large it grows, and reading it, from its last lines on.
+//! The location and size limits of a node's log, and a reader that tails it.
 //!
-//! The log is a chain of files: `ID.log` is written to, and when it is full it becomes `ID.log.1`, that one `ID.log.2`,
-//! and so on. A reader holds the file it is in and finds the next one by asking where its own file has moved to, so it
-//! follows through a rotation without losing or repeating a line. One that falls behind by all the files that are kept
-//! says so and goes on with the oldest there is.
+//! The log is a chain of files. The node writes to `ID.log`; when that is full it becomes `ID.log.1`, the previous
+//! `ID.log.1` becomes `ID.log.2`, and so on. A reader keeps its file open and finds the next one by locating its own in
+//! the chain, so it neither loses nor repeats a line across a rotation. A reader that falls behind by more than the
+//! retained files reports the gap and continues with the oldest file.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -13,60 +13,61 @@ use overlay_core::NodeId;
 
 use super::os::{FileIdentity, file_identity};
 
-/// The folder of log files, below the current folder.
+/// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";
-/// A log file is set aside at this size; three old ones are kept.
+/// The size at which a log file is rotated. Three old files are retained.
 pub const LOG_BYTES_MAX: usize = 8 << 20;
 pub const LOGS_KEPT: usize = 3;
 
-/// Lines of the past that one reader is given, and the bytes that are searched for them.
+/// The maximum number of existing lines returned to one reader. `PAST_BYTES_MAX` limits the bytes searched for them.
 pub const LINES_MAX: u32 = 10_000;
 const PAST_BYTES_MAX: u64 = 4 << 20;
-/// A longer line is cut: nobody reads it, and it has to fit into memory.
+/// Longer lines are truncated to limit memory use.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Read at a time.
+/// The number of bytes read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// Where a node of this folder writes its log.
+/// Returns the path of a node's log, relative to the working directory.
 pub fn path_of(id: &NodeId) -> PathBuf {
     Path::new(LOG_DIR).join(format!("{id}.log"))
 }
 
-/// Reads whole lines, oldest first.
+/// Reads complete lines, oldest first.
 pub struct LogReader {
     path: PathBuf,
     file: File,
-    /// The line that has no end yet.
-    begun: Vec<u8>,
-    /// The rest of a line that was cut, or begins before what is read, is passed over.
+    /// The incomplete last line.
+    partial_line: Vec<u8>,
+    /// Whether to discard input up to the next newline, because the line was truncated or began before the start
+    /// position.
     skipping: bool,
 }
 
 impl LogReader {
-    /// Stands before the last `lines` lines; fewer if there are no more, or more than 4 MiB would have to be searched.
+    /// Opens the log before its last `lines` lines. Fewer are returned if the log is shorter or they exceed 4 MiB.
     pub fn open(path: &Path, lines: u32) -> io::Result<LogReader> {
         let newest = File::open(path)?;
-        let older = (1..=LOGS_KEPT).map_while(|age| File::open(aged(path, age)).ok());
-        let mut wanted = lines.min(LINES_MAX);
+        let older = (1..=LOGS_KEPT).map_while(|age| File::open(rotated_path(path, age)).ok());
+        let mut remaining = lines.min(LINES_MAX);
         let mut budget = PAST_BYTES_MAX;
-        let mut at_the_end = true;
+        let mut at_end = true;
         let mut start = None;
         for mut file in std::iter::once(newest).chain(older) {
-            let from = search_back(&mut file, &mut wanted, &mut budget, &mut at_the_end)?;
+            let from = search_back(&mut file, &mut remaining, &mut budget, &mut at_end)?;
             let (found, position) = (from.is_some() || budget == 0, from.unwrap_or(0));
             start = Some((file, position));
             if found {
                 break;
             }
         }
-        let (mut file, position) = start.expect("the newest file was searched");
-        // Out of budget, the search ends somewhere in a line.
-        let skipping = budget == 0 && position > 0 && wanted > 0;
+        let (mut file, position) = start.expect("at least the newest file was searched");
+        // If the budget ran out, the search stopped in the middle of a line.
+        let skipping = budget == 0 && position > 0 && remaining > 0;
         file.seek(SeekFrom::Start(position))?;
-        Ok(LogReader { path: path.to_owned(), file, begun: Vec::new(), skipping })
+        Ok(LogReader { path: path.to_owned(), file, partial_line: Vec::new(), skipping })
     }
 
-    /// The next lines, about 64 KiB of them at the most; none if there is nothing new.
+    /// Returns the next lines, up to about 64 KiB. The result is empty if there are no new lines.
     pub fn next_lines(&mut self) -> io::Result<Vec<String>> {
         let mut lines = Vec::new();
         let mut block = vec![0; BLOCK_BYTES];
@@ -74,16 +75,16 @@ impl LogReader {
             let mut count = self.file.read(&mut block)?;
             if count == 0 {
                 if self.file.metadata()?.len() < self.file.stream_position()? {
-                    // Somebody emptied it in place.
+                    // The file was truncated in place.
                     self.file.seek(SeekFrom::Start(0))?;
-                    self.begun.clear();
+                    self.partial_line.clear();
                     continue;
                 }
                 let Some((next, lost)) = self.next_file()? else { break };
-                // What was written between the look at the end and the rotation.
+                // Read any data written between the previous read and the rotation.
                 count = self.file.read(&mut block)?;
                 if count == 0 {
-                    lines.extend(self.rest());
+                    lines.extend(self.take_partial_line());
                     if lost {
                         lines.push("(lines are missing here: the log was rotated faster than it was read)".to_owned());
                     }
@@ -92,60 +93,63 @@ impl LogReader {
                 }
             }
             for &byte in &block[..count] {
-                self.take(byte, &mut lines);
+                self.push_byte(byte, &mut lines);
             }
         }
         Ok(lines)
     }
 
-    /// The last line, if it was not ended.
-    pub fn rest(&mut self) -> Option<String> {
+    /// Takes the last line if it has no terminating newline.
+    pub fn take_partial_line(&mut self) -> Option<String> {
         self.skipping = false;
-        (!self.begun.is_empty()).then(|| text(&std::mem::take(&mut self.begun)))
+        (!self.partial_line.is_empty()).then(|| decode_line(&std::mem::take(&mut self.partial_line)))
     }
 
-    fn take(&mut self, byte: u8, lines: &mut Vec<String>) {
+    fn push_byte(&mut self, byte: u8, lines: &mut Vec<String>) {
         match byte {
             b'\n' if self.skipping => self.skipping = false,
-            b'\n' => lines.push(text(&std::mem::take(&mut self.begun))),
+            b'\n' => lines.push(decode_line(&std::mem::take(&mut self.partial_line))),
             _ if self.skipping => {}
             _ => {
-                self.begun.push(byte);
-                if self.begun.len() == LINE_BYTES_MAX {
-                    lines.push(text(&std::mem::take(&mut self.begun)) + " …");
+                self.partial_line.push(byte);
+                if self.partial_line.len() == LINE_BYTES_MAX {
+                    lines.push(decode_line(&std::mem::take(&mut self.partial_line)) + " …");
                     self.skipping = true;
                 }
             }
         }
     }
 
-    /// The file after this one, and whether others in between are gone; `None` while this one is the newest.
+    /// Returns the next file and whether files in between were deleted, or `None` if the current file is the newest.
     fn next_file(&mut self) -> io::Result<Option<(File, bool)>> {
-        let mine = file_identity(&self.file)?;
-        let candidates: Vec<File> = (0..=LOGS_KEPT).map_while(|age| File::open(aged(&self.path, age)).ok()).collect();
-        let FileIdentity::Known(..) = mine else { return self.next_by_length(candidates) };
+        let current = file_identity(&self.file)?;
+        let candidates: Vec<File> =
+            (0..=LOGS_KEPT).map_while(|age| File::open(rotated_path(&self.path, age)).ok()).collect();
+        let FileIdentity::Known(..) = current else { return self.next_by_length(candidates) };
         let mut newer = None;
         for candidate in candidates {
-            if file_identity(&candidate)? != mine {
+            if file_identity(&candidate)? != current {
                 newer = Some(candidate);
                 continue;
             }
             return Ok(newer.map(|next| (next, false)));
         }
-        // Mine is gone: `newer` is the oldest there is; none while the newest is away for a moment to be renamed.
+        // The current file was deleted, so `newer` is the oldest remaining one. It is `None` while the newest file is
+        // being renamed.
         Ok(newer.map(|oldest| (oldest, true)))
     }
 
-    /// Where files cannot be told apart: the newest is another one if it is shorter than what was read.
+    /// Detects rotation on systems without file identities: the newest file is a new one if it is shorter than the read
+    /// position.
     fn next_by_length(&mut self, candidates: Vec<File>) -> io::Result<Option<(File, bool)>> {
         let Some(newest) = candidates.into_iter().next() else { return Ok(None) };
-        let is_another = newest.metadata()?.len() < self.file.stream_position()?;
-        Ok(is_another.then_some((newest, false)))
+        let is_rotated = newest.metadata()?.len() < self.file.stream_position()?;
+        Ok(is_rotated.then_some((newest, false)))
     }
 }
 
-/// The name of the file after so many rotations.
-fn aged(path: &Path, age: usize) -> PathBuf {
+/// Returns the path of the file after `age` rotations.
+fn rotated_path(path: &Path, age: usize) -> PathBuf {
     if age == 0 {
         return path.to_owned();
     }
@@ -154,14 +158,15 @@ fn aged(path: &Path, age: usize) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn text(line: &[u8]) -> String {
+fn decode_line(line: &[u8]) -> String {
     String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
 }
 
-/// Looks for the start of the last `wanted` lines, backwards from the file's end, and counts down what it found.
-fn search_back(file: &mut File, wanted: &mut u32, budget: &mut u64, at_the_end: &mut bool) -> io::Result<Option<u64>> {
+/// Searches backwards from the end of the file for the start of the last `remaining` lines, and decrements `remaining`
+/// for each line found.
+fn search_back(file: &mut File, remaining: &mut u32, budget: &mut u64, at_end: &mut bool) -> io::Result<Option<u64>> {
     let mut end = file.metadata()?.len();
-    if *wanted == 0 {
+    if *remaining == 0 {
         return Ok(Some(end));
     }
     while end > 0 && *budget > 0 {
@@ -170,15 +175,15 @@ fn search_back(file: &mut File, wanted: &mut u32, budget: &mut u64, at_the_end: 
         let mut block = vec![0; size as usize];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut block)?;
-        for (place, byte) in block.iter().enumerate().rev() {
-            // The end of the last line does not begin another one.
-            if *byte == b'\n' && !std::mem::take(at_the_end) {
-                *wanted -= 1;
-                if *wanted == 0 {
-                    return Ok(Some(start + place as u64 + 1));
+        for (index, byte) in block.iter().enumerate().rev() {
+            // The final newline does not start another line.
+            if *byte == b'\n' && !std::mem::take(at_end) {
+                *remaining -= 1;
+                if *remaining == 0 {
+                    return Ok(Some(start + index as u64 + 1));
                 }
             }
-            *at_the_end = false;
+            *at_end = false;
         }
         (end, *budget) = (start, *budget - size);
     }

@@ -1,6 +1,6 @@
-//! Hands out this node's log: its last lines, and what follows until the node ends.
+//! Streams this node's log to clients: its last lines, and optionally new lines until the node stops.
 //!
-//! It keeps a bound on how many follow at once; what is in the log, and where it goes on, is [`super::log`]'s.
+//! This module limits the number of concurrent readers. [`super::log`] reads the files and follows rotations.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -16,83 +16,88 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::log::{LINES_MAX, LogReader};
 
-/// Readers of one node's log at once; more are refused. Each costs an open file and a look every `POLL_INTERVAL`.
+/// The maximum number of concurrent readers. Each costs an open file and a read every `POLL_INTERVAL`.
 const READERS_MAX: usize = 16;
-/// How often a follower looks for more.
+/// How often a following reader checks for new lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The log of this process, for whoever asks.
+/// Serves this process's log to clients.
 pub struct LogStreams {
     path: OnceLock<PathBuf>,
     readers: Arc<Semaphore>,
-    /// Becomes true, or its sender goes away, when the node ends.
+    /// Becomes true, or loses its sender, when the node stops.
     closing: watch::Receiver<bool>,
 }
 
 impl LogStreams {
-    /// Without a file yet.
+    /// Creates the service without a log file.
     pub fn new(closing: watch::Receiver<bool>) -> LogStreams {
         LogStreams { path: OnceLock::new(), readers: Arc::new(Semaphore::new(READERS_MAX)), closing }
     }
 
-    /// The log is written to this file; the first word counts.
-    pub fn found_at(&self, path: PathBuf) {
+    /// Sets the path of the log file. Only the first call has an effect.
+    pub fn set_path(&self, path: PathBuf) {
         let _ = self.path.set(path);
     }
 
-    /// Lines as they come, some at a time.
+    /// Returns a stream of batches of log lines.
     pub fn open(
         &self,
         me: &NodeId,
-        asked: &LogRequest,
+        request: &LogRequest,
     ) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
         let fail = |reason, message: String| Failure::new(reason, message).at(me);
-        if asked.node != *me {
-            let shown: String = asked.node.as_str().chars().take(64).collect();
-            let message = format!("this is {me}, not {shown:?}");
+        if request.node != *me {
+            let shown: String = request.node.as_str().chars().take(64).collect();
+            let message = format!("requested the log of node {shown:?}, but this is node {me}");
             return Err(fail(Reason::AnotherNode, message));
         }
         let Some(path) = self.path.get() else {
-            let message = format!("{me} writes no log file: its log goes to stderr");
+            let message = format!("{me} has no log file because it logs to stderr");
             return Err(fail(Reason::NoLog, message));
         };
         let Ok(permit) = Arc::clone(&self.readers).try_acquire_owned() else {
-            let message = format!("{READERS_MAX} readers follow this log already");
+            let message = format!("the limit of {READERS_MAX} concurrent log readers is reached");
             return Err(fail(Reason::LogReaders, message));
         };
-        let reader = LogReader::open(path, asked.lines)
-            .map_err(|error| fail(Reason::NoLog, format!("{} cannot be read: {error}", path.display())))?;
-        let left = (!asked.follow).then_some(asked.lines.min(LINES_MAX) as usize);
-        let lines =
-            Lines { reader: Some(reader), left, closing: self.closing.clone(), me: me.clone(), _permit: permit };
+        let reader = LogReader::open(path, request.lines)
+            .map_err(|error| fail(Reason::NoLog, format!("cannot read {}: {error}", path.display())))?;
+        let remaining = (!request.follow).then_some(request.lines.min(LINES_MAX) as usize);
+        let lines = LogCursor {
+            reader: Some(reader),
+            remaining,
+            closing: self.closing.clone(),
+            me: me.clone(),
+            _permit: permit,
+        };
         Ok(stream::unfold(lines, |mut lines| async move { lines.next().await.map(|next| (next, lines)) }).boxed())
     }
 }
 
-/// One reader's place.
-struct Lines {
-    /// `None` after the end.
+/// The state of one log stream.
+struct LogCursor {
+    /// `None` once the stream has ended.
     reader: Option<LogReader>,
-    /// Lines still to be given; `None`: whatever comes.
-    left: Option<usize>,
+    /// The number of lines still to send, or `None` when following the log.
+    remaining: Option<usize>,
     closing: watch::Receiver<bool>,
     me: NodeId,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Lines {
+impl LogCursor {
     async fn next(&mut self) -> Option<Result<Vec<String>, Failure>> {
         loop {
             let mut reader = self.reader.take()?;
-            // Seen before the last look, so that no line is between the two.
-            let ends = *self.closing.borrow() || self.closing.has_changed().is_err();
+            // Check before the final read, so that no line written before shutdown is missed.
+            let is_closing = *self.closing.borrow() || self.closing.has_changed().is_err();
             let read = tokio::task::spawn_blocking(move || reader.next_lines().map(|lines| (lines, reader)));
             let (mut lines, mut reader) = match read.await {
                 Ok(Ok(read)) => read,
-                Ok(Err(error)) => return Some(Err(self.broken(&error))),
-                Err(error) => return Some(Err(self.broken(&error))),
+                Ok(Err(error)) => return Some(Err(self.read_failure(&error))),
+                Err(error) => return Some(Err(self.read_failure(&error))),
             };
-            if let Some(left) = &mut self.left {
+            if let Some(left) = &mut self.remaining {
                 lines.truncate(*left);
                 *left -= lines.len();
             }
@@ -100,8 +105,8 @@ impl Lines {
                 self.reader = Some(reader);
                 return Some(Ok(lines));
             }
-            if ends || self.left.is_some() {
-                return reader.rest().filter(|_| self.left != Some(0)).map(|line| Ok(vec![line]));
+            if is_closing || self.remaining.is_some() {
+                return reader.take_partial_line().filter(|_| self.remaining != Some(0)).map(|line| Ok(vec![line]));
             }
             self.reader = Some(reader);
             tokio::select! {
@@ -111,7 +116,7 @@ impl Lines {
         }
     }
 
-    fn broken(&self, error: &dyn std::error::Error) -> Failure {
-        Failure::new(Reason::Log, format!("the log cannot be read: {error}")).at(&self.me)
+    fn read_failure(&self, error: &dyn std::error::Error) -> Failure {
+        Failure::new(Reason::Log, format!("cannot read the log: {error}")).at(&self.me)
     }
 }

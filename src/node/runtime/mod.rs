@@ -1,4 +1,15 @@
-//! TODO
+//! The process-level infrastructure that the other parts of a node build on.
+//!
+//! - [`context`]: the state shared by all of a node's tasks.
+//! - [`environment`]: the network, randomness, threads and disk, which simulations replace.
+//! - [`threads`], [`sql_threads`]: thread counts, priorities and runtimes.
+//! - [`memory_account`], [`memory_pressure`]: the process's memory budget and its enforcement.
+//! - [`host_cache`]: access to the cache shared by the processes of a host.
+//! - [`state_dir`], [`journal`]: state that persists across restarts.
+//! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
+//! - [`traffic`]: the rate of outgoing rows and bytes.
+//! - [`injected_faults`]: simulated network faults for lessons.
+//! - [`os`]: platform-specific calls.
 
 pub(crate) mod context;
 pub mod environment;

@@ -1,4 +1,4 @@
-//! The one file with calls that differ between operating systems.
+//! Calls that differ between operating systems.
 
 use std::fs::File;
 use std::io;
@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Makes a command start in a group of its own, so that Ctrl-C at the terminal reaches only the parent, which then
-/// ends the child in order.
+/// Starts a command in its own process group, so that Ctrl-C at the terminal reaches only the parent, which then stops
+/// the child gracefully.
 pub fn in_own_group(command: &mut Command) {
     #[cfg(unix)]
     {
@@ -23,9 +23,11 @@ pub fn in_own_group(command: &mut Command) {
     }
 }
 
-/// Waits until the process is asked to end from outside: SIGTERM or Ctrl-C. It listens from the call on, not only once
-/// it is awaited: a signal that nobody listens for ends the process where it stands. Needs tokio's runtime.
-pub fn asked_to_end() -> impl Future<Output = io::Result<()>> {
+/// Waits for SIGTERM or Ctrl-C. Must be called within a Tokio runtime.
+///
+/// The handlers are installed by the call, not on the first poll, because an unhandled signal terminates the process
+/// immediately.
+pub fn shutdown_signal() -> impl Future<Output = io::Result<()>> {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};
@@ -45,29 +47,29 @@ pub fn asked_to_end() -> impl Future<Output = io::Result<()>> {
     }
 }
 
-/// The same, or until the terminal is closed: for a program that has to leave nothing behind. Who started it with
-/// `nohup` wants it to outlive the terminal, and it does.
-pub async fn asked_to_end_or_hung_up() -> io::Result<()> {
+/// Like [`shutdown_signal`], but also completes when the terminal is closed, for programs that must clean up. A process
+/// started with `nohup` still outlives the terminal.
+pub async fn shutdown_or_hangup_signal() -> io::Result<()> {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};
-        // To listen for a signal is to heed it, so this is asked first.
+        // Check first, because installing a handler stops the signal from being ignored.
         if ignores_hang_up() {
-            return asked_to_end().await;
+            return shutdown_signal().await;
         }
         let mut hung_up = signal(SignalKind::hangup())?;
         tokio::select! {
-            asked = asked_to_end() => asked,
+            result = shutdown_signal() => result,
             _ = hung_up.recv() => Ok(()),
         }
     }
     #[cfg(not(unix))]
     {
-        asked_to_end().await
+        shutdown_signal().await
     }
 }
 
-/// Whether this process was started with SIGHUP ignored, where the system tells: on Linux.
+/// Returns whether this process was started with SIGHUP ignored. Always false on systems other than Linux.
 #[cfg(unix)]
 fn ignores_hang_up() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -77,12 +79,12 @@ fn ignores_hang_up() -> bool {
     mask.is_some_and(|mask| mask & 1 == 1)
 }
 
-/// Whether a process may be alive: false only if it is known to be gone.
+/// Returns false only if the process is known not to exist.
 pub fn may_be_alive(pid: u32) -> bool {
     #[cfg(unix)]
     {
         let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
-        // One of another user may not be asked, but is alive.
+        // A permission error means that the process exists and belongs to another user.
         pid.is_some_and(|pid| rustix::process::test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
     }
     #[cfg(not(unix))]
@@ -92,7 +94,7 @@ pub fn may_be_alive(pid: u32) -> bool {
     }
 }
 
-/// Ends a process by force. No error if it is gone.
+/// Kills a process. Succeeds if it no longer exists.
 pub fn kill(pid: u32) -> io::Result<()> {
     #[cfg(unix)]
     return signal(pid, rustix::process::Signal::KILL);
@@ -100,21 +102,24 @@ pub fn kill(pid: u32) -> io::Result<()> {
     Command::new("taskkill").args(["/F", "/PID", &pid.to_string()]).status().map(|_| ())
 }
 
-/// Asks a process of this user to end in order. No error if it is gone.
-pub fn ask_to_end(pid: u32) -> io::Result<()> {
+/// Requests a graceful shutdown of a process of this user. Succeeds if it no longer exists.
+pub fn terminate(pid: u32) -> io::Result<()> {
     #[cfg(unix)]
     return signal(pid, rustix::process::Signal::TERM);
     #[cfg(not(unix))]
     Command::new("taskkill").args(["/PID", &pid.to_string()]).status().map(|_| ())
 }
 
-/// Has a process of this user stand still, or go on. Where the system cannot have them stand still, none does.
-pub fn pause(pid: u32, stands_still: bool) -> io::Result<()> {
+/// Pauses or resumes a process of this user. Pausing fails on systems other than Unix.
+pub fn pause(pid: u32, is_paused: bool) -> io::Result<()> {
     #[cfg(unix)]
-    return signal(pid, if stands_still { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT });
+    return signal(pid, if is_paused { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT });
     #[cfg(not(unix))]
-    return match stands_still {
-        true => Err(io::Error::new(io::ErrorKind::Unsupported, format!("process {pid} cannot be paused here"))),
+    return match is_paused {
+        true => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("cannot pause process {pid}: not supported on this system"),
+        )),
         false => Ok(()),
     };
 }
@@ -128,13 +133,13 @@ fn signal(pid: u32, signal: rustix::process::Signal) -> io::Result<()> {
     }
 }
 
-/// Files and connections that this process may have open, where the system tells: on Unix.
+/// Returns this process's limit on open files and connections. Unix only.
 pub fn descriptors_max() -> Option<usize> {
     #[cfg(unix)]
     {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-        // None: as many as the system has.
-        limit.current.map(|most| usize::try_from(most).unwrap_or(usize::MAX))
+        // `None` means unlimited.
+        limit.current.map(|max| usize::try_from(max).unwrap_or(usize::MAX))
     }
     #[cfg(not(unix))]
     {
@@ -142,15 +147,14 @@ pub fn descriptors_max() -> Option<usize> {
     }
 }
 
-/// Lets this process open as many files and connections as it may allow itself, which by default is far more than it
-/// has.
+/// Raises the soft limit on open files and connections to the hard limit, which is usually much higher.
 pub fn raise_descriptors() {
     #[cfg(unix)]
     {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-        // Refused where "as many as the system has" is more than it has; then all stays as it was.
-        let _refused = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        // Some systems reject an unlimited value; the limit then stays unchanged.
+        let _ignored = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     }
 }
 
@@ -197,34 +201,34 @@ pub fn command_line(pid: u32) -> Vec<String> {
     text.split_terminator('\0').map(str::to_owned).collect()
 }
 
-/// The bytes of memory that a process has resident, where the system tells: on Linux.
+/// Returns a process's resident memory in bytes. Linux only.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
-    kibibytes(&format!("/proc/{pid}/status"), "VmRSS:")
+    read_proc_bytes(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
-/// The bytes of memory that this process takes for itself, pages of files left out, where the system tells: on Linux.
-pub fn own_memory() -> Option<u64> {
-    kibibytes("/proc/self/status", "RssAnon:")
+/// Returns this process's resident memory in bytes, excluding file-backed pages. Linux only.
+pub fn anonymous_memory_bytes() -> Option<u64> {
+    read_proc_bytes("/proc/self/status", "RssAnon:")
 }
 
-/// A number that a file of the system tells in KiB behind this word.
-fn kibibytes(path: &str, word: &str) -> Option<u64> {
-    let told = std::fs::read_to_string(path).ok()?;
-    let number = told.lines().find_map(|line| line.strip_prefix(word))?;
+/// Reads the value in KiB that follows `key` in a `/proc` file, and returns it in bytes.
+fn read_proc_bytes(path: &str, key: &str) -> Option<u64> {
+    let contents = std::fs::read_to_string(path).ok()?;
+    let number = contents.lines().find_map(|line| line.strip_prefix(key))?;
     number.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The bytes of memory that there are for this process: those of the machine, or of the control groups that it is in,
-/// where the system tells: on Linux.
+/// Returns the memory available to this process in bytes: the minimum of the machine's memory and its cgroup limits.
+/// Linux only.
 pub fn memory_available() -> Option<u64> {
-    let machine = kibibytes("/proc/meminfo", "MemTotal:")?;
+    let machine = read_proc_bytes("/proc/meminfo", "MemTotal:")?;
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = group_limits(&groups).filter_map(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
     limits.chain([machine]).min()
 }
 
-/// The files with the memory limits of these groups and of those above them: lines such as `4:memory:/a/b`, or
-/// `0::/a/b` of version 2.
+/// Returns the paths of the memory limit files of the given cgroups and their ancestors. `groups` has lines such as
+/// `4:memory:/a/b`, or `0::/a/b` for cgroup v2.
 fn group_limits(groups: &str) -> impl Iterator<Item = PathBuf> {
     groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -236,42 +240,43 @@ fn group_limits(groups: &str) -> impl Iterator<Item = PathBuf> {
             _ => ("", ""),
         };
         let group = parts.next().filter(|_| !root.is_empty()).unwrap_or_default();
-        let above = Path::new(group).ancestors().filter(|group| group.has_root());
-        above.map(|group| Path::new(root).join(group.strip_prefix("/").unwrap_or(group)).join(file)).collect::<Vec<_>>()
+        let ancestors = Path::new(group).ancestors().filter(|group| group.has_root());
+        ancestors
+            .map(|group| Path::new(root).join(group.strip_prefix("/").unwrap_or(group)).join(file))
+            .collect::<Vec<_>>()
     })
 }
 
-/// The processor time that a process has taken, all its threads together, where the system tells: on Linux, in steps
-/// of 10 ms.
+/// Returns the CPU time of all threads of a process, with a resolution of 10 ms. Linux only.
 pub fn cpu_time(pid: u32) -> Option<Duration> {
-    cpu_time_of(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    parse_cpu_time(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// What a thread took so far.
+/// A thread's cumulative resource usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ThreadUsage {
-    /// Time on a core, to the microsecond.
+    /// The CPU time, with microsecond resolution.
     pub cpu: Duration,
-    /// How often it waited for something, and not only for a core.
+    /// The number of voluntary context switches, in which the thread blocked instead of being preempted.
     pub waits: i64,
 }
 
-/// What the calling thread took so far, where the system tells: on Linux.
+/// Returns the calling thread's resource usage. Linux only.
 #[allow(unsafe_code)]
 pub fn thread_usage() -> Option<ThreadUsage> {
     #[cfg(target_os = "linux")]
     {
         let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-        // SAFETY: the call writes one `rusage` to where it is told and keeps no pointer; zeroed, it is valid before as
-        // well.
+        // SAFETY: the call writes one `rusage` through the pointer and does not retain it. A zeroed `rusage` is also
+        // valid.
         let usage = unsafe {
             if libc::getrusage(libc::RUSAGE_THREAD, usage.as_mut_ptr()) != 0 {
                 return None;
             }
             usage.assume_init()
         };
-        let time = |of: libc::timeval| {
-            let (seconds, micros) = (u64::try_from(of.tv_sec).ok()?, u64::try_from(of.tv_usec).ok()?);
+        let time = |value: libc::timeval| {
+            let (seconds, micros) = (u64::try_from(value.tv_sec).ok()?, u64::try_from(value.tv_usec).ok()?);
             Some(Duration::from_secs(seconds) + Duration::from_micros(micros))
         };
         Some(ThreadUsage { cpu: time(usage.ru_utime)? + time(usage.ru_stime)?, waits: usage.ru_nvcsw })
@@ -282,16 +287,16 @@ pub fn thread_usage() -> Option<ThreadUsage> {
     }
 }
 
-/// What the calling thread computed since its start, to the nanosecond, where the system tells: on Linux.
+/// Returns the calling thread's CPU time, with nanosecond resolution. Linux only.
 #[allow(unsafe_code)]
-pub fn thread_work() -> Option<Duration> {
+pub fn thread_cpu_time() -> Option<Duration> {
     #[cfg(target_os = "linux")]
     {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: the call writes one `timespec` to where it is told and keeps no pointer.
-        let told = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+        // SAFETY: the call writes one `timespec` through the pointer and does not retain it.
+        let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
         let (seconds, nanos) = (u64::try_from(time.tv_sec).ok()?, u32::try_from(time.tv_nsec).ok()?);
-        (told == 0).then(|| Duration::new(seconds, nanos))
+        (status == 0).then(|| Duration::new(seconds, nanos))
     }
     #[cfg(not(target_os = "linux"))]
     {
@@ -299,9 +304,9 @@ pub fn thread_work() -> Option<Duration> {
     }
 }
 
-fn cpu_time_of(stat: &str) -> Option<Duration> {
-    // The name in brackets may hold anything; user and system time are the 12th and 13th field behind it, in
-    // hundredths of a second on every Linux.
+fn parse_cpu_time(stat: &str) -> Option<Duration> {
+    // The name in parentheses may contain any character. User and system time are the 12th and 13th fields after it, in
+    // hundredths of a second on every Linux system.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
     let user: u32 = fields.next()?.parse().ok()?;
@@ -309,8 +314,8 @@ fn cpu_time_of(stat: &str) -> Option<Duration> {
     Duration::from_millis(10).checked_mul(user.checked_add(system)?)
 }
 
-/// Makes a folder, and those above it, that nobody but its owner may look into, where the system knows such a thing.
-pub fn create_private_folder(path: &Path) -> io::Result<()> {
+/// Creates a directory and its parents. On Unix, only the owner may access them.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]
@@ -321,7 +326,7 @@ pub fn create_private_folder(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
-/// Opens a file to write at its end, and makes it if need be: one that nobody but its owner may read.
+/// Opens a file for appending, creating it if necessary. On Unix, only the owner may read a new file.
 pub fn append_to_private_file(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.append(true).create(true);
@@ -333,7 +338,7 @@ pub fn append_to_private_file(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
-/// Whether nobody but its owner may read or write a file, as far as the system knows such a thing.
+/// Returns whether only the owner may access a file. Always true on systems other than Unix.
 pub fn is_private(file: &File) -> io::Result<bool> {
     #[cfg(unix)]
     {
@@ -347,22 +352,22 @@ pub fn is_private(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Which file an open file is, whatever it is called by now.
+/// The identity of an open file, which does not change when the file is renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileIdentity {
-    /// The device and the number on it.
+    /// The device and inode numbers.
     Known(u64, u64),
-    /// This system does not tell.
+    /// The system does not provide file identities.
     Unknown,
 }
 
-/// Tells an open file from others.
+/// Returns the identity of an open file.
 pub fn file_identity(file: &File) -> io::Result<FileIdentity> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt;
-        let found = file.metadata()?;
-        Ok(FileIdentity::Known(found.dev(), found.ino()))
+        let metadata = file.metadata()?;
+        Ok(FileIdentity::Known(metadata.dev(), metadata.ino()))
     }
     #[cfg(not(unix))]
     {
@@ -371,20 +376,21 @@ pub fn file_identity(file: &File) -> io::Result<FileIdentity> {
     }
 }
 
-/// Bytes of a file system, of which `free` can be written by this user.
+/// The size of a file system in bytes. `free` is the space available to this user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     pub free: u64,
     pub total: u64,
 }
 
-/// The file system that a path is on, which must exist; `None` where this system does not tell.
+/// Returns the space on the file system that contains `path`, which must exist. Returns `None` on systems other than
+/// Unix.
 pub fn disk_space(path: &Path) -> io::Result<Option<DiskSpace>> {
     #[cfg(unix)]
     {
-        let found = rustix::fs::statvfs(path)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Some(DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) }))
+        let stats = rustix::fs::statvfs(path)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+        Ok(Some(DiskSpace { free: bytes(stats.f_bavail), total: bytes(stats.f_blocks) }))
     }
     #[cfg(not(unix))]
     {
@@ -393,8 +399,8 @@ pub fn disk_space(path: &Path) -> io::Result<Option<DiskSpace>> {
     }
 }
 
-/// The disk that a path is on, in a word that all processes of a machine have in common, in containers too, and those of
-/// others do not; `None` where the system does not tell.
+/// Returns an identifier for the disk that contains `path`. It is the same for all processes of a machine, including
+/// those in containers, and differs between machines. Linux only.
 pub fn disk_identity(path: &Path) -> Option<String> {
     #[cfg(target_os = "linux")]
     {
@@ -409,49 +415,51 @@ pub fn disk_identity(path: &Path) -> Option<String> {
     }
 }
 
-/// Gives memory that was freed back to the system, for the end of a burst of work. Does nothing where the program runs
-/// with another allocator than ours.
+/// Returns freed memory to the system after a burst of work. Does nothing unless mimalloc is the allocator.
 #[allow(unsafe_code)]
-pub fn give_back_memory() {
-    // SAFETY: the function takes no pointer and may be called by any thread at any time; it frees only what nobody
-    // holds.
+pub fn release_freed_memory() {
+    // SAFETY: the function takes no pointer, may be called by any thread at any time, and releases only unused memory.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
-/// Asks for no huge pages from now on, for this process and those it starts. The allocator marks its arenas for them,
-/// and on a virtual machine the first touch of one was measured to take 5 ms, four of them before a process had done
-/// anything; what is gained later was not to be seen. Where the system refuses, it is as slow as before.
+/// Disables transparent huge pages for this process and its children.
+///
+/// The allocator requests huge pages for its arenas. On a virtual machine, the first access to each measured 5 ms, and
+/// four such faults occurred before a process did any work, with no measurable benefit later. If the system rejects the
+/// request, nothing changes.
 #[allow(unsafe_code)]
-pub fn without_huge_pages() {
+pub fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     {
         let [yes, none]: [libc::c_ulong; 2] = [1, 0];
-        // SAFETY: this option takes numbers only and changes nothing but how the kernel backs later page faults.
-        let _refused = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, yes, none, none, none) };
+        // SAFETY: this option takes only integers and affects only how the kernel handles later page faults.
+        let _ignored = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, yes, none, none, none) };
     }
 }
 
-/// Asks the system to let the calling thread compute for so long, once it does, before it looks for others that want
-/// the core as well. Between threads of equal rights this gives none more than another; but one that wakes up need not
-/// wait for the end of a piece that is longer than its own: so threads that compute ask for long pieces, those that
-/// hand on for short ones. Linux listens since 6.12, and takes from 0.1 to 100 ms; elsewhere nothing changes.
+/// Sets the calling thread's scheduler time slice.
+///
+/// This does not change the CPU shares of threads with equal priority, but a thread that wakes up can preempt one with
+/// a longer slice. Compute threads therefore request long slices, and I/O threads short ones. Linux supports this since
+/// 6.12, for 0.1 to 100 ms; elsewhere it has no effect.
 #[allow(unsafe_code)]
-pub fn compute_in_pieces_of(length: Duration) {
+pub fn set_time_slice(length: Duration) {
     #[cfg(target_os = "linux")]
     {
         const SIZE: libc::c_uint = size_of::<libc::sched_attr>() as libc::c_uint;
         let (this_thread, no_flags) = (0, 0);
         let mut attributes = std::mem::MaybeUninit::<libc::sched_attr>::zeroed();
-        // SAFETY: the first call writes at most `SIZE` bytes of numbers to where it is told, and zeroed they are valid
-        // before as well; the second reads them. Both keep no pointer and change nothing but when this thread runs.
+        // SAFETY: the first call writes at most `SIZE` bytes of integers through the pointer, and the zeroed value is
+        // also valid. The second call reads them. Neither retains the pointer, and they affect only this thread's
+        // scheduling.
         unsafe {
-            let at = attributes.as_mut_ptr();
-            // Who was started with another policy or niceness keeps it. An older system refuses, and all is as it was.
-            if libc::syscall(libc::SYS_sched_getattr, this_thread, at, SIZE, no_flags) == 0
-                && [libc::SCHED_OTHER, libc::SCHED_BATCH].iter().any(|policy| *policy as u32 == (*at).sched_policy)
+            let attr = attributes.as_mut_ptr();
+            // Preserve the thread's policy and niceness. Older kernels reject the call, and nothing changes.
+            if libc::syscall(libc::SYS_sched_getattr, this_thread, attr, SIZE, no_flags) == 0
+                && [libc::SCHED_OTHER, libc::SCHED_BATCH].iter().any(|policy| *policy as u32 == (*attr).sched_policy)
             {
-                (*at).sched_runtime = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
-                let _refused = libc::syscall(libc::SYS_sched_setattr, this_thread, at, no_flags);
+                (*attr).sched_runtime = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
+                let _ignored = libc::syscall(libc::SYS_sched_setattr, this_thread, attr, no_flags);
             }
         }
     }
@@ -461,20 +469,20 @@ pub fn compute_in_pieces_of(length: Duration) {
     }
 }
 
-/// Lets the calling thread give way to the other threads that want its core, of this process and of others, by so many
-/// steps of niceness: with each of them it gets a fifth less beside one that has none. Nothing is slower for it while
-/// nobody else wants the core. On Linux only: elsewhere niceness is that of the whole process.
+/// Increases the calling thread's niceness by `steps`. Each step reduces its CPU share by a fifth relative to a
+/// competing thread of any process; without competition it is no slower. Linux only, because elsewhere niceness applies
+/// to the whole process.
 #[allow(unsafe_code)]
-pub fn give_way(steps: i32) {
+pub fn lower_thread_priority(steps: i32) {
     #[cfg(target_os = "linux")]
     {
         const NICEST: libc::c_int = 19;
         let this_thread = 0;
-        // SAFETY: numbers in, numbers out; nothing changes but when this thread runs. An error reads as a niceness of
-        // -1, which is as good as none.
+        // SAFETY: the calls take and return only integers, and affect only this thread's scheduling. An error reads as
+        // a niceness of -1, which is close enough to the default.
         unsafe {
-            let now = libc::getpriority(libc::PRIO_PROCESS, this_thread);
-            let _refused = libc::setpriority(libc::PRIO_PROCESS, this_thread, (now + steps).min(NICEST));
+            let current = libc::getpriority(libc::PRIO_PROCESS, this_thread);
+            let _ignored = libc::setpriority(libc::PRIO_PROCESS, this_thread, (current + steps).min(NICEST));
         }
     }
     #[cfg(not(target_os = "linux"))]
@@ -483,9 +491,8 @@ pub fn give_way(steps: i32) {
     }
 }
 
-/// Tells systemd how this process is, if it was started as a service that says so (`Type=notify`). The words are those
-/// of `sd_notify(3)`.
-pub fn tell_service_manager(state: &str) {
+/// Sends a state in the format of `sd_notify(3)` to systemd, if this process runs as a `Type=notify` service.
+pub fn notify_service_manager(state: &str) {
     #[cfg(target_os = "linux")]
     {
         use std::os::linux::net::SocketAddrExt;
@@ -494,13 +501,13 @@ pub fn tell_service_manager(state: &str) {
 
         let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
         let address = match path.as_bytes() {
-            // A name that is no file.
+            // A socket in the abstract namespace.
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
             _ => SocketAddr::from_pathname(&path),
         };
-        let told = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
-        if let Err(error) = told {
-            tracing::warn!(%error, "the service manager cannot be told: {state}");
+        let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
+        if let Err(error) = sent {
+            tracing::warn!(%error, "cannot notify the service manager of {state}");
         }
     }
     #[cfg(not(target_os = "linux"))]
@@ -519,7 +526,7 @@ mod tests {
             1: 0100007F:0001 0100007F:0050 01 00000000:00000000 00:00000000 00000000  1000        0 12 1
             2: 0100007F:0002 0100007F:0050 05 00000000:00000000 03:00000AF0 00000000     0        0 0 3
             3: 00000000000000000000000001000000:0003 00000000000000000000000001000000:0050 01 0:0 0:0 0 1001 0 13 1";
-        let owner = |from: &str, port| connection_owner(table, from.parse().expect("an address"), port);
+        let owner = |from: &str, port| connection_owner(table, from.parse().expect("the address is valid"), port);
         assert_eq!(owner("127.0.0.1:1", 80), Some(1000));
         assert_eq!(owner("[::1]:3", 80), Some(1001));
         assert_eq!(owner("127.0.0.1:1", 81), None, "a connection to another port");
@@ -528,40 +535,42 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_thread_is_told_what_it_computed_and_that_it_waited() {
-        let usage = || thread_usage().expect("Linux tells");
-        let begun = usage();
-        while usage().cpu < begun.cpu + Duration::from_millis(5) {}
+    fn thread_usage_reports_cpu_time_and_waits() {
+        let usage = || thread_usage().expect("available on Linux");
+        let before = usage();
+        while usage().cpu < before.cpu + Duration::from_millis(5) {}
         let waits = usage().waits;
-        // Another thread that has to wake up to answer is waited for; not every time, if it has a core of its own.
-        let (ask, asked) = std::sync::mpsc::channel::<()>();
-        let (answer, answered) = std::sync::mpsc::channel();
-        let other = std::thread::spawn(move || asked.iter().for_each(|()| answer.send(()).expect("it is awaited")));
+        // Waiting for another thread's reply blocks this thread, though not every time if the other has its own core.
+        let (request_tx, request_rx) = std::sync::mpsc::channel::<()>();
+        let (reply_tx, reply_rx) = std::sync::mpsc::channel();
+        let other = std::thread::spawn(move || {
+            request_rx.iter().for_each(|()| reply_tx.send(()).expect("the receiver is alive"))
+        });
         while usage().waits == waits {
-            ask.send(()).expect("it listens");
-            answered.recv().expect("it answers");
+            request_tx.send(()).expect("the other thread is running");
+            reply_rx.recv().expect("the other thread replies");
         }
-        drop(ask);
-        other.join().expect("it ends with its questions");
+        drop(request_tx);
+        other.join().expect("the thread exits when its channel closes");
         let after = usage();
-        assert!(after.waits > waits && after.cpu >= begun.cpu + Duration::from_millis(5), "{begun:?}, {after:?}");
+        assert!(after.waits > waits && after.cpu >= before.cpu + Duration::from_millis(5), "{before:?}, {after:?}");
     }
 
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code)]
     #[test]
-    fn a_thread_keeps_its_niceness_whatever_its_pieces() {
-        // SAFETY: numbers in, numbers out; on Linux, process 0 is the calling thread.
+    fn setting_time_slice_preserves_niceness() {
+        // SAFETY: the call takes and returns only integers. On Linux, process 0 is the calling thread.
         let niceness = || unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) };
         std::thread::spawn(move || {
             // SAFETY: as above.
             assert_eq!(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 7) }, 0);
-            compute_in_pieces_of(Duration::from_millis(1));
+            set_time_slice(Duration::from_millis(1));
             assert_eq!(niceness(), 7);
-            give_way(5);
+            lower_thread_priority(5);
             assert_eq!(niceness(), 12);
-            give_way(50);
-            compute_in_pieces_of(Duration::from_millis(20));
+            lower_thread_priority(50);
+            set_time_slice(Duration::from_millis(20));
             assert_eq!(niceness(), 19);
         })
         .join()
@@ -569,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_of_a_process_have_limits_and_those_above_them() {
+    fn lists_limit_files_of_cgroups_and_ancestors() {
         let limits = |groups| group_limits(groups).map(|path| path.display().to_string()).collect::<Vec<_>>();
         let root = "/sys/fs/cgroup";
         assert_eq!(
@@ -582,20 +591,20 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn memory_that_is_written_to_is_taken() {
-        let before = own_memory().expect("Linux tells");
+    fn written_memory_counts_as_used() {
+        let before = anonymous_memory_bytes().expect("available on Linux");
         let written = vec![1_u8; 64 << 20];
-        let taken = own_memory().expect("Linux tells").saturating_sub(before);
-        assert!(taken > 32 << 20, "{taken} of {}", written.len());
-        assert!(memory_available().expect("Linux tells") > before);
+        let used = anonymous_memory_bytes().expect("available on Linux").saturating_sub(before);
+        assert!(used > 32 << 20, "{used} of {}", written.len());
+        assert!(memory_available().expect("available on Linux") > before);
     }
 
     #[test]
-    fn processor_time_is_found_behind_any_name() {
+    fn parses_cpu_time_after_any_process_name() {
         let stat = "42 (a (strange) name) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 9 0 77 1 2";
-        assert_eq!(cpu_time_of(stat), Some(Duration::from_secs(2)));
+        assert_eq!(parse_cpu_time(stat), Some(Duration::from_secs(2)));
         for text in ["", "42 (name", "42 (name) S 1 2", "42 (name) S 1 2 3 4 5 6 7 8 9 10 x 50"] {
-            assert_eq!(cpu_time_of(text), None, "{text:?}");
+            assert_eq!(parse_cpu_time(text), None, "{text:?}");
         }
     }
 }

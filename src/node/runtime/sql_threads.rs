@@ -1,10 +1,12 @@
-//! The threads that SQL is planned and computed on.
+//! The threads on which SQL is planned and executed.
 //!
-//! They are not those of range queries, so that nobody's SQL can keep these waiting. What SQL computes pauses every few
-//! milliseconds, and ends when nobody waits for it; but one call of a function on long texts, or of a sort, may go on
-//! for much longer, and nothing can take a thread back from it. So a small task looks a few times a second whether any
-//! thread is left. If none is, others take their place, up to a bound. Those that were lost end with the node, or when
-//! they have come back and have nothing left to do.
+//! They are separate from those of range queries, so that SQL cannot delay range queries. SQL execution yields every
+//! few milliseconds and stops when it is abandoned. However, a single function call on long strings, or a sort, can run
+//! for much longer and cannot be interrupted.
+//!
+//! A small probe task therefore checks several times per second whether any thread still responds. If none does, a new
+//! runtime replaces the blocked one, up to a limit. Replaced threads exit when they have finished their tasks, or with
+//! the node.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +21,14 @@ use tokio::runtime::Handle;
 use super::environment::Threads;
 use super::threads::SideRuntime;
 
-/// So long no thread took up a task that needs none. Lower: threads are replaced that are only busy. Higher: SQL waits.
-const LOST_AFTER: Duration = Duration::from_secs(1);
+/// How long a probe may stay unscheduled before the threads count as blocked. A lower value replaces threads that are
+/// merely busy; a higher one delays SQL.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
-/// How often the threads are replaced before some have to come back. Each time is one more that computes for nobody.
+/// The maximum number of replaced runtimes that may still be running. Each uses CPU time for abandoned work.
 const REPLACED_MAX: usize = 8;
 
-/// Threads for SQL, replaced when they are lost.
+/// The threads for SQL, which are replaced when all are blocked.
 pub struct SqlThreads {
     threads: Threads,
     width: usize,
@@ -36,32 +39,32 @@ pub struct SqlThreads {
 
 struct SqlThreadsState {
     current: SideRuntime,
-    asked: LivenessProbe,
-    /// With threads that did not answer, the last one lost at the end.
+    probe: LivenessProbe,
+    /// The runtimes that stopped responding, oldest first.
     replaced: Vec<SideRuntime>,
 }
 
-/// A question to the threads, and whether one has answered.
+/// A trivial task that shows whether any thread is responsive.
 struct LivenessProbe {
     since: Moment,
-    is_answered: Arc<AtomicBool>,
+    has_run: Arc<AtomicBool>,
 }
 
 impl LivenessProbe {
-    fn ask(runtime: &SideRuntime, now: Moment) -> LivenessProbe {
-        let is_answered = Arc::new(AtomicBool::new(false));
-        let answer = Arc::clone(&is_answered);
-        runtime.handle().spawn(async move { answer.store(true, Ordering::Relaxed) });
-        LivenessProbe { since: now, is_answered }
+    fn spawn(runtime: &SideRuntime, now: Moment) -> LivenessProbe {
+        let has_run = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_run);
+        runtime.handle().spawn(async move { flag.store(true, Ordering::Relaxed) });
+        LivenessProbe { since: now, has_run }
     }
 }
 
 impl SqlThreads {
-    /// Starts so many threads, with the minimum of [`SideRuntime::for_plans`].
+    /// Starts `width` threads, subject to the minimum of [`SideRuntime::for_plans`].
     pub fn start(threads: Threads, width: usize, clock: Clock) -> io::Result<SqlThreads> {
-        let current = threads.plans(width)?;
-        let asked = LivenessProbe::ask(&current, clock());
-        let state = Mutex::new(SqlThreadsState { current, asked, replaced: Vec::new() });
+        let current = threads.plan_runtime(width)?;
+        let probe = LivenessProbe::spawn(&current, clock());
+        let state = Mutex::new(SqlThreadsState { current, probe, replaced: Vec::new() });
         Ok(SqlThreads { threads, width, clock, state, lost: AtomicU64::new(0) })
     }
 
@@ -69,45 +72,45 @@ impl SqlThreads {
         self.state.lock()
     }
 
-    /// What the next query's tasks are spawned with.
+    /// Returns the runtime for the next query's tasks.
     pub fn handle(&self) -> Handle {
         self.state().current.handle().clone()
     }
 
-    /// Tasks that have not ended, those on lost threads included.
+    /// Returns the number of unfinished tasks, including those on replaced runtimes.
     pub fn tasks(&self) -> usize {
         let state = self.state();
         let runtimes = state.replaced.iter().chain([&state.current]);
         runtimes.map(|runtime| runtime.handle().metrics().num_alive_tasks()).sum()
     }
 
-    /// How often all threads were lost to statements that did not end, since the start.
+    /// Returns how many times all threads were blocked and replaced since the start.
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Replaces the threads if none of them is left; to be called a few times a second.
-    pub fn look(&self) {
+    /// Replaces the threads if all are blocked. Must be called several times per second.
+    pub fn replace_blocked_threads(&self) {
         let now = (self.clock)();
         let mut state = self.state();
         state.replaced.retain(|runtime| runtime.handle().metrics().num_alive_tasks() > 0);
-        if state.asked.is_answered.load(Ordering::Relaxed) {
-            state.asked = LivenessProbe::ask(&state.current, now);
+        if state.probe.has_run.load(Ordering::Relaxed) {
+            state.probe = LivenessProbe::spawn(&state.current, now);
             return;
         }
-        if now.since(state.asked.since) < LOST_AFTER || state.replaced.len() >= REPLACED_MAX {
+        if now.since(state.probe.since) < BLOCKED_AFTER || state.replaced.len() >= REPLACED_MAX {
             return;
         }
-        match self.threads.plans(self.width) {
+        match self.threads.plan_runtime(self.width) {
             Ok(fresh) => {
-                tracing::warn!("no thread for SQL has answered for {LOST_AFTER:?}; others take their place");
+                tracing::warn!("all SQL threads have been blocked for {BLOCKED_AFTER:?}; starting replacements");
                 self.lost.fetch_add(1, Ordering::Relaxed);
-                state.asked = LivenessProbe::ask(&fresh, now);
+                state.probe = LivenessProbe::spawn(&fresh, now);
                 let lost = std::mem::replace(&mut state.current, fresh);
                 state.replaced.push(lost);
             }
-            // It is tried again in a moment.
-            Err(error) => tracing::warn!("no threads for SQL can be started: {error}"),
+            // The next call retries.
+            Err(error) => tracing::warn!("cannot start replacement SQL threads: {error}"),
         }
     }
 }
@@ -118,56 +121,56 @@ mod tests {
 
     use super::*;
 
-    /// Threads that are kept busy, until the sender is dropped.
+    /// Blocks all threads until the returned sender is dropped.
     fn keep_all_busy(threads: &SqlThreads) -> mpsc::Sender<()> {
-        let (keep, kept) = mpsc::channel::<()>();
-        let kept = Arc::new(Mutex::new(kept));
+        let (sender, receiver) = mpsc::channel::<()>();
+        let receiver = Arc::new(Mutex::new(receiver));
         let handle = threads.handle();
         for _ in 0..handle.metrics().num_workers() {
-            let kept = Arc::clone(&kept);
-            // Whoever has the lock waits for the sender, the others for the lock: none of them yields.
-            handle.spawn(async move { kept.lock().recv().is_err() });
+            let receiver = Arc::clone(&receiver);
+            // One task waits for the sender and the others wait for the lock, so none yields.
+            handle.spawn(async move { receiver.lock().recv().is_err() });
         }
-        keep
+        sender
     }
 
-    fn answers(threads: &SqlThreads) -> bool {
-        let (tell, told) = mpsc::channel();
-        threads.handle().spawn(async move { tell.send(()) });
-        told.recv_timeout(Duration::from_secs(20)).is_ok()
+    fn is_responsive(threads: &SqlThreads) -> bool {
+        let (sender, receiver) = mpsc::channel();
+        threads.handle().spawn(async move { sender.send(()) });
+        receiver.recv_timeout(Duration::from_secs(20)).is_ok()
     }
 
     #[test]
-    fn lost_threads_are_replaced_up_to_a_bound() {
+    fn replaces_blocked_threads_up_to_limit() {
         let now = Arc::new(AtomicU64::new(0));
         let clock: Clock = {
             let now = Arc::clone(&now);
             Arc::new(move || Moment::after(Duration::from_millis(now.load(Ordering::Relaxed))))
         };
-        let threads = SqlThreads::start(Threads::Own, 1, clock).unwrap();
-        let mut kept = Vec::new();
+        let threads = SqlThreads::start(Threads::Dedicated, 1, clock).unwrap();
+        let mut blockers = Vec::new();
         for lost in 1..=REPLACED_MAX as u64 {
-            assert!(answers(&threads));
-            kept.push(keep_all_busy(&threads));
+            assert!(is_responsive(&threads));
+            blockers.push(keep_all_busy(&threads));
             while threads.lost() < lost {
-                threads.look();
+                threads.replace_blocked_threads();
                 now.fetch_add(100, Ordering::Relaxed);
                 std::thread::yield_now();
             }
         }
-        assert!(answers(&threads));
-        kept.push(keep_all_busy(&threads));
+        assert!(is_responsive(&threads));
+        blockers.push(keep_all_busy(&threads));
         for _ in 0..100 {
-            threads.look();
+            threads.replace_blocked_threads();
             now.fetch_add(100, Ordering::Relaxed);
         }
-        assert_eq!(threads.lost(), REPLACED_MAX as u64, "no more than that");
-        // Those that come back make room, and the last ones are left.
-        drop(kept);
+        assert_eq!(threads.lost(), REPLACED_MAX as u64, "the limit is not exceeded");
+        // Once unblocked, the replaced runtimes are dropped and only the current one remains.
+        drop(blockers);
         while !threads.state().replaced.is_empty() {
-            threads.look();
+            threads.replace_blocked_threads();
             std::thread::yield_now();
         }
-        assert!(answers(&threads));
+        assert!(is_responsive(&threads));
     }
 }

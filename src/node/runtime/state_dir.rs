@@ -1,19 +1,20 @@
-//! What a node keeps on disk between its lives, in a folder of its own:
+//! The directory in which a node stores state across restarts:
 //!
 //! ```text
-//! STATE_DIR/nodes/ID@PORT/         incarnation, lock; while it runs pid, address, fingerprint, http_address
-//!                         DIGEST/  manifest, placement: of the data sets, members and dates of that digest
-//!                         copies/  of the partitions that the node holds
-//!                         uploads/ partitions that a client has sent, until their holders have them
-//!                         datasets.json  the data sets that were added
+//! STATE_DIR/nodes/ID@PORT/         incarnation, lock; while running: pid, address, fingerprint, http_address
+//!                         DIGEST/  manifest and placement for the datasets, members and dates with that digest
+//!                         copies/  replicas of the node's partitions
+//!                         uploads/ uploaded partitions, until their replica nodes have stored them
+//!                         datasets.json  the catalog of added datasets
 //! ```
 //!
-//! Who a node is does not change with its configuration, so that a changed file does not make another of it, and what
-//! runs can still be found and ended. The port tells it from a node of another cluster that runs beside it, from the
-//! same place; with port 0 there is none.
+//! A node's identity does not depend on its configuration, so a running node can still be found and stopped after the
+//! file is edited. The port distinguishes it from a node of another cluster with the same state directory; with port 0
+//! the suffix is omitted.
 //!
-//! Files are replaced whole (written beside, synced, renamed), so that a kill leaves the old or the new. The catalog, the
-//! manifest and the placement are journals (`super::journal`). A lock on the folder refuses a second process with the same id on this host.
+//! Files are replaced atomically (write a temporary file, sync, rename), so a crash leaves either the old or the new
+//! version. The catalog, the manifest and the placement are journals (`super::journal`). A lock on the directory
+//! prevents a second process with the same id on this host.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -32,7 +33,7 @@ use crate::config::fingerprint::Fingerprint;
 
 const INCARNATION: &str = "incarnation";
 const ADDRESS: &str = "address";
-/// Of the port that speaks HTTP alone, if there is one.
+/// The address of the HTTP-only port, if there is one.
 const HTTP_ADDRESS: &str = "http_address";
 const PID: &str = "pid";
 const FINGERPRINT: &str = "fingerprint";
@@ -41,20 +42,20 @@ const LOCK: &str = "lock";
 pub(crate) const JOINED_FILE: &str = "joined.json";
 const COPIES: &str = "copies";
 const UPLOADS: &str = "uploads";
-/// Where the folders of the nodes are.
+/// The parent of the nodes' directories.
 const NODES: &str = "nodes";
 
-/// Largest file read back; all of them are small.
+/// The maximum number of bytes read from a file. All of these files are small.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Something about the folder or a file in it.
+/// An error in accessing the state directory or a file in it.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    #[error("{path} cannot be read or written")]
+    #[error("cannot read or write {path}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("{path}: not readable: {what}; remove the file to start without it")]
-    Damaged { path: PathBuf, what: String },
-    #[error("another process with id {id} runs here (pid {pid}); its lock is {path}")]
+    #[error("{path} is corrupt: {what}; remove the file to start without it")]
+    Corrupt { path: PathBuf, what: String },
+    #[error("another process with id {id} is running on this host (pid {pid}) and holds the lock {path}")]
     Locked { id: NodeId, pid: String, path: PathBuf },
 }
 
@@ -62,130 +63,135 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> StateError + '_ {
     move |source| StateError::Io { path: path.to_owned(), source }
 }
 
-/// The folder of one node, which nobody else writes to while this value lives.
+/// One node's directory, locked for as long as this value exists.
 #[derive(Debug)]
 pub struct StateDir {
-    folder: PathBuf,
-    /// Below it, for what is known of partitions.
-    of_data: PathBuf,
+    dir: PathBuf,
+    /// The subdirectory for partition metadata.
+    data_dir: PathBuf,
     fingerprint: Fingerprint,
     disk: Disk,
     lock: File,
 }
 
-fn folder_of(config: &Config, id: &NodeId) -> PathBuf {
+fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
     let nodes = config.state_dir.join(NODES);
-    let own = nodes.join(match config.process(id).map_or(0, |process| process.listening().1) {
+    let own = nodes.join(match config.process(id).map_or(0, |process| process.bind_address().1) {
         0 => id.to_string(),
         port => format!("{id}@{port}"),
     });
     if own.exists() {
         return own;
     }
-    // Who was given another port is known by what it knows: a node of another cluster has other members or dates.
-    let of_data = crate::node::fingerprint(config).of_data().to_string();
-    let is_of_node = |name: &str| name.split('@').next() == Some(id.as_str());
+    // If the port changed, identify the node by its data digest: a node of another cluster has other members or dates.
+    let data_digest = crate::node::fingerprint(config).data_subset().to_string();
+    let has_node_id = |name: &str| name.split('@').next() == Some(id.as_str());
     let others = fs::read_dir(&nodes).into_iter().flatten().flatten();
-    let others = others.filter(|entry| entry.file_name().to_str().is_some_and(is_of_node)).map(|entry| entry.path());
-    others.filter(|folder| folder.join(&of_data).is_dir()).min().unwrap_or(own)
+    let others = others.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
+    others.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(own)
 }
 
 impl Drop for StateDir {
     fn drop(&mut self) {
-        // Closing is not enough: a child process on its way from fork to exec holds the open file as well. If it fails,
-        // closing does the rest.
+        // Closing is not enough, because a child process also holds the open file between fork and exec. If unlocking
+        // fails, closing releases the lock.
         let _ = self.lock.unlock();
     }
 }
 
 impl StateDir {
-    /// Makes the folder below the configured one, if need be, and locks it. What an earlier version left is taken over.
+    /// Creates the node's directory if necessary, locks it, and migrates the state of earlier versions.
     pub fn open(config: &Config, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
         let fingerprint = crate::node::fingerprint(config);
-        let folder = folder_of(config, id);
-        let of_data = folder.join(fingerprint.of_data().to_string());
-        let created = disk.allow(FileChange::CreateFolder, &of_data).and_then(|()| fs::create_dir_all(&of_data));
-        created.map_err(io_error(&of_data))?;
-        let lock = lock(&folder, id)?;
-        remove_half_written(&folder);
-        remove_half_written(&of_data);
-        // From now on nobody takes the process before for this one.
-        let _ = fs::remove_file(folder.join(PID));
-        let _ = fs::remove_file(folder.join(FINGERPRINT));
-        let state = StateDir { folder, of_data, fingerprint, disk: disk.clone(), lock };
-        if !state.folder.join(INCARNATION).exists() {
-            state.take_over(&config.state_dir, id)?;
+        let dir = node_dir(config, id);
+        let data_dir = dir.join(fingerprint.data_subset().to_string());
+        let created = disk.allow(FileChange::CreateDir, &data_dir).and_then(|()| fs::create_dir_all(&data_dir));
+        created.map_err(io_error(&data_dir))?;
+        let lock = lock(&dir, id)?;
+        remove_temporary_files(&dir);
+        remove_temporary_files(&data_dir);
+        // Remove these so that the previous process is not mistaken for this one.
+        let _ = fs::remove_file(dir.join(PID));
+        let _ = fs::remove_file(dir.join(FINGERPRINT));
+        let state = StateDir { dir, data_dir, fingerprint, disk: disk.clone(), lock };
+        if !state.dir.join(INCARNATION).exists() {
+            state.migrate_legacy_state(&config.state_dir, id)?;
         }
         Ok(state)
     }
 
-    /// Versions before 0.1.0 kept everything of a node in `STATE_DIR/FINGERPRINT/ID`. It goes on from the highest
-    /// incarnation, and with the manifest and placement of this configuration. Folders of others may be another
-    /// cluster's, and stay.
-    fn take_over(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
-        let before = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
-        // A process of that version may still run.
-        let locked = before.is_dir().then(|| lock(&before, id)).transpose()?;
-        let number = |folder: PathBuf| {
-            let text = read_bounded(&folder.join(INCARNATION)).ok().flatten()?;
+    /// Migrates from versions before 0.1.0, which stored a node's state in `STATE_DIR/FINGERPRINT/ID`. Continues from
+    /// the highest incarnation, with the manifest and placement of this configuration. The directories of other
+    /// fingerprints may belong to another cluster, and are left in place.
+    fn migrate_legacy_state(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
+        let legacy_dir = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
+        // A process of the earlier version may still be running.
+        let locked = legacy_dir.is_dir().then(|| lock(&legacy_dir, id)).transpose()?;
+        let number = |dir: PathBuf| {
+            let text = read_bounded(&dir.join(INCARNATION)).ok().flatten()?;
             text.trim().parse::<u64>().ok()
         };
-        let Some(incarnation) = folders_before(state_dir, id).filter_map(number).max() else { return Ok(()) };
-        for file in fs::read_dir(&before).into_iter().flatten().flatten() {
+        let Some(incarnation) = legacy_dirs(state_dir, id).filter_map(number).max() else { return Ok(()) };
+        for file in fs::read_dir(&legacy_dir).into_iter().flatten().flatten() {
             if Path::new(&file.file_name()).extension().is_some_and(|extension| extension == "json") {
-                // What cannot be taken is made anew.
-                let _ = fs::rename(file.path(), self.of_data.join(file.file_name()));
+                // A file that cannot be moved is rebuilt.
+                let _ = fs::rename(file.path(), self.data_dir.join(file.file_name()));
             }
         }
         self.set_incarnation(incarnation)?;
         drop(locked);
-        // What stays is in nobody's way but the disk's.
-        let _ = fs::remove_dir_all(before);
-        tracing::info!(incarnation, "the state of an earlier version was taken over");
+        // Leftover files only waste disk space.
+        let _ = fs::remove_dir_all(legacy_dir);
+        tracing::info!(incarnation, "migrated the state of an earlier version");
         Ok(())
     }
 
-    /// The folder itself.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
-    /// Where this node listened when it ran last, unless it ended in order.
-    pub fn port_before(&self) -> Option<u16> {
+    /// Returns the port of the previous run, unless that run shut down cleanly.
+    pub fn previous_port(&self) -> Option<u16> {
         self.port_in(ADDRESS)
     }
 
-    /// The same of the port for HTTP alone.
-    pub fn http_port_before(&self) -> Option<u16> {
+    /// Returns the HTTP-only port of the previous run, unless that run shut down cleanly.
+    pub fn previous_http_port(&self) -> Option<u16> {
         self.port_in(HTTP_ADDRESS)
     }
 
     fn port_in(&self, file: &str) -> Option<u16> {
-        let address = read_bounded(&self.folder.join(file)).ok().flatten()?;
+        let address = read_bounded(&self.dir.join(file)).ok().flatten()?;
         address.trim().rsplit_once(':')?.1.parse().ok()
     }
 
-    /// Where copies of partitions are.
-    pub fn copies(&self) -> PathBuf {
-        self.folder.join(COPIES)
+    /// Returns the directory for replicas.
+    pub fn replicas_dir(&self) -> PathBuf {
+        self.dir.join(COPIES)
     }
 
-    /// Where partitions are that a client has sent.
-    pub fn uploads(&self) -> PathBuf {
-        self.folder.join(UPLOADS)
+    /// Returns the directory for uploaded partitions.
+    pub fn uploads_dir(&self) -> PathBuf {
+        self.dir.join(UPLOADS)
     }
 
-    /// Counts this start of the node: one more than ever before in this folder.
+    /// Increments, stores and returns the incarnation number.
     pub fn next_incarnation(&self) -> Result<u64, StateError> {
-        let path = self.folder.join(INCARNATION);
+        let path = self.dir.join(INCARNATION);
         let before = match read_bounded(&path)? {
             None => 0,
             Some(text) => {
-                // One more than what was believed may have been written.
+                // The stored number may exceed the highest accepted incarnation by one.
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let number = text.trim().parse::<u64>().ok().filter(|number| *number <= incarnation_max(now) + 1);
-                let what = || format!("{:?} is not a number of starts", text.chars().take(40).collect::<String>());
-                number.ok_or_else(|| StateError::Damaged { path: path.clone(), what: what() })?
+                let problem = || {
+                    format!(
+                        "{:?} is not a number in the valid range for incarnations",
+                        text.chars().take(40).collect::<String>()
+                    )
+                };
+                number.ok_or_else(|| StateError::Corrupt { path: path.clone(), what: problem() })?
             }
         };
         let next = before + 1;
@@ -193,34 +199,34 @@ impl StateDir {
         Ok(next)
     }
 
-    /// Raises the counter, when the overlay remembers a higher one than this folder.
+    /// Stores the incarnation, for example when the cluster has seen a higher one than this directory.
     pub fn set_incarnation(&self, incarnation: u64) -> Result<(), StateError> {
         self.write(INCARNATION, incarnation.to_string().as_bytes())
     }
 
-    /// Tells local processes where this node listens, as which process it runs, and with which configuration.
+    /// Publishes this node's address, process id and configuration fingerprint to local processes.
     pub fn write_address(&self, address: &str, pid: u32) -> Result<(), StateError> {
         self.write(FINGERPRINT, self.fingerprint.to_string().as_bytes())?;
         self.write(ADDRESS, address.as_bytes())?;
         self.write(PID, format!("{pid}\n").as_bytes())
     }
 
-    /// Tells where it answers HTTP and nothing else.
+    /// Publishes the address of the HTTP-only port.
     pub fn write_http_address(&self, address: &str) -> Result<(), StateError> {
         self.write(HTTP_ADDRESS, address.as_bytes())
     }
 
-    /// Takes back what was told.
+    /// Removes the published addresses and process id.
     pub fn remove_address(&self) {
         for file in [ADDRESS, HTTP_ADDRESS, PID] {
-            // Gone already, or not removable: the lock tells the truth anyway.
-            let _ = fs::remove_file(self.folder.join(file));
+            // Errors are harmless, because the lock determines whether the node is running.
+            let _ = fs::remove_file(self.dir.join(file));
         }
     }
 
     /// Returns the path of a file that is valid only for the configured datasets, members and dates.
     pub fn data_file(&self, name: &str) -> PathBuf {
-        self.of_data.join(name)
+        self.data_dir.join(name)
     }
 
     /// Returns the disk that the directory is on.
@@ -228,91 +234,91 @@ impl StateDir {
         &self.disk
     }
 
-    /// Keeps a value that holds whatever the configuration says.
+    /// Stores a value that is valid for any configuration.
     pub fn store_own<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
-        self.store_at(self.folder.join(name), value)
+        self.store_at(self.dir.join(name), value)
     }
 
     fn store_at<T: Serialize>(&self, path: PathBuf, value: &T) -> Result<(), StateError> {
         let bytes = serde_json::to_vec(value);
-        let bytes = bytes.map_err(|error| StateError::Damaged { path: path.clone(), what: error.to_string() })?;
+        let bytes = bytes.map_err(|error| StateError::Corrupt { path: path.clone(), what: error.to_string() })?;
         self.disk.replace(&path, &bytes).map_err(io_error(&path))
     }
 
     /// Returns the value that [`StateDir::store_own`] stored under a file name, if there is one.
     pub fn load_own<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
-        load_from(self.folder.join(name))
+        load_from(self.dir.join(name))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         self.disk.replace(&path, bytes).map_err(io_error(&path))
     }
 }
 
 fn load_from<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, StateError> {
     let Some(text) = read_bounded(&path)? else { return Ok(None) };
-    serde_json::from_str(&text).map(Some).map_err(|error| StateError::Damaged { path, what: error.to_string() })
+    serde_json::from_str(&text).map(Some).map_err(|error| StateError::Corrupt { path, what: error.to_string() })
 }
 
-/// Fails if a process holds the folder.
-fn lock(folder: &Path, id: &NodeId) -> Result<File, StateError> {
-    let path = folder.join(LOCK);
+/// Locks a directory. Fails if another process holds the lock.
+fn lock(dir: &Path, id: &NodeId) -> Result<File, StateError> {
+    let path = dir.join(LOCK);
     let lock = File::create(&path).map_err(io_error(&path))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            let pid = fs::read_to_string(folder.join(PID)).unwrap_or_default().trim().to_owned();
+            let pid = fs::read_to_string(dir.join(PID)).unwrap_or_default().trim().to_owned();
             Err(StateError::Locked { id: id.clone(), pid, path })
         }
         Err(TryLockError::Error(source)) => Err(StateError::Io { path, source }),
     }
 }
 
-/// Where versions before 0.1.0 kept the state of a node, for each fingerprint that it ever had.
-fn folders_before(state_dir: &Path, id: &NodeId) -> impl Iterator<Item = PathBuf> {
+/// Returns the directories in which versions before 0.1.0 stored a node's state, one per fingerprint.
+fn legacy_dirs(state_dir: &Path, id: &NodeId) -> impl Iterator<Item = PathBuf> {
     let is_fingerprint = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
-    let of_prints = entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_fingerprint));
-    let of_node = of_prints.map(move |entry| entry.path().join(id.as_str()));
-    of_node.filter(|folder| folder.join(INCARNATION).is_file())
+    let fingerprint_dirs = entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_fingerprint));
+    let node_dirs = fingerprint_dirs.map(move |entry| entry.path().join(id.as_str()));
+    node_dirs.filter(|dir| dir.join(INCARNATION).is_file())
 }
 
-/// Removes what a process wrote when it was killed: files that were to take a name once they were whole, which begin
-/// with a dot until then. What cannot be removed stays: it is in nobody's way but the disk's.
-fn remove_half_written(folder: &Path) {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Removes the temporary files of a killed process, whose names begin with a dot. Errors are ignored, because such
+/// files only waste disk space.
+fn remove_temporary_files(dir: &Path) {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
     for file in files.filter(|file| file.file_name().to_string_lossy().starts_with('.')) {
         let _ = fs::remove_file(file.path());
     }
 }
 
-/// The address that a local node wrote; `None` if it does not run.
+/// Returns the address that a local node published, or `None` if it is not running.
 pub fn local_address(config: &Config, id: &NodeId) -> Option<String> {
-    let path = folder_of(config, id).join(ADDRESS);
+    let path = node_dir(config, id).join(ADDRESS);
     read_bounded(&path).ok().flatten().map(|text| text.trim().to_owned())
 }
 
-/// The process id that a local node wrote; `None` if it does not run.
+/// Returns the process id that a local node published, or `None` if it is not running.
 pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
-    let path = folder_of(config, id).join(PID);
+    let path = node_dir(config, id).join(PID);
     read_bounded(&path).ok().flatten().and_then(|text| text.trim().parse().ok())
 }
 
-/// The fingerprint of the configuration that a local node runs with; `None` if it does not run.
+/// Returns the configuration fingerprint of a local node, or `None` if it is not running.
 pub fn local_fingerprint(config: &Config, id: &NodeId) -> Option<String> {
-    let path = folder_of(config, id).join(FINGERPRINT);
+    let path = node_dir(config, id).join(FINGERPRINT);
     read_bounded(&path).ok().flatten().filter(|_| is_locked(config, id))
 }
 
-/// The nodes that joined later, as a local node knew them last.
+/// Returns the member table that a local node stored last.
 pub fn local_joined(config: &Config, id: &NodeId) -> JoinedNodes {
-    load_from(folder_of(config, id).join(JOINED_FILE)).ok().flatten().unwrap_or_default()
+    load_from(node_dir(config, id).join(JOINED_FILE)).ok().flatten().unwrap_or_default()
 }
 
-/// Whether a process holds the node's folder.
+/// Returns whether a process holds the lock on the node's directory.
 pub fn is_locked(config: &Config, id: &NodeId) -> bool {
-    let path = folder_of(config, id).join(LOCK);
+    let path = node_dir(config, id).join(LOCK);
     File::open(path).is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
@@ -348,7 +354,7 @@ mod tests {
         }
     }
 
-    /// Six processes, whose state is in this folder.
+    /// Returns a configuration of six processes with its state in `root`.
     fn config(root: &TempDir) -> Config {
         let mut config = Config::parse(include_str!("../../../configs/one_host.json"), "one_host.json").unwrap();
         config.state_dir = root.path().to_owned();
@@ -356,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn every_start_counts_and_a_second_process_is_refused() {
+    fn counts_starts_and_rejects_second_process() {
         let root = tempfile::tempdir().unwrap();
         let (config, id) = (config(&root), NodeId::from("A"));
         for start in 1..=3 {
@@ -364,7 +370,7 @@ mod tests {
             assert_eq!(state.next_incarnation().unwrap(), start);
             assert!(matches!(StateDir::open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
             assert!(is_locked(&config, &id));
-            let half_written = state.of_data.join(".manifest.json.x1Y2z3");
+            let half_written = state.data_dir.join(".manifest.json.x1Y2z3");
             fs::write(&half_written, "{").unwrap();
             drop(state);
             drop(StateDir::open(&config, &id, &Disk::default()).unwrap());
@@ -375,99 +381,104 @@ mod tests {
         assert_eq!(other.next_incarnation().unwrap(), 1);
     }
 
-    /// A changed configuration makes no other node of it. What it knew of partitions holds for the same dates and
-    /// members.
+    /// The partition metadata remains valid as long as the dates and members are the same.
     #[test]
-    fn a_node_is_the_same_with_another_configuration() {
+    fn identity_survives_configuration_change() {
         let root = tempfile::tempdir().unwrap();
         let id = NodeId::from("A");
         let start = |change: &dyn Fn(&mut Config)| {
             let mut config = config(&root);
             change(&mut config);
             let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
-            let knows = state.load::<u32>("manifest.json").unwrap();
+            let manifest = state.load::<u32>("manifest.json").unwrap();
             state.store("manifest.json", &7).unwrap();
-            (state.next_incarnation().unwrap(), knows)
+            (state.next_incarnation().unwrap(), manifest)
         };
         assert_eq!(start(&|_| {}), (1, None));
         assert_eq!(start(&|config| config.replicas = Replicas::All), (2, Some(7)));
         let moved = |config: &mut Config| config.processes.get_mut(&id).unwrap().port = 60_066;
-        assert_eq!(start(&moved), (3, Some(7)), "the port is another");
+        assert_eq!(start(&moved), (3, Some(7)), "a different port");
         assert_eq!(start(&|config| config.teams.retain(|team, _| team.as_str() == "green")), (4, None));
-        let beside = |config: &mut Config| {
+        let other_cluster = |config: &mut Config| {
             moved(config);
             config.processes.retain(|other, _| *other == id);
         };
-        assert_eq!(start(&beside), (1, None), "another cluster's, which runs beside it");
+        assert_eq!(start(&other_cluster), (1, None), "a node of another cluster on the same host");
     }
 
     #[test]
-    fn the_state_of_an_earlier_version_is_taken_over() {
+    fn migrates_state_of_earlier_version() {
         let root = tempfile::tempdir().unwrap();
         let (config, id) = (config(&root), NodeId::from("A"));
-        let print = crate::node::fingerprint(&config).to_string();
-        let (of_this, of_other) = (root.path().join(print).join("A"), root.path().join("0123456789abcdef/A"));
-        for (folder, incarnation, manifest) in [(&of_this, "5", "1"), (&of_other, "9\n", "2")] {
-            fs::create_dir_all(folder.join("spool")).unwrap();
-            fs::write(folder.join("incarnation"), incarnation).unwrap();
-            fs::write(folder.join("manifest.json"), manifest).unwrap();
+        let fingerprint = crate::node::fingerprint(&config).to_string();
+        let (own_dir, other_dir) = (root.path().join(fingerprint).join("A"), root.path().join("0123456789abcdef/A"));
+        for (dir, incarnation, manifest) in [(&own_dir, "5", "1"), (&other_dir, "9\n", "2")] {
+            fs::create_dir_all(dir.join("spool")).unwrap();
+            fs::write(dir.join("incarnation"), incarnation).unwrap();
+            fs::write(dir.join("manifest.json"), manifest).unwrap();
         }
-        let running = lock(&of_this, &id).unwrap();
+        let running = lock(&own_dir, &id).unwrap();
         assert!(matches!(StateDir::open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
         drop(running);
         let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
         assert_eq!((state.next_incarnation().unwrap(), state.load::<u32>("manifest.json").unwrap()), (10, Some(1)));
-        assert!(!of_this.exists() && of_other.join("manifest.json").exists(), "the other may be another cluster's");
+        assert!(
+            !own_dir.exists() && other_dir.join("manifest.json").exists(),
+            "the other directory may belong to another cluster"
+        );
     }
 
     #[test]
-    fn a_node_counts_on_from_the_highest_number_that_is_believed() {
+    fn continues_from_highest_accepted_incarnation() {
         let root = tempfile::tempdir().unwrap();
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        // What somebody claimed for it, and one more that it went on from.
+        // The highest incarnation that a peer could claim for this node, plus the increment that supersedes it.
         state.set_incarnation(incarnation_max(now) + 1).unwrap();
         let next = state.next_incarnation().unwrap();
-        assert!(next <= incarnation_max(now + Duration::from_secs(2)), "neighbours believe it two seconds later");
+        assert!(
+            next <= incarnation_max(now + Duration::from_secs(2)),
+            "neighbours accept the incarnation two seconds later"
+        );
     }
 
-    /// Whenever the power is lost while it is written.
+    /// Simulates a power failure at each step of a write.
     #[test]
-    fn what_is_kept_is_the_old_or_the_new() {
+    fn interrupted_write_leaves_old_or_new_value() {
         let root = tempfile::tempdir().unwrap();
         let left = Arc::new(AtomicUsize::new(usize::MAX));
         let counted = Arc::clone(&left);
         let dying = Disk::gated(move |_, _| {
             let lives = counted.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
-            lives.map(drop).map_err(|_| io::Error::other("the power is gone"))
+            lives.map(drop).map_err(|_| io::Error::other("simulated power failure"))
         });
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &dying).unwrap();
-        let (mut before, mut refused) = (None, 0);
+        let (mut before, mut failed) = (None, 0);
         for value in 0..600 {
             left.store(value % 4, Ordering::SeqCst);
             let stored = state.store_own("datasets.json", &vec![value; 999]);
-            refused += usize::from(stored.is_err());
+            failed += usize::from(stored.is_err());
             let found = state.load_own::<Vec<usize>>("datasets.json").unwrap();
             let new = Some(vec![value; 999]);
             assert!(found == new || (stored.is_err() && found == before), "{value}");
             before = found;
         }
-        assert_eq!(refused, 300, "half of the points are before the end");
+        assert_eq!(failed, 300, "half of the failure points precede the end of the write");
     }
 
     #[test]
-    fn values_come_back_and_damage_is_named() {
+    fn round_trips_values_and_reports_corruption() {
         let root = tempfile::tempdir().unwrap();
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
         assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), None);
         state.store("list.json", &vec![1, 2, 3]).unwrap();
         assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));
-        fs::write(state.of_data.join("list.json"), "[1, 2").unwrap();
+        fs::write(state.data_dir.join("list.json"), "[1, 2").unwrap();
         let error = state.load::<Vec<u32>>("list.json").unwrap_err();
         assert!(error.to_string().contains("list.json"), "{error}");
-        for damaged in ["x", "", "-1", "18446744073709551615"] {
-            fs::write(root.path().join("nodes/A@60051/incarnation"), damaged).unwrap();
-            assert!(state.next_incarnation().unwrap_err().to_string().contains("not a number"), "{damaged}");
+        for invalid in ["x", "", "-1", "18446744073709551615"] {
+            fs::write(root.path().join("nodes/A@60051/incarnation"), invalid).unwrap();
+            assert!(state.next_incarnation().unwrap_err().to_string().contains("not a number"), "{invalid}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How many threads a node computes with, and those that plans run on.
+//! The number and scheduling priorities of a node's threads, and the runtimes for plans and probes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,35 +7,36 @@ use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
-use overlay_scheduler::cpu_pool::Perform;
+use overlay_scheduler::cpu_pool::JobRunner;
 use overlay_scheduler::executor::Clock;
 use tokio::runtime::Handle;
 
 use super::os;
 use crate::config::Config;
 
-/// Threads for plans, however small the budget: an operator that computes for long without yielding (a nested loop
-/// join) holds its thread, and the system then shares the cores among the others instead of letting every query wait.
+/// The minimum number of plan threads, however small the budget. An operator that computes without yielding, such as a
+/// nested loop join, blocks its thread; spare threads let other queries continue.
 const PLAN_THREADS_MIN: usize = 4;
 
-/// More threads for messages do not help one connection, which is one task.
+/// The maximum number of I/O threads. More do not speed up a connection, which is a single task.
 const IO_THREADS_MAX: usize = 2;
 
-/// The environment variable by which `up` shares the machine's cores among the nodes that it starts.
+/// The environment variable with which `up` divides the machine's cores among the nodes that it starts.
 pub const THREADS_VARIABLE: &str = "OVERLAY_THREADS";
 
-/// Threads for scans, and as many for plans: the configuration's, else what `up` gave this process, else the cores.
+/// Returns the number of threads for scans, which is also the number for plans: the configured value, else the value
+/// from `up`, else the number of cores.
 pub(crate) fn thread_budget(config: &Config) -> usize {
-    let given = || std::env::var(THREADS_VARIABLE).ok()?.parse().ok().filter(|threads| *threads > 0);
+    let from_env = || std::env::var(THREADS_VARIABLE).ok()?.parse().ok().filter(|threads| *threads > 0);
     match config.limits.threads {
-        0 => given().unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
+        0 => from_env().unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
         threads => threads,
     }
 }
 
-/// The other processes of this host, if all together have more threads for scans than it has cores. Then what one of them
-/// computes is taken from the others.
-pub(crate) fn rivals_for_cores(config: &Config, me: &NodeId) -> BTreeSet<NodeId> {
+/// Returns the other nodes on this host if all nodes together have more scan threads than the host has cores, and
+/// therefore compete for them. Otherwise the result is empty.
+pub(crate) fn colocated_nodes(config: &Config, me: &NodeId) -> BTreeSet<NodeId> {
     let host = config.processes.get(me).map(|process| &process.host);
     let others = config.processes.values().filter(|process| Some(&process.host) == host && process.id != *me);
     let others: BTreeSet<NodeId> = others.map(|process| process.id.clone()).collect();
@@ -43,102 +44,105 @@ pub(crate) fn rivals_for_cores(config: &Config, me: &NodeId) -> BTreeSet<NodeId>
     if (others.len() + 1) * thread_budget(config) > cores { others } else { BTreeSet::new() }
 }
 
-/// How long a thread that scans computes at a time, where others want its core: longer than what the system gives to
-/// those that do not ask (3 ms), so that none of them waits for its end. A query is handed from thread to thread five
-/// times, and on a full machine each time waited for up to 4 ms. Longer: nothing more is gained.
-const SCAN_PIECE: Duration = Duration::from_millis(20);
-/// The same of those that read from connections and write to them.
-const IO_PIECE: Duration = Duration::from_micros(500);
+/// The time slice of scan threads. It exceeds the system default (3 ms), so that other threads preempt them on wakeup.
+/// A query switches threads five times, and on a saturated machine each switch otherwise waited up to 4 ms. A longer
+/// slice gains nothing.
+const SCAN_TIME_SLICE: Duration = Duration::from_millis(20);
+/// The time slice of I/O threads.
+const IO_TIME_SLICE: Duration = Duration::from_micros(500);
 
-/// By how much threads that scan give way, in steps of niceness. Who serves has little to do, and for every scan:
-/// without this a thread that passes on what several scans have found soon has had its equal part of the core, waits
-/// while the next scan computes, and with it all waits that it has not come to, refusals and small answers among them.
-/// What this costs: beside other programs that compute all the time, scans get a ninth of what those get.
-const SCANS_GIVE_WAY: i32 = 10;
+/// The niceness added to scan threads.
+///
+/// An I/O thread does little work per scan, but serves all scans. At equal priority it soon uses up its fair share of
+/// the core and waits for the next scan, which delays everything queued behind it, including rejections and small
+/// results. The cost is that scans get a ninth of the CPU share of other CPU-bound programs.
+const SCAN_NICENESS: i32 = 10;
 
-/// What a thread that scans begins with.
-pub(crate) fn begin_to_scan() {
-    os::compute_in_pieces_of(SCAN_PIECE);
-    os::give_way(SCANS_GIVE_WAY);
+/// Sets the scheduling parameters of a scan thread.
+pub(crate) fn init_scan_thread() {
+    os::set_time_slice(SCAN_TIME_SLICE);
+    os::lower_thread_priority(SCAN_NICENESS);
 }
 
-/// Does a job and counts what it computed. Time in which the system gave the core to others is left out: on a full
-/// machine it is a third of all, by chance more for one team than for another. If the thread waited for something
-/// itself, as for a disk, that counts: it kept others from the thread.
-pub(crate) fn charged_by_work(clock: Clock) -> Perform {
+/// Returns a function that runs a job and measures its CPU time.
+///
+/// Time during which the thread was preempted is excluded: on a saturated machine it is a third of the total, and falls
+/// on teams unevenly. If the thread blocked, for example on the disk, the elapsed time counts instead, because the
+/// thread was unavailable to other jobs.
+pub(crate) fn charged_by_cpu_time(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let (start, before) = (clock(), os::thread_usage());
         job();
-        let took = clock().since(start);
+        let elapsed = clock().since(start);
         match (before, os::thread_usage()) {
             (Some(before), Some(after)) if before.waits == after.waits => after.cpu.saturating_sub(before.cpu),
-            _ => took,
+            _ => elapsed,
         }
     })
 }
 
-/// A clock that goes while the thread that looks at it computes: what lies between two looks of one thread is what it
-/// computed, however long it had to wait for its core. Where the system does not tell, it is the clock passed in.
+/// Returns a clock that measures the calling thread's CPU time. Only readings from the same thread are comparable.
+/// Falls back to `clock` on systems without thread CPU time.
 pub(crate) fn work_clock(clock: Clock) -> Clock {
-    Arc::new(move || os::thread_work().map_or_else(|| clock(), Moment::after))
+    Arc::new(move || os::thread_cpu_time().map_or_else(|| clock(), Moment::after))
 }
 
-/// What a thread begins with that serves connections, of the runtime on which [`crate::node::Node::start`] is called; and one
-/// for plans: what it does is short as a rule, and somebody waits for it.
-pub fn begin_to_serve() {
-    os::compute_in_pieces_of(IO_PIECE);
+/// Sets the scheduling parameters of a latency-sensitive thread. This applies to the I/O threads of the runtime that
+/// calls [`crate::node::Node::start`], and to plan threads, whose work is usually short and has a waiting client.
+pub fn init_io_thread() {
+    os::set_time_slice(IO_TIME_SLICE);
 }
 
-/// Threads that pass messages on: what one of them has to do costs another's core a wake-up to look for it, so there
-/// are no more than cores to run them.
+/// Returns the number of I/O threads. It never exceeds the available cores, because work on one thread wakes the others
+/// to look for tasks.
 pub fn io_threads(config: &Config) -> usize {
     thread_budget(config).min(IO_THREADS_MAX)
 }
 
-/// Threads beside those that serve connections.
+/// A runtime for work other than serving connections.
 pub(crate) enum SideRuntime {
-    /// Their own, which end when it is dropped. There always; taken only then.
-    Own(Option<tokio::runtime::Runtime>),
-    /// Those of whoever started the node.
-    Callers(Handle),
+    /// A dedicated runtime that shuts down on drop. It is `None` only during the drop.
+    Dedicated(Option<tokio::runtime::Runtime>),
+    /// The runtime that started the node.
+    Shared(Handle),
 }
 
 impl SideRuntime {
-    /// Starts so many threads for plans, and at least [`PLAN_THREADS_MIN`].
+    /// Starts a runtime for plans with `threads` threads, and at least [`PLAN_THREADS_MIN`].
     pub fn for_plans(threads: usize) -> io::Result<SideRuntime> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads.max(PLAN_THREADS_MIN))
             .thread_name("plan")
-            .on_thread_start(begin_to_serve)
-            // A deep plan recurses deeply; see `sql_policy` for what bounds it.
+            .on_thread_start(init_io_thread)
+            // Deep plans recurse deeply; `sql_policy` limits the depth.
             .thread_stack_size(16 << 20)
             .enable_time()
             .build()?;
-        Ok(SideRuntime::Own(Some(runtime)))
+        Ok(SideRuntime::Dedicated(Some(runtime)))
     }
 
-    /// Starts the one that answers probes.
+    /// Starts the single-threaded runtime for probes.
     pub fn for_probes() -> io::Result<SideRuntime> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(1).thread_name("probe").on_thread_start(begin_to_serve).enable_all();
-        Ok(SideRuntime::Own(Some(builder.build()?)))
+        builder.worker_threads(1).thread_name("probe").on_thread_start(init_io_thread).enable_all();
+        Ok(SideRuntime::Dedicated(Some(builder.build()?)))
     }
 
-    /// What tasks are spawned with.
+    /// Returns the handle for spawning tasks.
     pub fn handle(&self) -> &Handle {
         match self {
-            SideRuntime::Own(runtime) => runtime.as_ref().expect("it is taken only when this is dropped").handle(),
-            SideRuntime::Callers(handle) => handle,
+            SideRuntime::Dedicated(runtime) => runtime.as_ref().expect("the runtime is taken only on drop").handle(),
+            SideRuntime::Shared(handle) => handle,
         }
     }
 }
 
 impl Drop for SideRuntime {
     fn drop(&mut self) {
-        if let SideRuntime::Own(runtime) = self
+        if let SideRuntime::Dedicated(runtime) = self
             && let Some(runtime) = runtime.take()
         {
-            // A runtime must not wait for its tasks inside another one, where a node starts, fails to, and ends.
+            // This drop runs inside another runtime, where blocking on tasks is not allowed.
             runtime.shutdown_background();
         }
     }

@@ -1,4 +1,4 @@
-//! What clients may ask of any node over gRPC: queries, which are [`QueryService`]'s, and how things are.
+//! The client API of every node: queries, which it delegates to [`QueryService`] or forwards to the Leader, and status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{AnswerHead, LeftOutDays, QueryHandle, QueryState, QueryStatus};
+use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::node_connection::NodeConnection;
@@ -27,7 +27,7 @@ use crate::node::query::service::QueryService;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::log_stream::LogStreams;
 
-/// The service of clients.
+/// The implementation of [`ClientService`].
 pub struct ClientApi {
     pub queries: QueryService,
     pub node: Arc<NodeContext>,
@@ -40,8 +40,8 @@ pub struct ClientApi {
 
 impl ClientApi {
     /// Returns a connection to the node that runs the query, or `None` if this node must handle the request.
-    fn holder(&self, id: QueryId) -> Option<NodeConnection> {
-        self.forwarded.as_ref().filter(|_| self.queries.status(id).is_err())?.holder(id)
+    fn remote_owner(&self, id: QueryId) -> Option<NodeConnection> {
+        self.forwarded.as_ref().filter(|_| self.queries.status(id).is_err())?.connection_for(id)
     }
 }
 
@@ -58,15 +58,15 @@ impl ClientService for ClientApi {
     }
 
     async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure> {
-        match self.holder(id) {
+        match self.remote_owner(id) {
             Some(leader) => leader.chunk(id, index, acknowledged_through, None).await,
             None => self.queries.chunk(id, index, acknowledged_through).await,
         }
     }
 
-    async fn head(&self, id: QueryId) -> Result<AnswerHead, Failure> {
-        match self.holder(id) {
-            Some(leader) => leader.head(id).await,
+    async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure> {
+        match self.remote_owner(id) {
+            Some(leader) => leader.result_header(id).await,
             None => self.queries.head(id).await,
         }
     }
@@ -78,7 +78,7 @@ impl ClientService for ClientApi {
         until_index: Option<u64>,
         acknowledged_through: Option<u64>,
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
-        match self.holder(id) {
+        match self.remote_owner(id) {
             Some(leader) => {
                 let opened = async move { leader.stream_part(id, from_index, until_index, acknowledged_through).await };
                 opened.try_flatten_stream().boxed()
@@ -88,20 +88,20 @@ impl ClientService for ClientApi {
     }
 
     async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
-        match self.holder(id) {
+        match self.remote_owner(id) {
             Some(leader) => leader.cancel(id).await,
             None => self.queries.cancel(id),
         }
     }
 
     fn abandon(&self, id: QueryId) {
-        match self.holder(id) {
+        match self.remote_owner(id) {
             Some(leader) => {
-                // On the runtime of whoever gave up.
+                // Cancel in the background, on the caller's runtime.
                 Handle::current().spawn(async move { leader.cancel(id).await });
             }
             None =>
-            // If it fails there is nothing to end.
+            // A failure means that there is nothing to cancel.
             {
                 drop(self.queries.cancel(id))
             }
@@ -117,7 +117,7 @@ impl ClientService for ClientApi {
     }
 
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
-        match self.holder(id) {
+        match self.remote_owner(id) {
             Some(leader) => leader.query_status(id).await,
             None => self.queries.status(id),
         }
@@ -139,12 +139,12 @@ impl ClientService for ClientApi {
         self.view.status()
     }
 
-    fn left_out(&self) -> Vec<LeftOutDays> {
-        self.node.membership.catalog().left_out(|_, _| true)
+    fn unassigned_days(&self) -> Vec<UnassignedDays> {
+        self.node.membership.catalog().unassigned_days(|_, _| true)
     }
 
     fn data_version(&self) -> Result<Option<u128>, Failure> {
-        self.node.check_leads("the version of the data is told")?;
+        self.node.check_leads("the data version is reported")?;
         let membership = &self.node.membership;
         Ok(membership.is_synchronized().then(|| membership.catalog().data_version()).flatten())
     }
@@ -154,11 +154,11 @@ impl ClientService for ClientApi {
     }
 
     async fn forward(&self, time_left: Duration) -> Trace {
-        self.tracer.all(time_left).await
+        self.tracer.trace_all(time_left).await
     }
 
-    fn logs(&self, asked: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        self.log.open(self.node.me(), &asked)
+    fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
+        self.log.open(self.node.me(), &request)
     }
 
     fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure> {

@@ -1,4 +1,9 @@
-//! TODO
+//! The handlers for the calls that a node serves.
+//!
+//! - [`client`]: queries, status, logs and shutdown, for clients.
+//! - [`peer`]: handshakes, announcements, scans and replica transfers, for neighbours.
+//! - [`status`]: builds the node's status and metrics.
+//! - [`trace`]: traces the routes to all nodes.
 
 pub(crate) mod client;
 pub(crate) mod peer;

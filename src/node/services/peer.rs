@@ -1,4 +1,4 @@
-//! What this node does for its neighbours: answers hello, takes news, runs scans.
+//! Serves calls from neighbours: handshakes, announcements, scans and replica transfers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,71 +15,71 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use overlay_engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
-use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
 use overlay_transport::services::{
-    CopyStream, FetchRequest, Hello, HelloAnswer, LinkKind, News, NewsAnswer, SharedNews,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, LinkKind, ReplicaStream, SharedStateUpdate,
 };
 
 use super::trace::Tracer;
 use crate::config::fingerprint::Fingerprint;
-use crate::node::data::replicas::CopyExchange;
+use crate::node::data::replicas::ReplicaExchange;
 use crate::node::membership::adopted_links::AdoptedLinks;
 use crate::node::runtime::context::NodeContext;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::peer_service::PeerService;
 
-/// Scans under way at one node, at most: the Leader's 100 running queries with ten leaves each. More are refused.
+/// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
 const SCANS_MAX: usize = 1000;
-/// How long the process that a link was made with may take to show that it is still there.
+/// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Less leaves at once: to wait for a turn would cost more than to send it.
-const IN_TURN_BYTES_MIN: u64 = 16 << 10;
+/// Smaller messages are sent immediately, because scheduling them would cost more than sending them.
+const SCHEDULED_BYTES_MIN: u64 = 16 << 10;
 
-/// Serves neighbours.
-pub struct Peers {
-    pub copies: Arc<CopyExchange>,
+/// The implementation of [`PeerService`].
+pub struct PeerApi {
+    pub copies: Arc<ReplicaExchange>,
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
     pub adopted: Arc<AdoptedLinks>,
     pub tracer: Tracer,
     pub pool: CpuPool,
-    /// How busy this node is.
+    /// Returns this node's current load.
     pub load: Arc<dyn Fn() -> Load + Send + Sync>,
 }
 
 #[async_trait]
-impl PeerService for Peers {
-    async fn hello(&self, hello: Hello) -> Result<HelloAnswer, Failure> {
+impl PeerService for PeerApi {
+    async fn hello(&self, hello: Hello) -> Result<HelloResponse, Failure> {
         let me = self.node.membership.me();
-        let refuse = |reason, message: String| Err(Failure::new(reason, message).at(me));
+        let reject = |reason, message: String| Err(Failure::new(reason, message).at(me));
         let theirs = Fingerprint::from_keys(hello.fingerprint.clone());
         let differences = self.node.fingerprint.differences(&theirs);
         if !differences.is_empty() {
             let keys = differences.join(", ");
             let message = format!("the configurations of {me} and {} {CONFIGURATIONS_DIFFER} {keys}", hello.process_id);
-            return refuse(Reason::Fingerprint, message);
+            return reject(Reason::Fingerprint, message);
         }
         if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {
-            return refuse(Reason::IdInUse, format!("another process runs as {me} already"));
+            return reject(Reason::IdInUse, format!("another process is already running as {me}"));
         }
-        if let Err((reason, message)) = self.may_link(&hello) {
-            return refuse(reason, message);
+        if let Err((reason, message)) = self.check_link(&hello) {
+            return reject(reason, message);
         }
         if let Some(before) = self.node.membership.live_process(&hello.process_id)
             && before != hello.nonce
-            && self.still_answers(&hello.process_id, hello.kind, before).await
+            && self.is_still_running(&hello.process_id, hello.kind, before).await
         {
-            let message = format!("another process runs as {} already", hello.process_id);
+            let message = format!("another process is already running as {}", hello.process_id);
             return Err(Failure::new(Reason::IdInUse, message).at(me));
         }
         if hello.kind == LinkKind::Adopted {
-            self.adopted.begin(&hello.process_id, LinkKind::AdoptedBack);
+            self.adopted.open(&hello.process_id, LinkKind::AdoptedBack);
         }
-        Ok(HelloAnswer {
+        Ok(HelloResponse {
             process_id: me.clone(),
             incarnation: self.node.membership.instance().incarnation,
             newest_incarnation: self.node.membership.newest_incarnation(&hello.process_id),
@@ -88,37 +88,37 @@ impl PeerService for Peers {
         })
     }
 
-    fn announce(&self, news: News) -> Result<NewsAnswer, Failure> {
-        let answer = self.node.membership.receive(news)?;
-        Ok(NewsAnswer { load: Some((self.load)()), ..answer })
+    fn announce(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
+        let response = self.node.membership.receive(update)?;
+        Ok(AnnounceResponse { load: Some((self.load)()), ..response })
     }
 
     fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure> {
         let me = self.node.membership.me();
         let newest = self.node.membership.newest_incarnation(&request.leader.id);
         if request.leader.incarnation < newest {
-            let message = format!("{} was started again since this was ordered", request.leader.id);
+            let message = format!("the Leader {} has restarted since it requested this scan", request.leader.id);
             return Err(Failure::new(Reason::OldLeader, message).at(me));
         }
         if request.hops.contains(me) {
             let route = overlay_core::ids::names(&request.hops, " → ");
-            let message = format!("loop: {me} is on the route already ({route})");
+            let message = format!("routing loop: {me} is already on the route ({route})");
             return Err(Failure::new(Reason::Loop, message).at(me));
         }
         let Some(running) = ScanGuard::begin(&self.node) else {
-            let message = format!("{SCANS_MAX} scans are running");
+            let message = format!("the limit of {SCANS_MAX} concurrent scans is reached");
             return Err(Failure::new(Reason::Scans, message).at(me));
         };
-        let stop = Stop::default();
+        let cancel = CancelToken::default();
         let timer = Timer(tokio::spawn({
-            let (stop, time_left) = (stop.clone(), request.time_left);
+            let (stop, time_left) = (cancel.clone(), request.time_left);
             async move {
                 tokio::time::sleep(time_left).await;
-                stop.set(StopReason::Deadline);
+                stop.cancel(CancelReason::Deadline);
             }
         }));
         let share = request.share();
-        let messages = in_turns(self.relay.run(request, stop, Output::ForPeer), self.pool.clone(), share);
+        let messages = schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.pool.clone(), share);
         let held_until_dropped = (running, timer);
         let (me, load, node) = (me.clone(), Arc::clone(&self.load), Arc::clone(&self.node));
         Ok(messages
@@ -126,17 +126,17 @@ impl PeerService for Peers {
                 let _ = &held_until_dropped;
                 match message {
                     ScanMessage::Done { work, skipped, load: None } if work.node == me => {
-                        ScanMessage::Done { work, skipped, load: Some(without_one(load())) }
+                        ScanMessage::Done { work, skipped, load: Some(without_finished_scan(load())) }
                     }
-                    // Of no partition: the scan was stopped, and this is its last word.
+                    // A failure without partitions means that the scan was stopped, and is its final message.
                     ScanMessage::Failed(failure) if failure.node == me && failure.partitions.is_empty() => {
-                        ScanMessage::Failed(BranchFailure { load: Some(without_one(load())), ..failure })
+                        ScanMessage::Failed(BranchFailure { load: Some(without_finished_scan(load())), ..failure })
                     }
-                    ScanMessage::Zones(answers) => {
-                        let rows = answers.iter().map(|answer| answer.rows).sum();
-                        let bytes = answers.iter().map(|answer| answer.payload.bytes_sent()).sum();
+                    ScanMessage::Zones(results) => {
+                        let rows = results.iter().map(|result| result.rows).sum();
+                        let bytes = results.iter().map(|result| result.payload.bytes_sent()).sum();
                         node.traffic().add(rows, bytes, node.now());
-                        ScanMessage::Zones(answers)
+                        ScanMessage::Zones(results)
                     }
                     other => other,
                 }
@@ -148,37 +148,37 @@ impl PeerService for Peers {
         self.tracer.follow(request).await
     }
 
-    async fn fetch(&self, request: FetchRequest) -> Result<CopyStream, Failure> {
-        self.copies.give(request).await
+    async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
+        self.copies.serve_fetch(request).await
     }
 
-    fn list_copies(&self) -> Vec<PartitionId> {
-        self.copies.data.as_ref().map(|data| data.copies().ids()).unwrap_or_default()
+    fn list_replicas(&self) -> Vec<PartitionId> {
+        self.copies.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
     }
 
     async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
         self.copies.replicate(partition).await
     }
 
-    async fn delete_copy(&self, partition: PartitionId) -> Result<bool, Failure> {
+    async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure> {
         self.copies.delete(partition).await
     }
 
-    fn exchange_shared(&self, news: SharedNews) -> SharedNews {
-        self.node.membership.exchange_shared(news)
+    fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate {
+        self.node.membership.exchange_shared(update)
     }
 }
 
-/// Rows leave in their team's turn, those that are only passed on as well.
-fn in_turns(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
+/// Schedules outgoing rows under their team's share, including rows that are only relayed.
+fn schedule_sends(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
     let sent = messages.then(move |message| {
         let (pool, share) = (pool.clone(), share.clone());
         async move {
-            if let ScanMessage::Zones(answers) = &message
-                && let bytes @ IN_TURN_BYTES_MIN.. =
-                    answers.iter().map(|answer| answer.payload.bytes_sent()).sum::<u64>()
+            if let ScanMessage::Zones(results) = &message
+                && let bytes @ SCHEDULED_BYTES_MIN.. =
+                    results.iter().map(|result| result.payload.bytes_sent()).sum::<u64>()
             {
-                pool.turn_to_send(&share, Cost::sent(bytes).core_time()).await;
+                pool.wait_to_send(&share, Cost::sent(bytes).core_time()).await;
             }
             message
         }
@@ -186,14 +186,14 @@ fn in_turns(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
     sent.boxed()
 }
 
-/// The load without the scan that ends with the word that carries it.
-fn without_one(load: Load) -> Load {
+/// Returns the load without the scan whose final message carries it.
+fn without_finished_scan(load: Load) -> Load {
     Load { active: load.active.saturating_sub(1), ..load }
 }
 
-impl Peers {
-    /// Whether there may be such a link to the caller; else a reason and a message.
-    fn may_link(&self, hello: &Hello) -> Result<(), (Reason, String)> {
+impl PeerApi {
+    /// Checks whether the caller may open this kind of link. The error is a reason and a message.
+    fn check_link(&self, hello: &Hello) -> Result<(), (Reason, String)> {
         let (me, config, peer) = (self.node.membership.me(), self.node.membership.config(), &hello.process_id);
         let topology = self.node.membership.topology();
         let is_configured = topology.are_neighbors(me, peer);
@@ -203,10 +203,10 @@ impl Peers {
             LinkKind::Adopted
                 if config.adopt_links && !is_configured && peer != me && topology.members.contains_key(peer) =>
             {
-                if self.node.membership.leads_on_without(peer) {
+                if self.node.membership.can_route_to_leader(peer) {
                     return Ok(());
                 }
-                Err((Reason::NoLeader, format!("{me} hears nobody who leads without {peer}")))
+                Err((Reason::NoLeader, format!("{me} has no route to a Leader except through {peer}")))
             }
             LinkKind::Configured => {
                 Err((Reason::NotANeighbor, format!("{me} has no link to {peer} in its configuration")))
@@ -217,8 +217,8 @@ impl Peers {
         }
     }
 
-    /// Whether the process that this node has a live link to is still that one.
-    async fn still_answers(&self, id: &NodeId, kind: LinkKind, nonce: u64) -> bool {
+    /// Returns whether the process with `nonce` still responds on the existing link to `id`.
+    async fn is_still_running(&self, id: &NodeId, kind: LinkKind, nonce: u64) -> bool {
         let Some(link) = self.links.get(id) else { return false };
         let me = self.node.membership.instance();
         let probe = Hello {
@@ -233,17 +233,18 @@ impl Peers {
                 LinkKind::AdoptedBack => LinkKind::Adopted,
             },
         };
-        link.hello(probe, PROBE_TIMEOUT).await.is_ok_and(|answer| answer.nonce == nonce)
+        link.hello(probe, PROBE_TIMEOUT).await.is_ok_and(|response| response.nonce == nonce)
     }
 }
 
-/// Counts a scan from its begin to the drop of its stream.
+/// Counts a scan as running until its stream is dropped.
 struct ScanGuard(Arc<NodeContext>);
 
 impl ScanGuard {
     fn begin(node: &Arc<NodeContext>) -> Option<ScanGuard> {
-        let begun = node.scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1));
-        begun.ok().map(|_| ScanGuard(Arc::clone(node)))
+        let acquired =
+            node.scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1));
+        acquired.ok().map(|_| ScanGuard(Arc::clone(node)))
     }
 }
 
@@ -253,7 +254,7 @@ impl Drop for ScanGuard {
     }
 }
 
-/// Ends with the stream it watches over.
+/// A deadline task that is aborted when its stream is dropped.
 struct Timer(tokio::task::JoinHandle<()>);
 
 impl Drop for Timer {

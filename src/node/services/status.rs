@@ -1,4 +1,4 @@
-//! Puts together what a node tells about itself and the overlay.
+//! Builds the status and metrics that a node reports about itself and the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use overlay_cluster::routing::{MemberRole, Topology};
 use overlay_core::NodeId;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
@@ -21,7 +21,7 @@ use crate::node::data::local_datasets::HostData;
 use crate::node::query::runner::QueryRunner;
 use crate::node::runtime::os;
 
-/// Where the figures of a node come from.
+/// The sources of a node's status and metrics.
 #[derive(Clone)]
 pub struct StatusView {
     pub runner: Arc<QueryRunner>,
@@ -29,7 +29,7 @@ pub struct StatusView {
 }
 
 impl StatusView {
-    /// The node's view of the overlay.
+    /// Returns the node's view of the cluster.
     pub fn status(&self) -> NodeStatus {
         let node = &self.runner.node;
         let membership = &node.membership;
@@ -42,31 +42,31 @@ impl StatusView {
         let members =
             topology.members.iter().map(|(id, member)| self.member(id, member, &topology, &catalog)).collect();
 
-        // A day that versions or data sets have in common is held once.
+        // A partition that several versions or datasets share is stored, and listed, once.
         let mut listed = BTreeSet::new();
         let partitions = catalog
             .entries()
-            .filter(|entry| listed.insert(entry.known.id))
+            .filter(|entry| listed.insert(entry.partition.id))
             .map(|entry| {
-                let id = entry.known.id;
-                let holders = membership.holders(&id);
+                let id = entry.partition.id;
+                let holders = membership.replica_nodes(&id);
                 PartitionStatus {
-                    table: catalog.table_name(entry.known.dataset).to_owned(),
+                    table: catalog.table_name(entry.partition.dataset).to_owned(),
                     date: id.date.to_string(),
                     partition: id.to_string(),
                     team: entry.team.clone(),
-                    rows: entry.known.stats.as_ref().map(|stats| stats.rows),
-                    csv_bytes: entry.known.csv_bytes,
-                    last_holders: if holders.is_empty() { membership.last_holders(&id) } else { Vec::new() },
-                    on_disk: membership.with_announcements(|said| {
-                        let reads =
-                            |node: &NodeId| said.get(node).is_some_and(|said| said.on_disk.binary_search(&id).is_ok());
-                        holders.iter().filter(|node| reads(node)).cloned().collect()
+                    rows: entry.partition.stats.as_ref().map(|stats| stats.rows),
+                    csv_bytes: entry.partition.csv_bytes,
+                    last_holders: if holders.is_empty() { membership.last_replica_nodes(&id) } else { Vec::new() },
+                    on_disk: membership.with_announcements(|all| {
+                        let is_on_disk =
+                            |node: &NodeId| all.get(node).is_some_and(|peer| peer.on_disk.binary_search(&id).is_ok());
+                        holders.iter().filter(|node| is_on_disk(node)).cloned().collect()
                     }),
-                    quarantined: membership.with_announcements(|said| {
-                        said.iter()
-                            .filter(|said| said.quarantined.binary_search(&id).is_ok())
-                            .map(|said| said.origin.clone())
+                    quarantined: membership.with_announcements(|all| {
+                        all.iter()
+                            .filter(|peer| peer.quarantined.binary_search(&id).is_ok())
+                            .map(|peer| peer.origin.clone())
                             .collect()
                     }),
                     holders,
@@ -79,7 +79,7 @@ impl StatusView {
             .collect();
 
         let links: Vec<NodeId> =
-            membership.with_announcements(|said| said.get(&me).map(|own| own.links.clone()).unwrap_or_default());
+            membership.with_announcements(|all| all.get(&me).map(|own| own.links.clone()).unwrap_or_default());
         NodeStatus {
             role: own.role,
             team: own.team,
@@ -96,8 +96,8 @@ impl StatusView {
             disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
             links,
             leader: membership.leader().id,
-            unheard: catalog.unheard().to_vec(),
-            left_out: catalog.left_out(|_, _| true),
+            unheard: catalog.unreported().to_vec(),
+            left_out: catalog.unassigned_days(|_, _| true),
             members,
             partitions,
             process_id: me,
@@ -106,42 +106,42 @@ impl StatusView {
 
     fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &CatalogSnapshot) -> MemberStatus {
         let (node, membership) = (&self.runner.node, &self.runner.node.membership);
-        let (said, is_reachable, newest) =
+        let (current, is_reachable, newest) =
             membership.with_announcements(|all| (all.get(id).cloned(), all.is_reachable(id), all.newest(id)));
-        let (said, (incarnation, announcements)) = (said.as_ref(), newest.unwrap_or_default());
-        let (liveness, since) = membership.liveness(id).unwrap_or((Liveness::UNHEARD, Duration::ZERO));
-        let state = match said {
-            Some(said) if is_reachable => said.state.name(),
+        let (current, (incarnation, announcements)) = (current.as_ref(), newest.unwrap_or_default());
+        let (liveness, since) = membership.liveness(id).unwrap_or((Liveness::NO_CONTACT, Duration::ZERO));
+        let state = match current {
+            Some(current) if is_reachable => current.state.name(),
             None if liveness.state != MemberState::Alive => "dead",
             _ => "unreachable",
         };
-        let holds = said.map_or(&[][..], |said| &said.holds);
+        let holds = current.map_or(&[][..], |current| &current.holds);
         MemberStatus {
             process_id: id.clone(),
             role: member.role,
             team: member.team.clone(),
             address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
-            announced_address: said.map(|said| said.address.to_string()).unwrap_or_default(),
+            announced_address: current.map(|current| current.address.to_string()).unwrap_or_default(),
             state: state.to_owned(),
             rows: catalog.rows_of(holds),
             partitions: holds.len() as u64,
-            links: said.map(|said| said.links.clone()).unwrap_or_default(),
-            socket_links: said.map(|said| said.socket_links.clone()).unwrap_or_default(),
+            links: current.map(|current| current.links.clone()).unwrap_or_default(),
+            socket_links: current.map(|current| current.socket_links.clone()).unwrap_or_default(),
             neighbors: topology.links.neighbors(id).cloned().collect(),
             liveness: liveness.state.name().to_owned(),
             liveness_reason: liveness.reason.to_owned(),
             liveness_ms: since.as_millis() as u64,
             incarnation,
             announcements,
-            cores: said.map_or(0, |said| said.load.capacity),
-            disk_bytes_free: said.map_or(0, |said| said.disk_bytes_free),
+            cores: current.map_or(0, |current| current.load.capacity),
+            disk_bytes_free: current.map_or(0, |current| current.disk_bytes_free),
         }
     }
 
-    /// The node's figures.
+    /// Returns the node's metrics.
     pub fn metrics(&self) -> Metrics {
         let (runner, node) = (&self.runner, &self.runner.node);
-        let (admission, results, (admitted, refused)) = {
+        let (admission, results, (admitted, rejected)) = {
             let registry = runner.registry();
             (registry.admission(), registry.results(), registry.totals())
         };
@@ -149,11 +149,12 @@ impl StatusView {
         let config = membership.config();
         let own = membership.member();
         let (state, _) = membership.node_state();
-        let held = self.runner.relay.store.ids();
+        let partitions = self.runner.relay.store.ids();
         let (turns_given, turns_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic().per_second(node.now());
         let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
-        let (plans, footers) = (runner.planner.engine().plan_figures(), self.runner.relay.store.footers().figures());
+        let (plans, footers) =
+            (runner.planner.engine().plan_cache_metrics(), self.runner.relay.store.footers().metrics());
         let peer =
             |(peer, trip): (NodeId, Duration)| PeerMetrics { peer: peer.to_string(), round_trip_us: micros(trip) };
         let (host_cache_hits, host_cache_misses) = runner.cache.as_ref().map_or((0, 0), |cache| cache.lookups());
@@ -163,19 +164,19 @@ impl StatusView {
             team: own.team.to_string(),
             state: state.name().to_owned(),
             is_healthy: state == NodeState::Ready,
-            active_requests: in_32_bits(admission.active + node.scans.load(Ordering::Relaxed)),
+            active_requests: to_u32(admission.active + node.scans.load(Ordering::Relaxed)),
             max_capacity: config.limits.concurrent_max as u32,
-            queue_size: in_32_bits(admission.queued),
+            queue_size: to_u32(admission.queued),
             avg_processing_time_ms: admission.service_average.map_or(0.0, |average| average.as_secs_f64() * 1e3),
-            data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_files(&held)),
+            data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_files(&partitions)),
             data_source: self.data_source(),
             forwarding_strategy: config.strategies.forwarding_strategy.clone(),
             async_forwarding: config.strategies.async_forwarding,
             chunking_strategy: config.strategies.chunking_strategy.clone(),
             fairness_strategy: admission.strategy.to_owned(),
             rows_held,
-            partitions_held: held.len() as u64,
-            results: in_32_bits(results.results),
+            partitions_held: partitions.len() as u64,
+            results: to_u32(results.results),
             result_bytes: results.bytes,
             result_bytes_peak: results.bytes_peak,
             result_bytes_max: config.limits.result_bytes_max,
@@ -201,11 +202,11 @@ impl StatusView {
             rows_per_s,
             bytes_per_s,
             data_bytes_held: self.runner.relay.store.memory_bytes(),
-            queue_peak: in_32_bits(admission.queued_peak),
+            queue_peak: to_u32(admission.queued_peak),
             queue_capacity: config.limits.queue_capacity as u32,
-            active_peak: in_32_bits(admission.active_peak),
+            active_peak: to_u32(admission.active_peak),
             queries_admitted: admitted,
-            queries_refused: refused,
+            queries_refused: rejected,
             scans_running: node.scans.load(Ordering::Relaxed) as u64,
             uptime_ms: node.now().since_start().as_millis() as u64,
             peers: membership.round_trips().into_iter().map(peer).collect(),
@@ -218,7 +219,7 @@ impl StatusView {
     }
 }
 
-/// A clock before 1970 says 0.
+/// Returns the Unix time in microseconds, or 0 if the clock is set before 1970.
 fn unix_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     micros(since)
@@ -227,10 +228,10 @@ fn unix_us() -> u64 {
 fn flow_metrics(flow: &Flow, counters: &FlowCounters) -> FlowMetrics {
     FlowMetrics {
         flow: flow.to_string(),
-        active: in_32_bits(counters.active),
-        queued: in_32_bits(counters.queued),
+        active: to_u32(counters.active),
+        queued: to_u32(counters.queued),
         admitted: counters.admitted,
-        refused: counters.refused,
+        refused: counters.rejected,
         displaced: counters.displaced,
         wait_p50_us: counters.waits.p50.map(micros),
         wait_p99_us: counters.waits.p99.map(micros),

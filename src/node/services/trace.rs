@@ -1,8 +1,8 @@
-//! The route probe: visits every node over the paths that a query's orders would take, and brings back the tree of hops
-//! with times.
+//! Route tracing: visits every node over the paths that a query's scans would take, and returns the tree of hops with
+//! timings.
 //!
-//! The node that is asked chooses the paths, as a reader does; nodes on the way follow them and measure their branches.
-//! A branch that fails is a leaf of the tree with its reason, and takes nothing else along.
+//! The node that receives the request chooses the paths, as a leaf reader does. Intermediate nodes follow them and time
+//! their branches. A failed branch becomes a leaf of the tree with its error, and does not affect other branches.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use overlay_transport::grpc_status::micros;
 use crate::node::runtime::context::NodeContext;
 use crate::rpc::peer_link::PeerLinks;
 
-/// How much of its time a node keeps for itself, so that a branch that hangs is told of and does not hang its asker.
+/// The time that each hop reserves for itself, so that it can report a stalled branch before its caller times out.
 const HOP_MARGIN: Duration = Duration::from_millis(100);
 
-/// What a node needs to take part.
+/// Starts and relays traces.
 #[derive(Clone)]
 pub struct Tracer {
     pub node: Arc<NodeContext>,
@@ -34,21 +34,21 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Visits every node that can be reached from here.
-    pub async fn all(&self, time_left: Duration) -> Trace {
+    /// Traces the routes to all reachable nodes.
+    pub async fn trace_all(&self, time_left: Duration) -> Trace {
         let (paths, unreached) = self.paths();
         let root = self.visit(TraceRequest { hops: Vec::new(), paths, time_left }).await;
         Trace { root, unreached }
     }
 
-    /// The paths of a query of this node to everybody else.
+    /// Returns the paths that this node's queries would take to the other members, and the members without a path.
     fn paths(&self) -> (Vec<Order>, Vec<NodeId>) {
         let topology = self.node.membership.topology();
         let me = self.node.membership.me();
-        let graph = self.node.membership.with_announcements(|said| said.graph());
+        let graph = self.node.membership.with_announcements(|announcements| announcements.graph());
         let (mut paths, mut unreached) = (Vec::new(), Vec::new());
         for (node, member) in topology.members.iter().filter(|(node, _)| *node != me) {
-            let prefer = |on_way: &NodeId| topology.is_of_team(on_way, &member.team);
+            let prefer = |hop: &NodeId| topology.is_in_team(hop, &member.team);
             match shortest(&graph, me, node, &prefer, &BTreeSet::new()) {
                 Some(path) => paths.push(Order { path, partitions: Vec::new() }),
                 None => unreached.push(node.clone()),
@@ -57,13 +57,15 @@ impl Tracer {
         (paths, unreached)
     }
 
-    /// Answers for this node and what lies behind it.
+    /// Traces this node and the nodes behind it.
     ///
-    /// Errors: the probe came in a circle.
+    /// # Errors
+    ///
+    /// Fails if the route contains a loop.
     pub async fn follow(&self, request: TraceRequest) -> Result<TraceHop, Failure> {
         let me = self.node.membership.me();
         if request.hops.contains(me) {
-            return Err(Failure::new(Reason::Loop, format!("{me} is on the route already")).at(me));
+            return Err(Failure::new(Reason::Loop, format!("routing loop: {me} is already on the route")).at(me));
         }
         Ok(self.visit(request).await)
     }
@@ -91,17 +93,17 @@ impl Tracer {
     async fn branch(&self, branch: Branch, hops: Vec<NodeId>, time_left: Duration) -> TraceBranch {
         let Branch { next, orders } = branch;
         let adopted = !self.node.membership.topology().are_neighbors(self.node.membership.me(), &next);
-        let asked = self.node.now();
-        let answered = match self.links.get(&next) {
+        let sent_at = self.node.now();
+        let response = match self.links.get(&next) {
             Some(link) => link.trace(TraceRequest { hops, paths: orders, time_left }, time_left).await,
-            None => Err(Failure::new(Reason::NoLink, "the link is gone")),
+            None => Err(Failure::new(Reason::NoLink, "the link no longer exists")),
         };
-        let took = self.node.now().since(asked);
-        let (hop, failure) = match answered {
+        let elapsed = self.node.now().since(sent_at);
+        let (hop, failure) = match response {
             Ok(hop) => (Some(hop), None),
             Err(failure) => (None, Some(failure.to_string())),
         };
-        let behind = hop.as_ref().map_or(0, |hop| hop.elapsed_us);
-        TraceBranch { next, adopted, link_us: micros(took).saturating_sub(behind), hop, failure }
+        let downstream_us = hop.as_ref().map_or(0, |hop| hop.elapsed_us);
+        TraceBranch { next, adopted, link_us: micros(elapsed).saturating_sub(downstream_us), hop, failure }
     }
 }

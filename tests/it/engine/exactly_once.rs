@@ -1,8 +1,8 @@
-//! Exactly once, over random graphs with cycles, replicas and links that fail: each row of each partition is in the
-//! answer once, or the reader says which partitions are missing, and then every way that the retry rules allow was
-//! tried. No sockets, threads or clocks: one seed is one history.
+//! Tests exactly-once delivery on random graphs with cycles, replicas and failing links.
 //!
-//! `OVERLAY_SEED=n` replays one seed.
+//! Either each row of each partition appears in the result exactly once, or the reader reports the missing partitions
+//! after trying every path that the retry rules allow. The tests use no sockets, threads or clocks, so a seed
+//! determines the entire history. `OVERLAY_SEED=n` replays one seed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use overlay_engine::exchange::leaf_reader::{ReadError, Reader};
 use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanRequest, ZoneScan};
 use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 
-use crate::support::cluster::PATIENCE;
-use crate::support::random_overlay::{HOUR, Trouble, World, make};
+use crate::support::cluster::WAIT_TIMEOUT;
+use crate::support::random_overlay::{FaultMode, HOUR, World, generate_world};
 use crate::support::scan_faults::{Fault, decoded};
 
 const SEEDS: u64 = 600;
@@ -47,18 +47,18 @@ fn is_unique(sorted: &[i64]) -> bool {
     sorted.windows(2).all(|pair| pair[0] < pair[1])
 }
 
-/// What came of one seed, for the count at the end.
+/// The outcome of one seed, counted to check that the seeds cover every case.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
-enum End {
+enum SeedOutcome {
     Complete,
     Limited,
     Missing,
     Partial,
-    Caught,
+    DuplicateDetected,
 }
 
-async fn check(seed: u64, engine: &Engine) -> End {
-    let (world, _wires) = make(seed, engine, Trouble::ByChance);
+async fn check(seed: u64, engine: &Engine) -> SeedOutcome {
+    let (world, _wires) = generate_world(seed, engine, FaultMode::Random);
     let mut random = Rng::with_seed(seed ^ 0x5eed);
     let all = sorted(world.rows.values().flatten().copied());
     let limit = (random.u8(0..4) == 0).then(|| random.u64(0..all.len() as u64 + 20));
@@ -68,30 +68,33 @@ async fn check(seed: u64, engine: &Engine) -> End {
     let (mut rows, mut error) = (Vec::new(), None);
     while let Some(batch) = reader.next().await {
         match batch {
-            Ok(arrived) => rows.extend(values(&arrived.to_batch().expect("readable"))),
+            Ok(block) => rows.extend(values(&block.to_batch().expect("the batch decodes"))),
             Err(failed) => error = Some(failed),
         }
     }
     let rows = sorted(rows);
-    assert!(is_unique(&rows), "a row came twice");
-    let faults = world.seen.faults.lock().unwrap().clone();
-    let strangers: Vec<&i64> = rows.iter().filter(|row| all.binary_search(row).is_err()).collect();
-    assert!(strangers.is_empty(), "rows came that are none: {strangers:?}; limit {limit:?}, {faults:?}");
+    assert!(is_unique(&rows), "a row was delivered twice");
+    let faults = world.traffic.faults.lock().unwrap().clone();
+    let unknown_rows: Vec<&i64> = rows.iter().filter(|row| all.binary_search(row).is_err()).collect();
+    assert!(unknown_rows.is_empty(), "received rows that do not exist: {unknown_rows:?}; limit {limit:?}, {faults:?}");
     match error {
         Some(ReadError::Missing(gaps)) => {
-            assert!(!allow_partial, "a gap that is allowed is no error");
+            assert!(!allow_partial, "a gap must not be an error if partial results are allowed");
             gaps.iter().for_each(|(id, _)| world.check_exhausted(id, limit));
-            End::Missing
+            SeedOutcome::Missing
         }
         Some(ReadError::Violation(violation)) => {
-            assert!(faults.contains("duplicate"), "nothing was sent twice: {violation}");
-            End::Caught
+            assert!(
+                faults.contains("duplicate"),
+                "a violation was reported although no duplicate was sent: {violation}"
+            );
+            SeedOutcome::DuplicateDetected
         }
         Some(error) => panic!("{error}"),
         None => {
             let leaves = context.sink.leaves();
             let outcomes = &leaves[&0].outcomes;
-            assert_eq!(outcomes.len(), world.rows.len(), "every partition has its outcome");
+            assert_eq!(outcomes.len(), world.rows.len(), "every partition has an outcome");
             let missing: Vec<PartitionId> = outcomes
                 .iter()
                 .filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)))
@@ -99,32 +102,42 @@ async fn check(seed: u64, engine: &Engine) -> End {
                 .collect();
             let satisfied = limit.is_some_and(|limit| rows.len() as u64 >= limit);
             if missing.is_empty() {
-                let wanted = limit.map_or(all.len(), |limit| all.len().min(limit as usize));
-                assert_eq!(rows.len(), wanted, "complete, with {limit:?} of {}", all.len());
-                return if satisfied { End::Limited } else { End::Complete };
+                let expected = limit.map_or(all.len(), |limit| all.len().min(limit as usize));
+                assert_eq!(
+                    rows.len(),
+                    expected,
+                    "row count of a complete result, with limit {limit:?} and {} rows",
+                    all.len()
+                );
+                return if satisfied { SeedOutcome::Limited } else { SeedOutcome::Complete };
             }
-            assert!(allow_partial && !satisfied, "a gap was passed over");
+            assert!(allow_partial && !satisfied, "a gap was silently ignored");
             missing.iter().for_each(|id| world.check_exhausted(id, limit));
             let others = world.rows.iter().filter(|(id, _)| !missing.contains(id)).flat_map(|(_, rows)| rows);
-            assert_eq!(rows, sorted(others.copied()), "exactly the rows of the partitions that are not missing");
-            End::Partial
+            assert_eq!(
+                rows,
+                sorted(others.copied()),
+                "the result has exactly the rows of the partitions that are not missing"
+            );
+            SeedOutcome::Partial
         }
     }
 }
 
 fn seeds() -> impl Iterator<Item = u64> {
-    let one: Option<u64> = std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    (0..SEEDS).filter(move |_| one.is_none()).chain(one)
+    let replayed: Option<u64> =
+        std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("OVERLAY_SEED is a number"));
+    (0..SEEDS).filter(move |_| replayed.is_none()).chain(replayed)
 }
 
 fn engine() -> Engine {
-    Engine::new(1 << 20, &["rows".to_owned()], &overlay_ingest::observations(), 1).expect("an engine")
+    Engine::new(1 << 20, &["rows".to_owned()], &overlay_ingest::observations(), 1).expect("the engine can be created")
 }
 
-/// Says which seed it was if what is done under it panics.
-struct Named(u64);
+/// A guard that prints the seed if the test panics.
+struct SeedGuard(u64);
 
-impl Drop for Named {
+impl Drop for SeedGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("replay with OVERLAY_SEED={}", self.0);
@@ -133,48 +146,49 @@ impl Drop for Named {
 }
 
 #[tokio::test]
-async fn every_row_comes_once_or_its_partition_is_named() {
+async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
     let engine = engine();
-    let mut ends: BTreeMap<End, usize> = BTreeMap::new();
+    let mut outcomes: BTreeMap<SeedOutcome, usize> = BTreeMap::new();
     for seed in seeds() {
-        let _named = Named(seed);
-        *ends.entry(check(seed, &engine).await).or_default() += 1;
+        let _guard = SeedGuard(seed);
+        *outcomes.entry(check(seed, &engine).await).or_default() += 1;
     }
-    // The seeds are worth something only if each kind of end is among them.
+    // The test is only meaningful if the seeds produce every kind of outcome.
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
-    assert!(is_replay || (ends.len() == 5 && ends.values().all(|count| *count >= 10)), "{ends:?}");
-    println!("{ends:?}");
+    assert!(is_replay || (outcomes.len() == 5 && outcomes.values().all(|count| *count >= 10)), "{outcomes:?}");
+    println!("{outcomes:?}");
 }
 
 #[tokio::test]
-async fn without_faults_every_answer_is_complete() {
+async fn result_is_complete_without_faults() {
     let engine = engine();
     for seed in seeds() {
-        let _named = Named(seed);
-        let (world, _wires) = make(seed, &engine, Trouble::ByChance);
-        let faults = |world: &World| world.seen.faults.lock().unwrap().iter().any(|fault| *fault != "none");
+        let _guard = SeedGuard(seed);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
+        let faults = |world: &World| world.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
         let mut reader = Reader::new(world.context(false), world.leaf(None));
         let (mut rows, mut failed) = (Vec::new(), false);
         while let Some(batch) = reader.next().await {
             match batch {
-                Ok(arrived) => rows.extend(values(&arrived.to_batch().expect("readable"))),
+                Ok(block) => rows.extend(values(&block.to_batch().expect("the batch decodes"))),
                 Err(_) => failed = true,
             }
         }
-        if !faults(&world) && world.liars.is_empty() {
+        if !faults(&world) && world.false_claims.is_empty() {
             assert!(!failed);
             assert_eq!(sorted(rows), sorted(world.rows.values().flatten().copied()));
         }
     }
 }
 
-/// A reader that only puts zones one after the other and asks again for what failed: what acceptance is there for.
+/// Concatenates zones and retries failed partitions, without the real reader's validation and deduplication. It shows
+/// that the injected faults matter.
 async fn read_naively(world: &World) -> Vec<i64> {
     let mut rows = Vec::new();
-    let mut wanted: Vec<PartitionId> = world.rows.keys().copied().collect();
+    let mut pending: Vec<PartitionId> = world.rows.keys().copied().collect();
     let mut tried = FailedPaths::default();
     for attempt in 0..3 {
-        let assignment = assign(&world.snapshot, &wanted, &*world.forwarding, true, 1, &tried);
+        let assignment = assign(&world.snapshot, &pending, &*world.forwarding, true, 1, &tried);
         tried.record(&assignment.orders);
         let request = ScanRequest {
             query: QueryId(1),
@@ -191,20 +205,23 @@ async fn read_naively(world: &World) -> Vec<i64> {
             scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
             limit: None,
         };
-        let schema = world.hops[&world.reader].schema.project(&request.scan.projection).expect("columns of the table");
+        let schema = world.hops[&world.reader]
+            .schema
+            .project(&request.scan.projection)
+            .expect("the projection is within the table's columns");
         let schema = Arc::new(schema);
-        let mut messages = world.hops[&world.reader].run(request, Stop::default(), Output::ForPeer);
-        wanted.clear();
+        let mut messages = world.hops[&world.reader].run(request, CancelToken::default(), Output::ForPeer);
+        pending.clear();
         while let Some(message) = messages.next().await {
             match message {
-                ScanMessage::Zones(answers) => {
-                    rows.extend(answers.iter().flat_map(|answer| decoded(answer, &schema)).flat_map(|b| values(&b)));
+                ScanMessage::Zones(results) => {
+                    rows.extend(results.iter().flat_map(|result| decoded(result, &schema)).flat_map(|b| values(&b)));
                 }
-                ScanMessage::Failed(failure) => wanted.extend(failure.partitions),
+                ScanMessage::Failed(failure) => pending.extend(failure.partitions),
                 ScanMessage::Done { .. } => {}
             }
         }
-        if wanted.is_empty() {
+        if pending.is_empty() {
             break;
         }
     }
@@ -212,96 +229,100 @@ async fn read_naively(world: &World) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn a_reader_without_acceptance_is_found_out() {
+async fn naive_reader_duplicates_and_loses_rows() {
     let engine = engine();
-    let (mut doubled, mut lost) = (0, 0);
+    let (mut duplicated, mut lost) = (0, 0);
     for seed in 0..SEEDS / 4 {
-        let (world, _wires) = make(seed, &engine, Trouble::ByChance);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
         let rows = read_naively(&world).await;
         let all = sorted(world.rows.values().flatten().copied());
-        doubled += usize::from(!is_unique(&rows));
+        duplicated += usize::from(!is_unique(&rows));
         lost += usize::from(all.iter().any(|row| rows.binary_search(row).is_err()));
     }
-    assert!(doubled > 0 && lost > 0, "doubled {doubled}, lost {lost}");
+    assert!(duplicated > 0 && lost > 0, "duplicated {duplicated}, lost {lost}");
 }
 
-/// Two replicas of everything, and one link cut in mid-stream that nobody needs: the answer is whole, row for row. The
-/// same history read without acceptance is not.
+/// With two replicas of every partition, cutting one redundant link in mid-stream loses no row. The naive reader
+/// returns a wrong result for the same history.
 #[tokio::test]
-async fn one_cut_link_costs_no_row_where_there_are_two_replicas() {
+async fn one_cut_link_loses_no_rows_with_two_replicas() {
     let engine = engine();
     let (mut cut, mut naively_wrong) = (0, 0);
     for seed in seeds() {
-        let _named = Named(seed);
-        let (world, _wires) = make(seed, &engine, Trouble::OneCut);
+        let _guard = SeedGuard(seed);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::OneCut);
         let all = sorted(world.rows.values().flatten().copied());
         let mut reader = Reader::new(world.context(false), world.leaf(None));
         let mut rows = Vec::new();
         while let Some(batch) = reader.next().await {
-            rows.extend(values(&batch.expect("nothing is lost").to_batch().expect("readable")));
+            rows.extend(values(&batch.expect("no partition is lost").to_batch().expect("the batch decodes")));
         }
         assert_eq!(sorted(rows), all);
         cut += u64::from(world.was_cut());
-        let (world, _wires) = make(seed, &engine, Trouble::OneCut);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::OneCut);
         naively_wrong += u64::from(read_naively(&world).await != all);
     }
-    println!("{cut} cut in mid-stream, {naively_wrong} wrong without acceptance");
+    println!("{cut} cut in mid-stream, {naively_wrong} wrong with the naive reader");
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
     assert!(is_replay || (cut > SEEDS / 3 && naively_wrong > SEEDS / 10), "{cut} cut, {naively_wrong} wrong");
 }
 
 #[tokio::test]
-async fn rows_that_are_damaged_each_time_are_not_asked_for_for_ever() {
+async fn persistently_corrupt_rows_are_not_retried_forever() {
     let engine = engine();
     let mut missing = 0;
     for seed in 0..60 {
-        let _named = Named(seed);
-        let (world, _wires) = make(seed, &engine, Trouble::Always(Fault::DamageAll));
-        // The limit has each hop skip what comes after the rows that are damaged on their way.
+        let _guard = SeedGuard(seed);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::Always(Fault::CorruptAll));
+        // With a limit, each hop skips the zones after the rows that get corrupted in transit.
         let mut reader = Reader::new(world.context(false), world.leaf(Some(5)));
-        let end = async {
+        let drain = async {
             while let Some(batch) = reader.next().await {
                 missing += usize::from(matches!(batch, Err(ReadError::Missing(_))));
             }
         };
-        tokio::time::timeout(PATIENCE, end).await.expect("it gives up");
+        tokio::time::timeout(WAIT_TIMEOUT, drain).await.expect("the reader gives up in time");
     }
-    assert!(missing > 0, "no seed lost anything");
+    assert!(missing > 0, "no seed lost any partition");
 }
 
-/// How many rows there are, and their sum, by the last digit.
+/// The count and sum of the row values, grouped by their last digit.
 type Groups = BTreeMap<i64, (i64, i64)>;
 
-/// The groups out of partial states that are merged on their way, and which partitions are missing.
-async fn grouped(world: &World, engine: &Engine, allow_partial: bool) -> Result<(Groups, Vec<PartitionId>), ReadError> {
+/// Runs a partial aggregate whose states are merged along the route. Returns the groups and the missing partitions.
+async fn run_grouping(
+    world: &World,
+    engine: &Engine,
+    allow_partial: bool,
+) -> Result<(Groups, Vec<PartitionId>), ReadError> {
     let table = &world.hops[&world.reader].schema;
     let row: Arc<dyn PhysicalExpr> = Arc::new(Column::new("row", 0));
-    let digit = binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table).expect("a key");
-    let of = |expr| WireExpression::of(expr).expect("it can be sent");
+    let digit = binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table).expect("the key expression is valid");
+    let to_wire = |expr| WireExpression::new(expr).expect("the expression is serializable");
     let states = vec![
         PartialState { kind: StateKind::Count, argument: None },
-        PartialState { kind: StateKind::Sum, argument: Some(of(&row)) },
+        PartialState { kind: StateKind::Sum, argument: Some(to_wire(&row)) },
     ];
-    let aggregate = PartialAggregate { keys: vec![of(&digit)], further_keys: 0, states };
-    let schema = aggregate.open(&engine.functions(), table).expect("holders take it").schema;
-    let mut merge = Merge::new(&schema, 1, &[Total::Count, Total::WholeSum]);
+    let aggregate = PartialAggregate { keys: vec![to_wire(&digit)], extra_keys: 0, states };
+    let schema = aggregate.bind(&engine.functions(), table).expect("scanning nodes accept the aggregate").schema;
+    let mut merge = Merge::new(&schema, 1, &[Total::Count, Total::IntegerSum]);
     let leaf = world.staged_leaf(PartialStage::Aggregate(aggregate), schema);
     let context = world.context(allow_partial);
     let mut reader = Reader::new(Arc::clone(&context), leaf);
     while let Some(states) = reader.next().await {
-        merge.add(&states?.to_batch().expect("readable")).expect("states");
+        merge.add(&states?.to_batch().expect("the batch decodes")).expect("the batch contains valid states");
     }
-    let outcomes = context.sink.leaves().remove(&0).expect("the leaf").outcomes;
+    let outcomes = context.sink.leaves().remove(&0).expect("leaf 0 has a report").outcomes;
     let missing = outcomes.into_iter().filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)));
     let field = |name| Field::new(name, DataType::Int64, true);
     let totals = Arc::new(Schema::new(vec![field("digit"), field("rows"), field("sum")]));
-    let groups = merge.rows(0..merge.len(), &totals).expect("totals");
-    let column = |place: usize| groups.column(place).as_primitive::<Int64Type>().values().to_vec();
+    let groups = merge.rows(0..merge.len(), &totals).expect("the totals can be computed");
+    let column = |index: usize| groups.column(index).as_primitive::<Int64Type>().values().to_vec();
     let totals = column(1).into_iter().zip(column(2));
     Ok((column(0).into_iter().zip(totals).collect(), missing.map(|(id, _)| id).collect()))
 }
 
-/// Of the rows that are there, by looking at each.
+/// Computes the expected groups directly from the rows.
 fn expected_groups<'a>(rows: impl Iterator<Item = &'a Vec<i64>>) -> Groups {
     let mut groups = Groups::new();
     for row in rows.flatten() {
@@ -314,38 +335,41 @@ fn expected_groups<'a>(rows: impl Iterator<Item = &'a Vec<i64>>) -> Groups {
 #[tokio::test]
 async fn groups_count_every_row_once_wherever_they_are_merged() {
     let engine = engine();
-    let (mut complete, mut partial, mut refused) = (0, 0, 0);
-    // Where nothing goes wrong: how many blocks come, and by how many calls.
+    let (mut complete, mut partial, mut rejected) = (0, 0, 0);
+    // The numbers of blocks and calls in runs without faults.
     let (mut blocks, mut calls) = (0, 0);
     for seed in seeds() {
-        let _named = Named(seed);
-        let (world, _wires) = make(seed, &engine, Trouble::ByChance);
-        let answered = grouped(&world, &engine, seed % 2 == 0).await;
-        let faults = world.seen.faults.lock().unwrap().clone();
+        let _guard = SeedGuard(seed);
+        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
+        let outcome = run_grouping(&world, &engine, seed % 2 == 0).await;
+        let faults = world.traffic.faults.lock().unwrap().clone();
         if faults.iter().all(|fault| *fault == "none") {
-            blocks += world.seen.blocks.load(Ordering::Relaxed);
-            calls += world.seen.calls.load(Ordering::Relaxed);
+            blocks += world.traffic.blocks.load(Ordering::Relaxed);
+            calls += world.traffic.calls.load(Ordering::Relaxed);
         }
-        match answered {
+        match outcome {
             Ok((groups, missing)) => {
                 partial += usize::from(!missing.is_empty());
                 complete += usize::from(missing.is_empty());
-                let there = world.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
-                assert_eq!(groups, expected_groups(there), "without {missing:?}; {faults:?}");
+                let present = world.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
+                assert_eq!(groups, expected_groups(present), "without {missing:?}; {faults:?}");
             }
-            // A state that came twice, or with zones that were there before, is refused whole.
+            // A state is rejected entirely if it is a duplicate or overlaps zones that were already received.
             Err(ReadError::Missing(_) | ReadError::Violation(_)) => {
-                assert!(faults.iter().any(|fault| *fault != "none") || !world.liars.is_empty(), "nothing went wrong");
-                refused += 1;
+                assert!(
+                    faults.iter().any(|fault| *fault != "none") || !world.false_claims.is_empty(),
+                    "the query failed without an injected fault"
+                );
+                rejected += 1;
             }
             Err(error) => panic!("{error}"),
         }
     }
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
-    println!("{complete} complete, {partial} partial, {refused} refused; {blocks} blocks by {calls} calls");
-    assert!(is_replay || complete > 200 && partial > 10 && refused > 10, "{complete}, {partial}, {refused}");
+    println!("{complete} complete, {partial} partial, {rejected} rejected; {blocks} blocks in {calls} calls");
+    assert!(is_replay || complete > 200 && partial > 10 && rejected > 10, "{complete}, {partial}, {rejected}");
     assert!(
         is_replay || blocks * 5 < calls * 6,
-        "a neighbour sends one, whoever is behind it: {blocks} by {calls} calls"
+        "a neighbor should send one merged block for all nodes behind it: {blocks} blocks in {calls} calls"
     );
 }

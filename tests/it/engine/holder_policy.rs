@@ -1,4 +1,5 @@
-//! A holder does not trust a plan: what the Leader would not have let in is refused there too, before a row is read.
+//! Tests that a scanning node validates the plans it receives: before reading any row, it rejects everything that the
+//! Leader would have rejected.
 
 use std::sync::Arc;
 
@@ -16,19 +17,19 @@ use overlay_engine::message::{ColumnOrder, NodeInstance, PartialStage, ScanMessa
 use overlay_engine::scan::Output;
 use overlay_engine::wire_predicate::{WirePredicate, encode};
 use overlay_ingest::observations;
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 
-use crate::engine::scan_paths::Alone;
+use crate::engine::scan_paths::SingleNodeFixture;
 use crate::support::random_overlay::HOUR;
 
-/// As a DataFusion plans it that has no policy.
-fn planned(sql: &str) -> Arc<dyn PhysicalExpr> {
-    let (session, table) = (SessionContext::new(), observations().to_dfschema().expect("a schema"));
+/// Plans an expression with a plain DataFusion session, which has no allow-list.
+fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
+    let (session, table) = (SessionContext::new(), observations().to_dfschema().expect("the table schema is valid"));
     session.create_physical_expr(session.parse_sql_expr(sql, &table).expect(sql), &table).expect(sql)
 }
 
 fn filtered(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {
-    let predicate = WirePredicate::received(encode(condition).expect("it can be sent"));
+    let predicate = WirePredicate::received(encode(condition).expect("the expression is serializable"));
     ZoneScan { projection: vec![0], predicate, ..ZoneScan::default() }
 }
 
@@ -36,15 +37,18 @@ fn staged(stage: PartialStage) -> ZoneScan {
     ZoneScan { projection: vec![0], stage: Some(Arc::new(stage)), ..ZoneScan::default() }
 }
 
-fn counted_by(keys: &[&str], further_keys: usize) -> ZoneScan {
-    let keys = keys.iter().map(|key| WireExpression::of(&planned(key)).expect("it can be sent")).collect();
+fn counted_by(keys: &[&str], extra_keys: usize) -> ZoneScan {
+    let keys = keys
+        .iter()
+        .map(|key| WireExpression::new(&plan_unchecked(key)).expect("the expression is serializable"))
+        .collect();
     let states = vec![PartialState { kind: StateKind::Count, argument: None }];
-    staged(PartialStage::Aggregate(PartialAggregate { keys, further_keys, states }))
+    staged(PartialStage::Aggregate(PartialAggregate { keys, extra_keys, states }))
 }
 
-/// The zones that are answered, and what is said instead.
-async fn asked(holder: &Alone, scan: ZoneScan) -> (usize, String) {
-    let (all, forwarding) = (holder.relay.store.ids(), (forwarding::STRATEGIES[0].make)());
+/// Runs a scan, and returns the number of zones received and the concatenated failure messages.
+async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
+    let (all, forwarding) = (node.relay.store.ids(), (forwarding::STRATEGIES[0].make)());
     let request = ScanRequest {
         query: QueryId(1),
         attempt: 0,
@@ -53,48 +57,49 @@ async fn asked(holder: &Alone, scan: ZoneScan) -> (usize, String) {
         weight: 1,
         time_left: HOUR,
         hops: Vec::new(),
-        leader: NodeInstance { id: holder.relay.me.clone(), incarnation: 1 },
-        orders: assign(&holder.overview.snapshot(), &all, &*forwarding, false, 0, &FailedPaths::default()).orders,
+        leader: NodeInstance { id: node.relay.me.clone(), incarnation: 1 },
+        orders: assign(&node.overview.snapshot(), &all, &*forwarding, false, 0, &FailedPaths::default()).orders,
         zones: [].into(),
         in_flight: 1,
         scan: Arc::new(scan),
         limit: None,
     };
-    let (mut zones, mut said) = (0, String::new());
-    for message in holder.relay.run(request, Stop::default(), Output::ForPeer).collect::<Vec<_>>().await {
+    let (mut zones, mut errors) = (0, String::new());
+    for message in node.relay.run(request, CancelToken::default(), Output::ForPeer).collect::<Vec<_>>().await {
         match message {
-            ScanMessage::Zones(answers) => zones += answers.len(),
-            ScanMessage::Failed(failure) => said += &failure.message,
+            ScanMessage::Zones(results) => zones += results.len(),
+            ScanMessage::Failed(failure) => errors += &failure.message,
             ScanMessage::Done { .. } => {}
         }
     }
-    (zones, said)
+    (zones, errors)
 }
 
 #[tokio::test]
-async fn a_holder_refuses_what_the_leader_would() {
-    let holder = Alone::new(32);
-    let named = |bytes: usize| format!("aqi > 5 AND '{}' IS NULL", "x".repeat(bytes));
-    for sound in [filtered(&planned("reverse(unit) ~ 'B'")), counted_by(&["aqi", &named(60_000)], 1)] {
-        let (zones, said) = asked(&holder, sound).await;
-        assert!(zones > 0 && said.is_empty(), "{said}");
+async fn scanning_node_rejects_disallowed_plans() {
+    let node = SingleNodeFixture::new(32);
+    let padded_expression = |bytes: usize| format!("aqi > 5 AND '{}' IS NULL", "x".repeat(bytes));
+    for valid in [filtered(&plan_unchecked("reverse(unit) ~ 'B'")), counted_by(&["aqi", &padded_expression(60_000)], 1)]
+    {
+        let (zones, errors) = run_scan(&node, valid).await;
+        assert!(zones > 0 && errors.is_empty(), "{errors}");
     }
-    let fixed = Arc::new(CastExpr::new(planned("NULL"), DataType::FixedSizeBinary(9), None));
+    let fixed = Arc::new(CastExpr::new(plan_unchecked("NULL"), DataType::FixedSizeBinary(9), None));
     let first_by =
         |column| TopRows { count: 1, order: vec![ColumnOrder { column, descending: false, nulls_first: false }] };
-    for (forged, words) in [
-        (filtered(&planned("repeat(unit, 2) = ''")), "repeat"),
-        (filtered(&planned("site_name ~ agency")), "regular expression that is not constant"),
-        (filtered(&planned("regexp_like(site_name, agency)")), "regular expression that is not constant"),
+    for (forged, expected) in [
+        (filtered(&plan_unchecked("repeat(unit, 2) = ''")), "repeat"),
+        (filtered(&plan_unchecked("site_name ~ agency")), "regular expression that is not constant"),
+        (filtered(&plan_unchecked("regexp_like(site_name, agency)")), "regular expression that is not constant"),
         (filtered(&(Arc::new(IsNullExpr::new(fixed)) as _)), "type of a fixed size"),
         (counted_by(&["length(lpad(unit, 9))"], 0), "lpad"),
         (counted_by(&["upper(unit)"], 0), "is no key for a holder"),
         (counted_by(&["aqi"], 2), "2 of its 1 keys"),
         (counted_by(&["aqi"; 64], 0), "more than 64 keys and states"),
-        (counted_by(&[&named(40_000), &named(40_000)], 0), "at most 65536 are taken"),
+        (counted_by(&[&padded_expression(40_000), &padded_expression(40_000)], 0), "at most 65536 are taken"),
         (staged(PartialStage::Top(first_by(99))), "cannot be put in order"),
     ] {
-        let (zones, said) = asked(&holder, forged).await;
-        assert!(zones == 0 && said.contains(words), "{words}: {zones} zones, {said:.300}");
+        let (zones, errors) = run_scan(&node, forged).await;
+        assert!(zones == 0 && errors.contains(expected), "{expected}: {zones} zones, {errors:.300}");
     }
 }

@@ -1,4 +1,4 @@
-//! Every way to the rows gives the same rows: the short plan and the long one, counts kept beside the rows, plain
+//! Tests that all scan paths return the same rows: the short and the full planning path, the zone index, direct
 //! comparisons, and DataFusion's own evaluation, which is the reference.
 
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use arrow::datatypes::Float64Type;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
 use futures::StreamExt;
-use overlay::leader::coverage_check::judge;
+use overlay::leader::coverage_check::verify;
 use overlay::rpc::peer_link::PeerLinks;
 use overlay_cluster::routing::assignment::{NodeView, Snapshot};
 use overlay_cluster::routing::{Graph, Load, forwarding};
 use overlay_core::api::query_id::QueryId;
-use overlay_core::api::request::Ask;
+use overlay_core::api::request::QueryKind;
 use overlay_core::moment::Moment;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{DateRange, NodeId, Role};
@@ -27,21 +27,21 @@ use overlay_engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelect
 use overlay_engine::planning::query_plan::QueryPlan;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
-use overlay_engine::storage::store::{HeldPartition, Store};
+use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Cache, Dataset, Partition, batch_stats, observations, parse_date, progress};
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
-use crate::support::random_overlay::Fixed;
+use crate::support::random_overlay::FixedOverview;
 
 const LAYOUT: Layout = Layout { zone_rows: 64 };
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// One node that holds a small generated data set in zones of 64 rows.
-pub(crate) struct Alone {
+/// A single in-process node that stores a small generated dataset in zones of 64 rows.
+pub(crate) struct SingleNodeFixture {
     pub relay: Arc<ScanRelay>,
     pub overview: Arc<dyn Overview>,
     pub engine: Engine,
@@ -49,7 +49,7 @@ pub(crate) struct Alone {
     partitions: Arc<Vec<PinnedPartition>>,
 }
 
-/// A node that computes in its caller's thread, and in no time.
+/// Returns a scan relay that computes on the caller's thread, with a stopped clock.
 pub(crate) fn relay(me: NodeId, store: Arc<Store>, remote: Arc<dyn RemoteScan>, engine: &Engine) -> Arc<ScanRelay> {
     Arc::new(ScanRelay {
         me,
@@ -64,20 +64,20 @@ pub(crate) fn relay(me: NodeId, store: Arc<Store>, remote: Arc<dyn RemoteScan>, 
     })
 }
 
-/// These nodes as the first of them sees them.
+/// Returns a fixed view of these nodes, with the first one as the reader.
 pub(crate) fn overview(relays: &[Arc<ScanRelay>], graph: Graph) -> Arc<dyn Overview> {
     let view = |relay: &Arc<ScanRelay>| {
         let holds = Arc::new(relay.store.ids().into_iter().collect());
         (relay.me.clone(), NodeView { team: None, role: Role::Worker, holds, load: Load::default(), alive: true })
     };
-    Arc::new(Fixed(Snapshot { reader: relays[0].me.clone(), graph, nodes: relays.iter().map(view).collect() }))
+    Arc::new(FixedOverview(Snapshot { reader: relays[0].me.clone(), graph, nodes: relays.iter().map(view).collect() }))
 }
 
-/// The partition with some concentrations replaced by values on which ways to compare could differ. With `many`, most
-/// rows have one of their own, so that they are not kept as codes.
-fn with_odd_values(partition: Partition, many: bool, random: &mut Rng) -> Partition {
+/// Replaces some concentrations with edge cases on which comparison methods could disagree. With `many`, most rows get
+/// a distinct value, so that the column is not dictionary-encoded.
+fn with_edge_case_values(partition: Partition, many: bool, random: &mut Rng) -> Partition {
     let schema = partition.batch.schema();
-    let column = schema.index_of("concentration").expect("a column of observations");
+    let column = schema.index_of("concentration").expect("the schema has a concentration column");
     let before = partition.batch.column(column).as_primitive::<Float64Type>().clone();
     let after: Float64Array = (0..before.len())
         .map(|row| match random.u8(0..12) {
@@ -91,67 +91,69 @@ fn with_odd_values(partition: Partition, many: bool, random: &mut Rng) -> Partit
         .collect();
     let mut columns = partition.batch.columns().to_vec();
     columns[column] = Arc::new(after);
-    let batch = RecordBatch::try_new(schema, columns).expect("the same types");
+    let batch = RecordBatch::try_new(schema, columns).expect("the column types are unchanged");
     Partition { stats: batch_stats(&batch), batch, ..partition }
 }
 
 pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20, &["observations".to_owned()], &observations(), 2).expect("an engine")
+    Engine::new(64 << 20, &["observations".to_owned()], &observations(), 2).expect("the engine can be created")
 }
 
 pub(crate) fn pinned(partition: &Partition) -> PinnedPartition {
     PinnedPartition { id: partition.id, stats: Some(partition.stats.clone()) }
 }
 
-impl Alone {
-    pub(crate) fn new(seed: u64) -> Alone {
-        let folder = tempfile::tempdir().expect("a folder");
-        let root = folder.path().join("generated");
+impl SingleNodeFixture {
+    pub(crate) fn new(seed: u64) -> SingleNodeFixture {
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
+        let root = directory.path().join("generated");
         let options = GenerateOptions { days: 3, sites: 25, seed, ..GenerateOptions::default() };
-        generate(&root, &options).expect("written");
-        let dataset = Dataset::open(&root).expect("just written");
+        generate(&root, &options).expect("the dataset can be generated");
+        let dataset = Dataset::open(&root).expect("the dataset was just generated");
         let mut random = Rng::with_seed(seed);
         let store = Arc::new(Store::default());
         let mut partitions = Vec::new();
         for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
-            let parsed = parse_date(&dataset, date, LAYOUT).expect("no fault in it");
-            let partition = with_odd_values(parsed.partition, day == 1, &mut random);
+            let parsed = parse_date(&dataset, date, LAYOUT).expect("the CSV files are valid");
+            let partition = with_edge_case_values(parsed.partition, day == 1, &mut random);
             partitions.push(pinned(&partition));
-            store.insert(HeldPartition::new(&partition));
+            store.insert(MemoryPartition::new(&partition));
         }
-        Alone::over(store, partitions)
+        SingleNodeFixture::from_store(store, partitions)
     }
 
-    /// The same over a data set as it is.
-    pub(crate) fn of(root: &Path) -> Alone {
-        let dataset = Dataset::open(root).expect("a data set");
-        let parsed =
-            dataset.dates(DateRange::ALL).map(|date| parse_date(&dataset, date, LAYOUT).expect("no fault in it"));
+    /// Loads the dataset in `root` without modifying its values.
+    pub(crate) fn from_directory(root: &Path) -> SingleNodeFixture {
+        let dataset = Dataset::open(root).expect("the directory contains a dataset");
+        let parsed = dataset
+            .dates(DateRange::ALL)
+            .map(|date| parse_date(&dataset, date, LAYOUT).expect("the CSV files are valid"));
         let parsed: Vec<Partition> = parsed.map(|parsed| parsed.partition).collect();
         let store = Arc::new(Store::default());
-        parsed.iter().for_each(|partition| store.insert(HeldPartition::new(partition)));
-        Alone::over(store, parsed.iter().map(pinned).collect())
+        parsed.iter().for_each(|partition| store.insert(MemoryPartition::new(partition)));
+        SingleNodeFixture::from_store(store, parsed.iter().map(pinned).collect())
     }
 
-    /// A node over the data set as it is; of its three partitions the first so many are in memory, the others on disk.
-    fn unchanged(dataset: &Dataset, cache: &Arc<Cache>, in_memory: usize) -> Alone {
+    /// Creates a node over the unmodified dataset. The first `in_memory` of its three partitions are in memory, and the
+    /// others on disk.
+    fn partly_on_disk(dataset: &Dataset, cache: &Arc<Cache>, in_memory: usize) -> SingleNodeFixture {
         let store = Arc::new(Store::default());
         let mut partitions = Vec::new();
         for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
-            let partition = parse_date(dataset, date, LAYOUT).expect("no fault in it").partition;
+            let partition = parse_date(dataset, date, LAYOUT).expect("the CSV files are valid").partition;
             partitions.push(pinned(&partition));
             match PartitionOnDisk::new(cache, partition.id) {
                 Some(file) if day >= in_memory => store.insert_on_disk(file),
-                _ => store.insert(HeldPartition::new(&partition)),
+                _ => store.insert(MemoryPartition::new(&partition)),
             }
         }
-        Alone::over(store, partitions)
+        SingleNodeFixture::from_store(store, partitions)
     }
 
-    pub(crate) fn over(store: Arc<Store>, partitions: Vec<PinnedPartition>) -> Alone {
+    pub(crate) fn from_store(store: Arc<Store>, partitions: Vec<PinnedPartition>) -> SingleNodeFixture {
         let engine = engine();
         let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &engine);
-        Alone {
+        SingleNodeFixture {
             overview: overview(std::slice::from_ref(&relay), Graph::default()),
             relay,
             engine,
@@ -160,9 +162,9 @@ impl Alone {
         }
     }
 
-    /// The same rows, asked through another planner.
-    pub(crate) fn with_engine(&self, engine: Engine) -> Alone {
-        Alone {
+    /// Returns a node with the same data and another engine.
+    pub(crate) fn with_engine(&self, engine: Engine) -> SingleNodeFixture {
+        SingleNodeFixture {
             relay: Arc::clone(&self.relay),
             overview: Arc::clone(&self.overview),
             engine,
@@ -171,13 +173,13 @@ impl Alone {
         }
     }
 
-    /// The rows as text, sorted; or that it was refused.
-    pub(crate) async fn ask(&self, sql: &str, scan_path: ScanPath) -> Result<Vec<String>, String> {
-        self.ask_reporting(sql, scan_path).await.map(|(rows, _)| rows)
+    /// Runs a statement and returns its rows as sorted strings, or the error message.
+    pub(crate) async fn query(&self, sql: &str, scan_path: ScanPath) -> Result<Vec<String>, String> {
+        self.query_with_reports(sql, scan_path).await.map(|(rows, _)| rows)
     }
 
-    /// The same with what its leaves report.
-    pub(crate) async fn ask_reporting(
+    /// Like `query`, but also returns the reports of the plan's leaves.
+    pub(crate) async fn query_with_reports(
         &self,
         sql: &str,
         scan_path: ScanPath,
@@ -189,7 +191,7 @@ impl Alone {
             let columns: Vec<ArrayFormatter> = batch
                 .columns()
                 .iter()
-                .map(|column| ArrayFormatter::try_new(column.as_ref(), &options).expect("a printable type"))
+                .map(|column| ArrayFormatter::try_new(column.as_ref(), &options).expect("the column type is printable"))
                 .collect();
             let row = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join("|");
             rows.extend((0..batch.num_rows()).map(row));
@@ -212,18 +214,18 @@ impl Alone {
             asynchronous: false,
             turn: 0,
             allow_partial: false,
-            stop: Stop::default(),
+            stop: CancelToken::default(),
             deadline: Moment::after(HOUR),
             sink: Arc::new(CoverageSink::default()),
             scan_path,
             meter: Arc::default(),
         });
-        let wanted = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
-        let plan = self.engine.plan(&context, &Ask::Sql(sql.to_owned()), wanted).await;
+        let selection = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
+        let plan = self.engine.plan(&context, &QueryKind::Sql(sql.to_owned()), selection).await;
         Ok((context, plan.map_err(|error| error.to_string())?))
     }
 
-    /// The answer as it comes, and what its leaves report.
+    /// Runs a statement and returns its batches in order, and the reports of the plan's leaves.
     pub(crate) async fn batches(
         &self,
         sql: &str,
@@ -237,25 +239,25 @@ impl Alone {
         }
         drop((stream, plan));
         let (coverage, _) =
-            judge(&context.sink, &context.tables, 0, Vec::new()).map_err(|failure| failure.to_string())?;
+            verify(&context.sink, &context.tables, 0, Vec::new()).map_err(|failure| failure.to_string())?;
         assert!(coverage.is_complete(), "{coverage:?}");
         Ok((batches, context.sink.leaves().into_values().collect()))
     }
 
     async fn check(&self, sql: &str, seed: u64) -> usize {
-        let reference = self.ask(sql, ScanPath::Reference).await;
+        let reference = self.query(sql, ScanPath::Reference).await;
         for path in [ScanPath::Any, ScanPath::NoIndex] {
-            let answer = self.ask(sql, path).await;
-            match (&answer, &reference) {
+            let result = self.query(sql, path).await;
+            match (&result, &reference) {
                 (Err(_), Err(_)) => {}
-                _ => assert_eq!(answer, reference, "{path:?}, seed {seed}: {sql}"),
+                _ => assert_eq!(result, reference, "{path:?}, seed {seed}: {sql}"),
             }
         }
         reference.map_or(0, |rows| rows.len())
     }
 }
 
-/// One condition, now and then of a form that plain comparisons do not decide.
+/// Returns a random condition. Some are of a form that direct comparisons cannot evaluate.
 fn condition(random: &mut Rng) -> String {
     let number = |random: &mut Rng| match random.u8(0..6) {
         0 => "0".to_owned(),
@@ -293,24 +295,24 @@ fn condition(random: &mut Rng) -> String {
 }
 
 #[tokio::test]
-async fn every_way_to_the_rows_gives_the_same_rows() {
-    let (mut answers, mut rows) = (0, 0);
+async fn all_scan_paths_return_the_same_rows() {
+    let (mut queries, mut rows) = (0, 0);
     for seed in 0..2 {
-        let alone = Alone::new(seed);
+        let node = SingleNodeFixture::new(seed);
         let mut random = Rng::with_seed(seed ^ 0x5eed);
         for _ in 0..60 {
-            let sql = question(&mut random);
-            rows += alone.check(&sql, seed).await;
-            answers += 1;
+            let sql = random_query(&mut random);
+            rows += node.check(&sql, seed).await;
+            queries += 1;
         }
     }
-    // Questions that match nothing would agree on anything.
-    assert!(answers == 120 && rows > 10_000, "{answers} answers, {rows} rows");
+    // Guard against a vacuous pass: empty results always agree.
+    assert!(queries == 120 && rows > 10_000, "{queries} queries, {rows} rows");
 }
 
 #[tokio::test]
-async fn a_plan_that_was_kept_reads_the_data_of_its_query() {
-    let [mut one, mut other] = [3, 4].map(Alone::new);
+async fn cached_plan_reads_the_data_of_the_current_query() {
+    let [mut one, mut other] = [3, 4].map(SingleNodeFixture::new);
     let statements = [
         "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY parameter",
         "SELECT utc, concentration FROM observations WHERE concentration > (SELECT avg(concentration) FROM observations)",
@@ -319,179 +321,181 @@ async fn a_plan_that_was_kept_reads_the_data_of_its_query() {
     ];
     let mut expected = Vec::new();
     for sql in statements {
-        let answers = [one.ask(sql, ScanPath::Any).await, other.ask(sql, ScanPath::Any).await];
-        assert!(answers[0].is_ok() && answers[0] != answers[1], "{sql}: {answers:?}");
-        expected.push(answers);
+        let results = [one.query(sql, ScanPath::Any).await, other.query(sql, ScanPath::Any).await];
+        assert!(results[0].is_ok() && results[0] != results[1], "{sql}: {results:?}");
+        expected.push(results);
     }
     // Each engine now plans for the other's data.
     std::mem::swap(&mut one.engine, &mut other.engine);
     for (sql, expected) in statements.into_iter().zip(expected) {
-        let answers = [one.ask(sql, ScanPath::Any).await, other.ask(sql, ScanPath::Any).await];
-        assert_eq!(answers, expected, "{sql}");
+        let results = [one.query(sql, ScanPath::Any).await, other.query(sql, ScanPath::Any).await];
+        assert_eq!(results, expected, "{sql}");
     }
-    assert_eq!(one.engine.plan_figures().entries, statements.len() as u64);
+    assert_eq!(one.engine.plan_cache_metrics().entries, statements.len() as u64);
 
-    // The time of asking is never that of somebody else.
+    // A cached plan must not reuse the `now()` of an earlier query.
     let now = "SELECT now() FROM observations LIMIT 1";
-    let first = one.ask(now, ScanPath::Any).await;
-    assert!(first.is_ok() && first != one.ask(now, ScanPath::Any).await);
+    let first = one.query(now, ScanPath::Any).await;
+    assert!(first.is_ok() && first != one.query(now, ScanPath::Any).await);
     for number in 0..150 {
         let sql = format!("SELECT max(aqi) + {number} FROM observations");
-        one.ask(&sql, ScanPath::Any).await.expect("planned");
+        one.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    assert_eq!(one.engine.plan_figures().entries, PLANS_MAX as u64);
+    assert_eq!(one.engine.plan_cache_metrics().entries, PLANS_MAX as u64);
 
-    // A short text can make a large plan, so what they take together has a bound as well.
+    // A short statement can produce a large plan, so the cache also limits its total size.
     let sum = ["aqi"; 100].join(" + ");
     let copies = ["SELECT * FROM sums"; 20].join(" UNION ALL ");
     for number in 0..8 {
         let sql = format!(
             "WITH sums AS (SELECT {sum} + {number} AS x FROM observations) SELECT max(x) FROM ({copies}) AS all_sums"
         );
-        one.ask(&sql, ScanPath::Any).await.expect("planned");
+        one.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    let figures = one.engine.plan_figures();
-    assert!((1..PLANS_MAX as u64).contains(&figures.entries), "{figures:?}");
-    assert!(figures.bytes <= PLANS_BYTES_MAX as u64, "{figures:?}");
+    let stats = one.engine.plan_cache_metrics();
+    assert!((1..PLANS_MAX as u64).contains(&stats.entries), "{stats:?}");
+    assert!(stats.bytes <= PLANS_BYTES_MAX as u64, "{stats:?}");
 }
 
-/// One question of any kind.
-fn question(random: &mut Rng) -> String {
-    const WANTED: [&str; 6] =
+/// Returns a random statement.
+fn random_query(random: &mut Rng) -> String {
+    const PROJECTIONS: [&str; 6] =
         ["count(*)", "COUNT(*)", "*", "utc, concentration", "concentration, parameter, utc", "max(aqi)"];
     let conditions: Vec<String> = (0..random.usize(0..4)).map(|_| condition(random)).collect();
     let filter = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
-    format!("SELECT {} FROM observations{filter}", WANTED[random.usize(..WANTED.len())])
+    format!("SELECT {} FROM observations{filter}", PROJECTIONS[random.usize(..PROJECTIONS.len())])
 }
 
-/// Three generated days with their cache.
+/// A generated dataset of three days, with its Parquet cache.
 pub(crate) struct Ingested {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     dataset: Dataset,
     cache: Arc<Cache>,
 }
 
 impl Ingested {
     pub(crate) fn new(seed: u64) -> Ingested {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (root, cache) = (folder.path().join("generated"), folder.path().join("cache"));
-        generate(&root, &GenerateOptions { days: 3, sites: 25, seed, ..GenerateOptions::default() }).expect("written");
-        let dataset = Dataset::open(&root).expect("just written");
+        let directory = tempfile::tempdir().expect("the temporary directory is writable");
+        let (root, cache) = (directory.path().join("generated"), directory.path().join("cache"));
+        generate(&root, &GenerateOptions { days: 3, sites: 25, seed, ..GenerateOptions::default() })
+            .expect("the dataset can be generated");
+        let dataset = Dataset::open(&root).expect("the dataset was just generated");
         let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: LAYOUT, force: false };
-        run(&dataset, &options, &progress::Silent).expect("ingested");
-        Ingested { folder, dataset, cache: Arc::new(Cache::open(&cache).expect("just made")) }
+        run(&dataset, &options, &progress::Silent).expect("the dataset can be ingested");
+        Ingested { directory, dataset, cache: Arc::new(Cache::open(&cache).expect("the cache was just built")) }
     }
 
-    pub(crate) fn alone(&self, in_memory: usize) -> Alone {
-        Alone::unchanged(&self.dataset, &self.cache, in_memory)
+    pub(crate) fn node(&self, in_memory: usize) -> SingleNodeFixture {
+        SingleNodeFixture::partly_on_disk(&self.dataset, &self.cache, in_memory)
     }
 
-    /// The file of the last day, and its name.
+    /// Returns the path and name of the last partition's file.
     fn last_file(&self) -> (PathBuf, &str) {
         let name = &self.cache.manifest().partitions[2].file;
-        (self.folder.path().join("cache").join(name), name)
+        (self.directory.path().join("cache").join(name), name)
     }
 }
 
 #[tokio::test]
-async fn partitions_that_lie_on_disk_give_the_same_rows() {
+async fn partitions_on_disk_return_the_same_rows() {
     let ingested = Ingested::new(9);
-    let [in_memory, on_disk] = [3, 1].map(|days| ingested.alone(days));
+    let [in_memory, on_disk] = [3, 1].map(|days| ingested.node(days));
     assert_eq!((in_memory.relay.store.ids_on_disk().len(), on_disk.relay.store.ids_on_disk().len()), (0, 2));
     assert_eq!(in_memory.relay.store.rows(), on_disk.relay.store.rows());
 
     let mut random = Rng::with_seed(9);
     let mut rows = 0;
     for _ in 0..40 {
-        let sql = question(&mut random);
+        let sql = random_query(&mut random);
         for path in [ScanPath::Any, ScanPath::NoIndex, ScanPath::Reference] {
-            let answer = on_disk.ask(&sql, path).await;
-            assert_eq!(answer, in_memory.ask(&sql, path).await, "{path:?}: {sql}");
-            rows += answer.map_or(0, |rows| rows.len());
+            let result = on_disk.query(&sql, path).await;
+            assert_eq!(result, in_memory.query(&sql, path).await, "{path:?}: {sql}");
+            rows += result.map_or(0, |rows| rows.len());
         }
     }
     assert!(rows > 10_000, "{rows} rows");
 
-    // A file that is gone, or not what it was, is an error that names it, never an answer without its rows: where it
-    // was read before, and where it was not.
-    let fresh = ingested.alone(1);
+    // A missing or modified file must cause an error that names it, never a result without its rows, whether or not the
+    // node has read the file before.
+    let fresh = ingested.node(1);
     let (path, name) = ingested.last_file();
-    let healthy = std::fs::read(&path).expect("readable");
-    let mut damaged = healthy.clone();
-    damaged[4..healthy.len() / 2].iter_mut().for_each(|byte| *byte ^= 0x10);
-    for bytes in [Some(damaged), Some(healthy[..99].to_vec()), None] {
-        let how = bytes.as_ref().map(Vec::len);
+    let healthy = std::fs::read(&path).expect("the file is readable");
+    let mut corrupt = healthy.clone();
+    corrupt[4..healthy.len() / 2].iter_mut().for_each(|byte| *byte ^= 0x10);
+    for bytes in [Some(corrupt), Some(healthy[..99].to_vec()), None] {
+        let length = bytes.as_ref().map(Vec::len);
         match bytes {
-            Some(bytes) => std::fs::write(&path, bytes).expect("written"),
-            None => std::fs::remove_file(&path).expect("removed"),
+            Some(bytes) => std::fs::write(&path, bytes).expect("the file is writable"),
+            None => std::fs::remove_file(&path).expect("the file can be removed"),
         }
         for node in [&on_disk, &fresh] {
-            let refused = node.ask("SELECT sum(latitude), max(concentration) FROM observations", ScanPath::Any).await;
-            assert!(refused.as_ref().is_err_and(|why| why.contains(name)), "{how:?} bytes: {refused:?}");
+            let outcome = node.query("SELECT sum(latitude), max(concentration) FROM observations", ScanPath::Any).await;
+            assert!(outcome.as_ref().is_err_and(|error| error.contains(name)), "{length:?} bytes: {outcome:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn of_days_on_disk_only_what_is_asked_for_is_read() {
+async fn disk_scans_read_only_the_needed_columns_and_zones() {
     let ingested = Ingested::new(4);
-    let on_disk = ingested.alone(0);
+    let on_disk = ingested.node(0);
     let bytes = async |columns: &str, condition: &str| -> (usize, u64) {
         let sql = format!("SELECT {columns} FROM observations {condition}");
-        let (rows, leaves) = on_disk.ask_reporting(&sql, ScanPath::Any).await.expect("answered");
+        let (rows, leaves) = on_disk.query_with_reports(&sql, ScanPath::Any).await.expect("the query succeeds");
         (rows.len(), leaves.iter().flat_map(|leaf| &leaf.work).map(|work| work.bytes_scanned).sum())
     };
     let (all_rows, everything) = bytes("*", "").await;
     let files: u64 = ingested.cache.manifest().partitions.iter().map(|entry| entry.file_bytes).sum();
     assert!(all_rows as u64 == on_disk.relay.store.rows() && everything < files, "{everything} of {files}");
 
-    // What the bounds decide is not read at all; a number of rows is known.
+    // Nothing is read if the statistics or the stored row count suffice.
     assert_eq!(bytes("count(*)", "").await.1, 0);
     assert_eq!(bytes("*", "WHERE parameter = 'XENON'").await, (0, 0));
-    // A parameter's rows stand together: of most zones nothing is read, and of the others two columns.
+    // The rows of one parameter are contiguous, so most zones are skipped and only two columns of the rest are read.
     let (_, one_parameter) = bytes("count(*)", "WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35").await;
     let (_, two_columns) = bytes("concentration, parameter", "").await;
     assert!(0 < one_parameter && one_parameter < two_columns, "{one_parameter} of {two_columns}");
     assert!(two_columns * 3 < everything, "{two_columns} of {everything}");
-    // What no row meets is found out from the columns that are asked about.
+    // If no row matches, only the filter columns are read.
     let between_two_values = "WHERE concentration > 5.12 AND concentration < 5.13";
     let (rows, for_rows) = bytes("*", between_two_values).await;
     assert_eq!((rows, for_rows), (0, bytes("count(*)", between_two_values).await.1));
-    assert!(for_rows > 0, "no bounds rule that out");
-    // A point is one zone of one day.
+    assert!(for_rows > 0, "zone maps cannot prune this range");
+    // A point query reads one zone of one partition.
     let (rows, point) = bytes("*", "WHERE parameter = 'CO' AND utc = '2020-08-11T07:00:00' AND latitude > 0").await;
     assert!(rows > 0 && point * 3 < everything, "{rows} rows, {point} of {everything}");
-    let figures = on_disk.relay.store.footers().figures();
-    assert_eq!((figures.entries, figures.misses), (3, 3), "each file was read whole once: {figures:?}");
-    assert!(figures.hits > figures.misses && figures.bytes > 0, "{figures:?}");
+    let stats = on_disk.relay.store.footers().metrics();
+    assert_eq!((stats.entries, stats.misses), (3, 3), "each file was read in full once: {stats:?}");
+    assert!(stats.hits > stats.misses && stats.bytes > 0, "{stats:?}");
     for id in on_disk.relay.store.ids() {
         on_disk.relay.store.remove(&id);
     }
-    let figures = on_disk.relay.store.footers().figures();
-    assert_eq!((figures.entries, figures.bytes), (0, 0), "what is given up is forgotten: {figures:?}");
+    let stats = on_disk.relay.store.footers().metrics();
+    assert_eq!((stats.entries, stats.bytes), (0, 0), "removing a partition evicts its footer: {stats:?}");
 }
 
 #[tokio::test]
-async fn explain_names_the_way() {
-    let alone = Alone::new(1);
+async fn explain_shows_the_scan_path() {
+    let node = SingleNodeFixture::new(1);
     for (sql, path) in [
         ("SELECT count(*) FROM observations WHERE parameter = 'OZONE' AND concentration > 5", "path=index"),
         ("SELECT * FROM observations WHERE parameter = 'OZONE' AND concentration > 5", "path=comparisons"),
         ("SELECT count(*) FROM observations WHERE length(unit) = 3", "path=datafusion"),
     ] {
-        let plan = alone.ask(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("planned").join("\n");
+        let plan = node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("EXPLAIN succeeds").join("\n");
         assert!(plan.contains(path), "{sql}: {plan}");
     }
 }
 
-/// The other part of a union may have all rows of the limit before a part begins, or while it sorts.
+/// One branch of a union may satisfy the limit before the other starts, or while it is still sorting.
 #[tokio::test]
-async fn a_part_that_a_limit_does_not_need_is_no_gap() {
-    let alone = Alone::new(4);
+async fn branch_skipped_by_limit_is_not_a_gap() {
+    let node = SingleNodeFixture::new(4);
     let union = "SELECT utc, rank() OVER (ORDER BY utc) AS place FROM observations
                  UNION ALL SELECT utc, 1 FROM observations";
     for (limit, may_stop) in [("", false), (" LIMIT 2", true)] {
-        let (rows, reports) = alone.ask_reporting(&format!("{union}{limit}"), ScanPath::Any).await.expect("an answer");
+        let (rows, reports) =
+            node.query_with_reports(&format!("{union}{limit}"), ScanPath::Any).await.expect("the query succeeds");
         assert!(rows.len() == 2 || !may_stop);
         assert_eq!(reports.iter().map(|report| report.may_stop).collect::<Vec<_>>(), [may_stop; 2], "{limit:?}");
     }

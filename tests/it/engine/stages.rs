@@ -1,5 +1,5 @@
-//! Parts of a plan that holders carry out: their groups are those that DataFusion makes of all rows, and so are the
-//! first rows of an order; over any number of nodes they are the same to the last bit.
+//! Tests the plan stages that scanning nodes execute. Partial aggregates and top-k must match DataFusion's result over
+//! all rows, and must be bit-identical for any number of nodes.
 
 use arrow::array::{Array, AsArray};
 use fastrand::Rng;
@@ -7,9 +7,9 @@ use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use serde_json::json;
 
-use crate::engine::scan_paths::{Alone, Ingested};
+use crate::engine::scan_paths::{Ingested, SingleNodeFixture};
 use crate::support::client::sql;
-use crate::support::cluster::{Cluster, Graph, Setup};
+use crate::support::cluster::{Cluster, Setup, TestTopology};
 
 const KEYS: [&str; 13] = [
     "parameter",
@@ -27,7 +27,7 @@ const KEYS: [&str; 13] = [
     "CASE WHEN unit = 'PPB' THEN 1 WHEN aqi > 40 THEN 2 END",
 ];
 
-const TOTALS: [&str; 28] = [
+const AGGREGATES: [&str; 28] = [
     "count(*)",
     "count(concentration)",
     "count(site_name)",
@@ -75,91 +75,94 @@ const CONDITIONS: [&str; 14] = [
     "false",
 ];
 
-fn some(random: &mut Rng, from: &[&'static str], at_most: usize) -> Vec<&'static str> {
+fn sample(random: &mut Rng, from: &[&'static str], at_most: usize) -> Vec<&'static str> {
     let count = random.usize(0..=at_most);
     random.choose_multiple(from.iter().copied(), count)
 }
 
-/// A statement with one row a group, and of how many columns the keys are.
-fn grouped(random: &mut Rng) -> (String, usize) {
-    let keys = some(random, &KEYS, 3);
-    let mut totals = some(random, &TOTALS, 4);
-    if keys.is_empty() && totals.is_empty() {
-        totals.push("avg(concentration)");
+/// Returns a random grouping statement and its number of key columns.
+fn random_grouping(random: &mut Rng) -> (String, usize) {
+    let keys = sample(random, &KEYS, 3);
+    let mut aggregates = sample(random, &AGGREGATES, 4);
+    if keys.is_empty() && aggregates.is_empty() {
+        aggregates.push("avg(concentration)");
     }
-    let columns = [keys.as_slice(), totals.as_slice()].concat().join(", ");
+    let columns = [keys.as_slice(), aggregates.as_slice()].concat().join(", ");
     let condition = CONDITIONS[random.usize(..CONDITIONS.len())];
-    let places: Vec<String> = (1..=keys.len()).map(|place| place.to_string()).collect();
-    let groups = if keys.is_empty() { String::new() } else { format!(" GROUP BY {}", places.join(", ")) };
+    let positions: Vec<String> = (1..=keys.len()).map(|position| position.to_string()).collect();
+    let groups = if keys.is_empty() { String::new() } else { format!(" GROUP BY {}", positions.join(", ")) };
     (format!("SELECT {columns} FROM observations WHERE {condition}{groups}"), keys.len())
 }
 
-/// Whether it asks which values a group has.
-fn asks_about_values(sql: &str) -> bool {
+/// Returns whether the statement has an aggregate that needs the distinct values of each group.
+fn needs_distinct_values(sql: &str) -> bool {
     ["DISTINCT", "min(site_name)", "max(agency)"].iter().any(|total| sql.contains(total))
 }
 
-/// Whether two rows are the same, but for the last digits of what was added up.
+/// Returns whether two rows are equal, allowing for rounding errors in the aggregates.
 fn is_same(row: &str, other: &str, keys: usize) -> bool {
     let (row, other): (Vec<&str>, Vec<&str>) = (row.split('|').collect(), other.split('|').collect());
-    let is_close = |(place, (cell, expected)): (usize, (&&str, &&str))| {
-        let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| place >= keys);
+    let is_close = |(index, (cell, expected)): (usize, (&&str, &&str))| {
+        let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| index >= keys);
         cell == expected || numbers.is_some_and(|(a, b)| (a - b).abs() <= 1e-9 * a.abs().max(b.abs()))
     };
     row.len() == other.len() && row.iter().zip(&other).enumerate().all(is_close)
 }
 
-async fn explained(alone: &Alone, sql: &str) -> String {
-    alone.ask(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("planned").join("\n")
+async fn explain(node: &SingleNodeFixture, sql: &str) -> String {
+    node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("EXPLAIN succeeds").join("\n")
 }
 
 #[tokio::test]
-async fn groups_of_holders_are_those_of_all_rows() {
+async fn partial_aggregates_match_the_reference() {
     let ingested = Ingested::new(21);
-    let nodes = [Alone::new(21), Alone::new(22), ingested.alone(1)];
+    let nodes = [SingleNodeFixture::new(21), SingleNodeFixture::new(22), ingested.node(1)];
     let mut random = Rng::with_seed(21);
-    // Of those whose values are asked about, and of the others: how many there are, and how many of them at holders.
-    let (mut of_values, mut others, mut groups) = ((0, 0), (0, 0), 0);
+    // Counts of (all, pushed down) statements, for those that need distinct values and for the others.
+    let (mut distinct, mut others, mut groups) = ((0, 0), (0, 0), 0);
     for _ in 0..280 {
-        let (sql, keys) = grouped(&mut random);
-        let alone = random.choice(&nodes).expect("not empty");
-        let kind = if asks_about_values(&sql) { &mut of_values } else { &mut others };
-        let is_at_holders = explained(alone, &sql).await.contains("stage=partial aggregate");
-        *kind = (kind.0 + 1, kind.1 + usize::from(is_at_holders));
-        let expected = alone.ask(&sql, ScanPath::Reference).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-        let answer = alone.ask(&sql, ScanPath::Any).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-        let differs = answer.iter().zip(&expected).find(|(row, other)| !is_same(row, other, keys));
-        assert!(answer.len() == expected.len() && differs.is_none(), "{sql}: {differs:?}");
-        groups += answer.len();
+        let (sql, keys) = random_grouping(&mut random);
+        let node = random.choice(&nodes).expect("there is at least one node");
+        let kind = if needs_distinct_values(&sql) { &mut distinct } else { &mut others };
+        let is_pushed_down = explain(node, &sql).await.contains("stage=partial aggregate");
+        *kind = (kind.0 + 1, kind.1 + usize::from(is_pushed_down));
+        let expected = node.query(&sql, ScanPath::Reference).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+        let result = node.query(&sql, ScanPath::Any).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+        let differs = result.iter().zip(&expected).find(|(row, other)| !is_same(row, other, keys));
+        assert!(result.len() == expected.len() && differs.is_none(), "{sql}: {differs:?}");
+        groups += result.len();
     }
-    assert!(others.1 * 5 > others.0 * 4 && of_values.1 > 10, "{others:?}, {of_values:?} at their holders");
+    assert!(
+        others.1 * 5 > others.0 * 4 && distinct.1 > 10,
+        "too few statements were pushed down: {others:?}, {distinct:?}"
+    );
     assert!(groups > 15_000, "{groups} groups");
 }
 
-/// A value is counted once, however many others the group has beside it.
+/// Each distinct value is counted once, regardless of the other distinct aggregates in the group.
 #[tokio::test]
-async fn several_values_are_counted_at_their_holders() {
-    let alone = Alone::new(27);
+async fn multiple_distinct_counts_are_pushed_down() {
+    let node = SingleNodeFixture::new(27);
     let totals = "count(DISTINCT full_aqs_id), count(DISTINCT agency), count(DISTINCT unit), min(site_name), count(*)";
-    let of_rows = "count(DISTINCT agency), count(DISTINCT utc), count(DISTINCT category), count(*), min(aqi), avg(aqi)";
+    let mixed = "count(DISTINCT agency), count(DISTINCT utc), count(DISTINCT category), count(*), min(aqi), avg(aqi)";
     let keys = ["parameter, ", "agency, parameter, ", "utc::date, ", "utc, ", ""];
-    for (keys, totals) in keys.into_iter().flat_map(|keys| [(keys, totals), (keys, of_rows)]) {
+    for (keys, totals) in keys.into_iter().flat_map(|keys| [(keys, totals), (keys, mixed)]) {
         let groups = keys.trim_end_matches(", ");
         let by = if groups.is_empty() { String::new() } else { format!("GROUP BY {groups}") };
         let sql = format!("SELECT {keys}{totals} FROM observations {by}");
-        assert!(explained(&alone, &sql).await.contains("stage=partial aggregate"), "{sql}");
-        let expected = alone.ask(&sql, ScanPath::Reference).await;
+        assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
+        let expected = node.query(&sql, ScanPath::Reference).await;
         assert!(expected.as_ref().is_ok_and(|rows| !rows.is_empty()), "{expected:?}");
-        assert_eq!(alone.ask(&sql, ScanPath::Any).await, expected, "{sql}");
+        assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
     }
 }
 
 #[tokio::test]
-async fn the_first_rows_of_zones_hold_those_of_all() {
+async fn top_k_per_zone_matches_the_reference() {
     const COLUMNS: [&str; 8] =
         ["concentration", "aqi", "utc", "site_name", "parameter", "latitude", "category", "full_aqs_id"];
     let ingested = Ingested::new(23);
-    let nodes = [Alone::new(23), ingested.alone(1)];
+    let nodes = [SingleNodeFixture::new(23), ingested.node(1)];
     let mut random = Rng::with_seed(23);
     for _ in 0..120 {
         let count = random.usize(1..=3);
@@ -167,8 +170,11 @@ async fn the_first_rows_of_zones_hold_those_of_all() {
         let order: Vec<String> = columns
             .iter()
             .map(|column| {
-                let direction = random.choice(["ASC", "DESC"]).expect("two");
-                format!("{column} {direction} NULLS {}", random.choice(["FIRST", "LAST"]).expect("two"))
+                let direction = random.choice(["ASC", "DESC"]).expect("there are two choices");
+                format!(
+                    "{column} {direction} NULLS {}",
+                    random.choice(["FIRST", "LAST"]).expect("there are two choices")
+                )
             })
             .collect();
         let (condition, limit) = (CONDITIONS[random.usize(..CONDITIONS.len())], random.usize(1..90));
@@ -177,80 +183,80 @@ async fn the_first_rows_of_zones_hold_those_of_all() {
             columns.join(", "),
             order.join(", ")
         );
-        let alone = random.choice(&nodes).expect("not empty");
-        assert!(condition == "false" || explained(alone, &sql).await.contains("stage=top"), "{sql}");
-        // Which of the rows that are equal in the order come is open, but nothing else of them is asked for.
-        let expected = alone.ask(&sql, ScanPath::Reference).await;
-        assert_eq!(alone.ask(&sql, ScanPath::Any).await, expected, "{sql}");
+        let node = random.choice(&nodes).expect("there is at least one node");
+        assert!(condition == "false" || explain(node, &sql).await.contains("stage=top"), "{sql}");
+        // Ties may be broken either way, but only the sort columns are selected, so the result is deterministic.
+        let expected = node.query(&sql, ScanPath::Reference).await;
+        assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
     }
 }
 
-/// What is more, or longer, than a holder takes is answered all the same.
+/// Aggregates that are too numerous or too long for a scanning node still succeed, on the Leader.
 #[tokio::test]
-async fn what_holders_refuse_is_computed_over_rows() {
-    let alone = Alone::new(26);
+async fn oversized_aggregates_fall_back_to_sending_rows() {
+    let node = SingleNodeFixture::new(26);
     let counts: Vec<String> = (0..70).map(|aqi| format!("count(*) FILTER (WHERE aqi > {aqi})")).collect();
     let terms: Vec<String> = (0..60).map(|term| format!("- latitude * {term}.5 + longitude")).collect();
     for columns in [counts.join(", "), format!("max(concentration {})", terms.join(" "))] {
         let sql = format!("SELECT {columns} FROM observations");
-        assert!(!explained(&alone, &sql).await.contains("stage="), "{sql}");
-        let expected = alone.ask(&sql, ScanPath::Reference).await;
+        assert!(!explain(&node, &sql).await.contains("stage="), "{sql}");
+        let expected = node.query(&sql, ScanPath::Reference).await;
         assert!(expected.is_ok(), "{expected:?}");
-        assert_eq!(alone.ask(&sql, ScanPath::Any).await, expected, "{sql}");
+        assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
     }
 }
 
-/// The error of a row is that of the query, and a value that no wanted row has is none.
+/// An error in a selected row fails the query, but a row that is filtered out cannot cause one.
 #[tokio::test]
-async fn an_expression_fails_only_on_rows_that_are_wanted() {
-    let alone = Alone::new(24);
+async fn expression_fails_only_on_selected_rows() {
+    let node = SingleNodeFixture::new(24);
     let sql = "SELECT parameter, sum(100 / (aqi - 7)) FROM observations WHERE aqi > 7 GROUP BY parameter";
-    let expected = alone.ask(sql, ScanPath::Reference).await;
+    let expected = node.query(sql, ScanPath::Reference).await;
     assert!(expected.as_ref().is_ok_and(|rows| !rows.is_empty()), "{expected:?}");
-    assert_eq!(alone.ask(sql, ScanPath::Any).await, expected);
-    assert!(explained(&alone, sql).await.contains("stage=partial aggregate"));
-    let refused = alone.ask(&sql.replace("aqi > 7", "aqi > 6"), ScanPath::Any).await;
-    assert!(refused.as_ref().is_err_and(|why| why.contains("zero")), "{refused:?}");
+    assert_eq!(node.query(sql, ScanPath::Any).await, expected);
+    assert!(explain(&node, sql).await.contains("stage=partial aggregate"));
+    let outcome = node.query(&sql.replace("aqi > 7", "aqi > 6"), ScanPath::Any).await;
+    assert!(outcome.as_ref().is_err_and(|error| error.contains("zero")), "{outcome:?}");
 }
 
 #[tokio::test]
-async fn any_number_of_nodes_gives_the_same_bits() {
+async fn result_is_bit_identical_for_any_number_of_nodes() {
     let replicas = json!(2);
-    let alone = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let single = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let many = Cluster::start(Setup { replicas, ..Setup::default() }).await;
     let mut random = Rng::with_seed(25);
-    // Values this small are none that anybody measures: they are added up as floats. So are all beside what may be asked of
-    // rows.
-    let is_measured = |text: &String| !text.contains("1e-") && !asks_about_values(text);
-    let measured = std::iter::repeat_with(|| grouped(&mut random).0).filter(is_measured);
-    for text in measured.take(40) {
-        let [one, six] = [&alone, &many].map(|cluster| cluster.ask(sql(&text)));
-        let (one, six) = (one.await.expect("answered"), six.await.expect("answered"));
+    // Exclude sums that use floating-point addition: those of values smaller than any real measurement, and those in
+    // statements that may fall back to sending rows.
+    let is_exact = |text: &String| !text.contains("1e-") && !needs_distinct_values(text);
+    let statements = std::iter::repeat_with(|| random_grouping(&mut random).0).filter(is_exact);
+    for text in statements.take(40) {
+        let [one, six] = [&single, &many].map(|cluster| cluster.query(sql(&text)));
+        let (one, six) = (one.await.expect("the query succeeds"), six.await.expect("the query succeeds"));
         assert_eq!(six.rows, one.rows, "{text}");
         assert!(six.footer.coverage.is_complete());
     }
 
-    // What crosses the links goes by the groups, which each holder sends once.
+    // Traffic is proportional to the number of groups, which each node sends once.
     for (key, groups) in [("parameter", 6), ("full_aqs_id", 20)] {
         let text = format!("SELECT {key}, avg(concentration) FROM observations GROUP BY {key}");
-        let answer = many.ask(sql(&text)).await.expect("answered");
-        assert!(answer.rows.len() >= groups, "{text}: {} groups", answer.rows.len());
-        let bytes = answer.footer.work.iter().map(|work| work.bytes_sent).max().expect("holders");
-        let bound = 32 * answer.rows.len() as u64 + 400;
-        assert!(bytes > 0 && bytes <= bound, "{text}: a holder sent {bytes} bytes, {bound} at the most");
+        let result = many.query(sql(&text)).await.expect("the query succeeds");
+        assert!(result.rows.len() >= groups, "{text}: {} groups", result.rows.len());
+        let bytes = result.footer.work.iter().map(|work| work.bytes_sent).max().expect("at least one node scanned");
+        let bound = 32 * result.rows.len() as u64 + 400;
+        assert!(bytes > 0 && bytes <= bound, "{text}: a node sent {bytes} bytes, but the limit is {bound}");
     }
 }
 
 #[tokio::test]
-async fn totals_by_parameter_need_one_scan_in_all() {
+async fn pre_aggregates_by_parameter_need_only_one_scan() {
     let cluster = Cluster::start(Setup::default()).await;
-    let ask = async |totals: &str, condition: &str| {
+    let query = async |totals: &str, condition: &str| {
         let text = format!("SELECT parameter, {totals} FROM observations WHERE {condition} GROUP BY 1 ORDER BY 1");
-        let answer = cluster.ask(sql(&text)).await.expect("answered");
-        (answer.footer.work.iter().any(|work| work.rows_scanned > 0), answer.rows)
+        let result = cluster.query(sql(&text)).await.expect("the query succeeds");
+        (result.footer.work.iter().any(|work| work.rows_scanned > 0), result.rows)
     };
-    // What some rows come to is not kept for all.
-    ask("avg(concentration), sum(aqi)", "aqi > 30").await;
+    // A filtered aggregate must not be cached as the pre-aggregate of all rows.
+    query("avg(concentration), sum(aqi)", "aqi > 30").await;
     for (totals, is_new) in [
         ("avg(concentration), sum(aqi)", true),
         ("avg(aqi)", true),
@@ -259,37 +265,41 @@ async fn totals_by_parameter_need_one_scan_in_all() {
         ("max(aqi + 1)", true),
         ("count(*), max(aqi), sum(concentration), avg(aqi), sum(aqi), count(aqi), min(aqi)", false),
     ] {
-        // No bounds know that this is true of every row.
-        let (was_scanned, expected) = ask(totals, "length(unit) < 99").await;
+        // This condition holds for every row, but the statistics cannot prove it.
+        let (was_scanned, expected) = query(totals, "length(unit) < 99").await;
         assert!(was_scanned && expected.len() >= 6);
-        assert_eq!(ask(totals, "true").await, (is_new, expected), "{totals}");
+        assert_eq!(query(totals, "true").await, (is_new, expected), "{totals}");
     }
 }
 
 #[tokio::test]
-async fn totals_that_were_kept_die_with_their_holder() {
+async fn pre_aggregates_do_not_hide_a_dead_node() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let text = "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY 1";
-    cluster.ask(sql(text)).await.expect("answered");
-    let again = cluster.ask(sql(text)).await.expect("answered");
-    assert!(again.footer.work.iter().all(|work| work.rows_scanned == 0), "they are kept");
-    let days = cluster.held("F");
+    cluster.query(sql(text)).await.expect("the query succeeds");
+    let again = cluster.query(sql(text)).await.expect("the query succeeds");
+    assert!(again.footer.work.iter().all(|work| work.rows_scanned == 0), "the second query uses pre-aggregates");
+    let days = cluster.stored_dates("F");
     cluster.kill("F");
-    assert_eq!(cluster.ask(sql(text)).await.err().expect("days are missing").dates, days);
+    assert_eq!(
+        cluster.query(sql(text)).await.err().expect("the query fails because partitions are missing").dates,
+        days
+    );
 }
 
 #[tokio::test]
-async fn an_analysis_says_what_each_node_did() {
+async fn explain_analyze_reports_the_work_of_each_node() {
     let cluster = Cluster::start(Setup::default()).await;
     let text = "SELECT parameter, avg(concentration) FROM observations GROUP BY parameter ORDER BY 1";
-    let planned = cluster.ask(sql(&format!("EXPLAIN {text}"))).await.expect("explained").rows.join("\n");
-    let analysed = cluster.ask(sql(&format!("EXPLAIN ANALYZE {text}"))).await.expect("analysed").rows.join("\n");
+    let planned = cluster.query(sql(&format!("EXPLAIN {text}"))).await.expect("EXPLAIN succeeds").rows.join("\n");
+    let analysed =
+        cluster.query(sql(&format!("EXPLAIN ANALYZE {text}"))).await.expect("EXPLAIN ANALYZE succeeds").rows.join("\n");
     for node in ["B", "C", "D", "E", "F"] {
         assert!(planned.contains(&format!("{node}: ")), "{planned}");
         assert!(analysed.contains(&format!("{node}: ")), "{analysed}");
     }
     assert!(analysed.contains("bytes sent") && analysed.contains("elapsed_compute"), "{analysed}");
-    // Operators stand below each other as in the plan.
+    // Both outputs show the same operator tree.
     let operators = |text: &str| {
         let lines = text.lines().filter(|line| line.contains("Exec"));
         lines.map(|line| line.split([':', ',']).next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
@@ -299,58 +309,63 @@ async fn an_analysis_says_what_each_node_did() {
 }
 
 #[tokio::test]
-async fn explain_says_why_rows_travel() {
-    let alone = Alone::new(1);
-    for (columns, keys, why) in [
+async fn explain_reports_why_rows_are_sent() {
+    let node = SingleNodeFixture::new(1);
+    for (columns, keys, reason) in [
         ("parameter, stddev(aqi)", "1", "holders do not compute stddev"),
         ("upper(agency), max(aqi)", "1", "holders do not group by upper"),
         ("parameter, max(aqi)", "ROLLUP (parameter)", "holders group in one way only"),
     ] {
-        let plan = explained(&alone, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
-        assert!(plan.contains(&format!("sends rows because {why}")), "{plan}");
+        let plan = explain(&node, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
+        assert!(plan.contains(&format!("sends rows because {reason}")), "{plan}");
     }
-    for (sql, why) in [
+    for (sql, reason) in [
         ("SELECT max(a.aqi) FROM observations a JOIN observations b USING (utc)", "joins are computed at the Leader"),
         ("SELECT rank() OVER (ORDER BY aqi) FROM observations", "windows are computed at the Leader"),
         ("SELECT max(aqi) FROM observations WHERE random() < 2", "holders cannot evaluate all of the condition"),
         ("SELECT max(aqi) FROM (SELECT aqi FROM observations LIMIT 5)", "the aggregate does not stand directly above"),
         ("SELECT aqi FROM observations ORDER BY aqi LIMIT 4097", "holders find only the first 4,096 rows"),
     ] {
-        let plan = explained(&alone, sql).await;
-        assert!(plan.contains(&format!("sends rows because {why}")) && plan.contains("exchange=tree"), "{plan}");
+        let plan = explain(&node, sql).await;
+        assert!(plan.contains(&format!("sends rows because {reason}")) && plan.contains("exchange=tree"), "{plan}");
     }
 }
 
 #[tokio::test]
-async fn very_many_groups_travel_as_rows_and_keep_their_digits() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = folder.path().join("generated");
-    generate(&root, &GenerateOptions { days: 4, sites: 400, seed: 28, ..GenerateOptions::default() }).expect("written");
-    let alone = Alone::of(&root);
+async fn high_cardinality_groups_are_sent_as_rows_with_identical_sums() {
+    let directory = tempfile::tempdir().expect("the temporary directory is writable");
+    let root = directory.path().join("generated");
+    generate(&root, &GenerateOptions { days: 4, sites: 400, seed: 28, ..GenerateOptions::default() })
+        .expect("the dataset can be generated");
+    let node = SingleNodeFixture::from_directory(&root);
     let by = |time: &str, condition: &str| {
         format!(
             "SELECT full_aqs_id, {time}, sum(concentration), max(aqi) FROM observations WHERE {condition} GROUP BY 1, 2"
         )
     };
-    let plan = explained(&alone, &by("utc", "true")).await;
+    let plan = explain(&node, &by("utc", "true")).await;
     assert!(plan.contains("sends rows because there could be nearly as many groups as rows"), "{plan}");
     for coarser in ["date_trunc('day', utc)", "extract(hour FROM utc)"] {
-        assert!(explained(&alone, &by(coarser, "true")).await.contains("stage=partial aggregate"), "{coarser}");
+        assert!(explain(&node, &by(coarser, "true")).await.contains("stage=partial aggregate"), "{coarser}");
     }
-    // Of the same rows a fifth are expected here, whose states are few enough.
-    let at_holders = by("utc", "length(unit) < 99");
-    assert!(explained(&alone, &at_holders).await.contains("stage=partial aggregate"));
-    let answer = alone.ask(&by("utc", "true"), ScanPath::Any).await.expect("answered");
-    assert!(answer.len() > 10_000 && answer == alone.ask(&at_holders, ScanPath::Any).await.expect("answered"));
+    // This condition selects the same rows, but the planner estimates a fifth of them, which is few enough to push
+    // down.
+    let pushed_down = by("utc", "length(unit) < 99");
+    assert!(explain(&node, &pushed_down).await.contains("stage=partial aggregate"));
+    let result = node.query(&by("utc", "true"), ScanPath::Any).await.expect("the query succeeds");
+    assert!(
+        result.len() > 10_000 && result == node.query(&pushed_down, ScanPath::Any).await.expect("the query succeeds")
+    );
 }
 
 #[tokio::test]
-async fn texts_as_views_change_no_row_no_order_and_no_type() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = folder.path().join("generated");
-    // More rows than a batch has.
-    generate(&root, &GenerateOptions { days: 2, sites: 300, seed: 29, ..GenerateOptions::default() }).expect("written");
-    let alone = Alone::of(&root);
+async fn string_views_preserve_rows_order_and_types() {
+    let directory = tempfile::tempdir().expect("the temporary directory is writable");
+    let root = directory.path().join("generated");
+    // Generate more rows than fit in one batch.
+    generate(&root, &GenerateOptions { days: 2, sites: 300, seed: 29, ..GenerateOptions::default() })
+        .expect("the dataset can be generated");
+    let node = SingleNodeFixture::from_directory(&root);
     let before = "lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)";
     let pairs = "observations p LEFT JOIN observations o ON o.full_aqs_id = p.full_aqs_id AND o.utc = p.utc AND o.parameter = 'CO'";
     for sql in [
@@ -361,64 +376,68 @@ async fn texts_as_views_change_no_row_no_order_and_no_type() {
         format!("SELECT rank() OVER (PARTITION BY aqs_id ORDER BY aqi), {before} FROM observations ORDER BY 1, 2"),
         "SELECT agency, median(aqi) FROM observations GROUP BY 1 ORDER BY 1".to_owned(),
     ] {
-        assert!(explained(&alone, &sql).await.contains("AS Utf8View) as"), "{sql}");
-        let answer = async |path| {
-            let (batches, _) = alone.batches(&sql, path).await.expect("answered");
-            (batches[0].schema(), arrow::util::pretty::pretty_format_batches(&batches).expect("printable").to_string())
+        assert!(explain(&node, &sql).await.contains("AS Utf8View) as"), "{sql}");
+        let result = async |path| {
+            let (batches, _) = node.batches(&sql, path).await.expect("the query succeeds");
+            (
+                batches[0].schema(),
+                arrow::util::pretty::pretty_format_batches(&batches).expect("the batches are printable").to_string(),
+            )
         };
-        assert!(answer(ScanPath::Any).await == answer(ScanPath::Reference).await, "{sql}");
+        assert!(result(ScanPath::Any).await == result(ScanPath::Reference).await, "{sql}");
     }
 }
 
 #[tokio::test]
-async fn a_parameter_in_any_letter_case_is_found_by_comparisons() {
-    let (alone, cluster) = (Alone::new(30), Cluster::start(Setup::default()).await);
+async fn case_insensitive_parameter_filter_uses_comparisons() {
+    let (node, cluster) = (SingleNodeFixture::new(30), Cluster::start(Setup::default()).await);
     let with = |condition: &str| format!("SELECT utc, aqi FROM observations WHERE {condition} ORDER BY 1, 2");
-    for (condition, plainly, is_compared) in [
+    for (condition, equivalent, is_compared) in [
         ("upper(parameter) = 'PM2.5'", "parameter = 'PM2.5'", true),
         ("lower(parameter) = 'ozone' AND aqi > 9", "parameter = 'OZONE' AND aqi > 9", true),
         ("lower(parameter) = 'OZONE'", "false", false),
         ("lower(unit) = 'ppb'", "unit = 'PPB'", false),
     ] {
-        let plan = explained(&alone, &with(condition)).await;
+        let plan = explain(&node, &with(condition)).await;
         assert_eq!(plan.contains("path=comparisons"), is_compared, "{plan}");
-        let rows = async |condition| cluster.ask(sql(&with(condition))).await.expect("answered").rows;
-        assert_eq!(rows(condition).await, rows(plainly).await, "{condition}");
+        let rows = async |condition| cluster.query(sql(&with(condition))).await.expect("the query succeeds").rows;
+        assert_eq!(rows(condition).await, rows(equivalent).await, "{condition}");
     }
 }
 
-/// Also where it goes through all of the planner: the Leader has nothing to compute then, and unpacks nothing.
+/// This holds even for a statement that goes through the full planner: the Leader has nothing to compute, so it
+/// forwards the rows without decoding them.
 #[tokio::test]
-async fn a_statement_that_only_filters_is_nothing_but_its_leaf() {
-    let alone = Alone::new(33);
-    let is_passed_on = async |sql| alone.plan(sql, ScanPath::Any).await.expect("planned").1.passes_rows_on();
-    assert!(is_passed_on("SELECT * FROM observations WHERE upper(parameter) = 'CO' AND site_name LIKE 'A%'").await);
-    assert!(!is_passed_on("SELECT aqi + 1 FROM observations WHERE site_name LIKE 'A%'").await);
+async fn filter_only_statement_plans_to_a_bare_leaf() {
+    let node = SingleNodeFixture::new(33);
+    let is_forwarded = async |sql| node.plan(sql, ScanPath::Any).await.expect("planning succeeds").1.is_pass_through();
+    assert!(is_forwarded("SELECT * FROM observations WHERE upper(parameter) = 'CO' AND site_name LIKE 'A%'").await);
+    assert!(!is_forwarded("SELECT aqi + 1 FROM observations WHERE site_name LIKE 'A%'").await);
 }
 
 #[tokio::test]
-async fn rows_that_share_a_long_text_still_share_it_behind_a_window() {
+async fn window_preserves_sharing_of_long_strings() {
     let sql = "SELECT long, lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM observations \
                CROSS JOIN (SELECT string_agg(site_name, ',')::varchar AS long FROM observations)";
-    let alone = Alone::new(34);
-    assert!(explained(&alone, sql).await.contains("HashWindowExec"));
-    let (batches, _) = alone.batches(sql, ScanPath::Any).await.expect("answered");
-    let texts = batches[0].column(0).as_string_view();
-    assert!(texts.len() > 100 && texts.get_buffer_memory_size() < texts.len() / 8 * texts.value(0).len());
+    let node = SingleNodeFixture::new(34);
+    assert!(explain(&node, sql).await.contains("HashWindowExec"));
+    let (batches, _) = node.batches(sql, ScanPath::Any).await.expect("the query succeeds");
+    let strings = batches[0].column(0).as_string_view();
+    assert!(strings.len() > 100 && strings.get_buffer_memory_size() < strings.len() / 8 * strings.value(0).len());
 }
 
 #[tokio::test]
-async fn windows_by_hashing_are_those_by_sorting() {
-    let alone = Alone::new(31);
+async fn hash_windows_match_sorted_windows() {
+    let node = SingleNodeFixture::new(31);
     let rows = "(SELECT o.* EXCLUDE (site_name), c.site_name FROM observations o LEFT JOIN observations c \
                 ON c.full_aqs_id = o.full_aqs_id AND c.utc = o.utc AND c.parameter = 'CO')";
-    let one_by_one = "utc DESC, latitude, longitude, concentration, aqi";
+    let total_order = "utc DESC, latitude, longitude, concentration, aqi";
     for (function, order) in [
-        ("lag(aqi)", one_by_one),
-        ("lead(aqi, 3, -1)", one_by_one),
-        ("lag(aqi, 2) IGNORE NULLS", one_by_one),
-        ("lead(utc, 100000)", one_by_one),
-        ("row_number()", one_by_one),
+        ("lag(aqi)", total_order),
+        ("lead(aqi, 3, -1)", total_order),
+        ("lag(aqi, 2) IGNORE NULLS", total_order),
+        ("lead(utc, 100000)", total_order),
+        ("row_number()", total_order),
         ("rank()", "concentration DESC NULLS LAST"),
         ("dense_rank()", "category NULLS FIRST, utc"),
     ] {
@@ -427,9 +446,9 @@ async fn windows_by_hashing_are_those_by_sorting() {
             let sql = format!(
                 "SELECT {keys}, utc, aqi, {function} OVER (PARTITION BY {keys} ORDER BY {order}) FROM {rows} WHERE {condition}"
             );
-            assert!(explained(&alone, &sql).await.contains("HashWindowExec"), "{sql}");
-            let expected = alone.ask(&sql, ScanPath::Reference).await.expect("answered");
-            assert!(alone.ask(&sql, ScanPath::Any).await.expect("answered") == expected, "{sql}");
+            assert!(explain(&node, &sql).await.contains("HashWindowExec"), "{sql}");
+            let expected = node.query(&sql, ScanPath::Reference).await.expect("the query succeeds");
+            assert!(node.query(&sql, ScanPath::Any).await.expect("the query succeeds") == expected, "{sql}");
         }
     }
 }

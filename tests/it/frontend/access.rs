@@ -11,12 +11,12 @@ use overlay::node::Node;
 use overlay::node::runtime::environment::Environment;
 use overlay_client::Client;
 use overlay_core::api::reason::Reason;
-use overlay_host::HostFolder;
+use overlay_host::HostDirectory;
 use overlay_transport::access_policy::{GRPC_METHODS, HTTP_ROUTES, Permission};
 use overlay_transport::cluster_key::{ClusterKey, KeyStep};
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
-use overlay_transport::listener::{Listener, placed};
+use overlay_transport::listener::{Listener, admit_connections};
 use overlay_transport::services::JoinOffer;
 use prost::Message;
 use tokio::net::TcpListener;
@@ -27,9 +27,9 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 use tonic_types::StatusExt;
 use tower::ServiceExt;
 
-use crate::frontend::http::{ask, get};
+use crate::frontend::http::{get, send_request};
 use crate::malformed::raw::{Channel, channel, keyed_channel, open_path};
-use crate::support::cluster::{Cluster, Graph, Setup, parse, until};
+use crate::support::cluster::{Cluster, Setup, TestTopology, parse_config, wait_until};
 
 /// The parts of `google.protobuf.FileDescriptorProto` that name methods.
 #[derive(Message)]
@@ -58,7 +58,7 @@ struct MethodDescriptor {
 const FLIGHT_METHODS: &str =
     "Handshake ListFlights GetFlightInfo PollFlightInfo GetSchema DoGet DoPut DoExchange DoAction ListActions";
 
-async fn start(graph: Graph) -> Cluster {
+async fn start(graph: TestTopology) -> Cluster {
     Cluster::start(Setup { graph, days: 8, sites: 2, ..Setup::default() }).await
 }
 
@@ -96,14 +96,14 @@ fn assert_lists(table: &[(&str, Permission)], served: &BTreeSet<String>) {
     let listed: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
     let (missing, stale): (Vec<_>, Vec<_>) =
         (served.difference(&listed).collect(), listed.difference(served).collect());
-    assert!(missing.is_empty(), "add these to src/transport/access_policy.rs: {missing:?}");
+    assert!(missing.is_empty(), "add these to crates/transport/src/access_policy.rs: {missing:?}");
     assert!(stale.is_empty(), "the policy lists paths that are not served: {stale:?}");
     assert_eq!(listed.len(), table.len(), "a path is listed twice");
 }
 
 #[tokio::test]
 async fn policy_lists_every_method_and_route() {
-    let cluster = start(Graph::Embedded).await;
+    let cluster = start(TestTopology::Embedded).await;
     let address = cluster.node("A").address();
     let mut methods = reflected_methods(address, "v1").await;
     methods.extend(reflected_methods(address, "v1alpha").await);
@@ -125,15 +125,15 @@ fn needs_key(permission: Permission) -> bool {
 
 #[tokio::test]
 async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
-    let cluster = start(Graph::Embedded).await;
-    let (address, state_dir) = (cluster.node("A").address().to_owned(), cluster.folder().join("state"));
+    let cluster = start(TestTopology::Embedded).await;
+    let (address, state_dir) = (cluster.node("A").address().to_owned(), cluster.dir().join("state"));
     let socket_address = address.clone();
     let over_socket =
         Endpoint::from_static("http://overlay").connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (directory, address) = (HostFolder::open(&state_dir), socket_address.clone());
+            let (directory, address) = (HostDirectory::open(&state_dir), socket_address.clone());
             async move { directory?.connect(&address).await.map(TokioIo::new) }
         }));
-    let other_key = ClusterKey::read(&"ab".repeat(32)).expect("a key");
+    let other_key = ClusterKey::parse(&"ab".repeat(32)).expect("a key");
     let unauthorised =
         [channel(&address), keyed_channel(&address, other_key), Channel::new(over_socket, ClusterKey::default())];
     let authorised = keyed_channel(&address, cluster.key());
@@ -167,16 +167,17 @@ impl Listener for ForeignCallers {
             let bound = listener.local_addr()?;
             let accepted = futures::stream::poll_fn(move |context| listener.poll_accept(context).map(Some));
             let foreign = accepted.map_ok(|(stream, from)| (stream, SocketAddr::from(([192, 0, 2, 9], from.port()))));
-            Ok((bound, placed(foreign, places)))
+            Ok((bound, admit_connections(foreign, places)))
         })
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_hosts_without_the_key_reach_only_public_paths() {
-    let cluster = Cluster::prepare(&Setup { graph: Graph::Embedded, days: 1, sites: 2, ..Setup::default() });
+    let cluster = Cluster::prepare(&Setup { graph: TestTopology::Embedded, days: 1, sites: 2, ..Setup::default() });
     let environment = Environment { listener: Arc::new(ForeignCallers), ..Environment::system() };
-    let node = Node::start(parse(&cluster.text), &"A".into(), environment).await.expect("the node starts");
+    let node =
+        Node::start(parse_config(&cluster.config_json), &"A".into(), environment).await.expect("the node starts");
     let (foreign, authorised) = (channel(node.address()), keyed_channel(node.address(), cluster.key()));
     let mut reachable = Vec::new();
     for (path, _) in GRPC_METHODS {
@@ -190,7 +191,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
     assert_eq!(try_token(node.address(), "").await, Some(Reason::JoinToken));
     for address in [node.address(), node.http_address().expect("an HTTP port")] {
         for (path, _) in HTTP_ROUTES {
-            let reply = ask(address, &get(&format!("{path}?sql=SELECT+1"))).await;
+            let reply = send_request(address, &get(&format!("{path}?sql=SELECT+1"))).await;
             let is_rejected = reply.status == 403 && reply.text().contains("FOREIGN_HOST");
             assert_eq!(is_rejected, path.starts_with("/api/v1/query"), "{path}: {}", reply.status);
         }
@@ -199,7 +200,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
 
 #[tokio::test]
 async fn pages_of_other_sites_cannot_run_statements() {
-    let cluster = start(Graph::Embedded).await;
+    let cluster = start(TestTopology::Embedded).await;
     let node = cluster.node("A");
     let fetch = |site: &str, mode: &str, destination: &str| {
         format!("Sec-Fetch-Site: {site}\r\nSec-Fetch-Mode: {mode}\r\nSec-Fetch-Dest: {destination}")
@@ -207,7 +208,7 @@ async fn pages_of_other_sites_cannot_run_statements() {
     let browser = "User-Agent: Mozilla/5.0\r\nAccept-Language: en";
     for address in [node.address(), node.http_address().expect("an HTTP port")] {
         let status = async |path: &str, headers: &str| {
-            ask(address, &get(path).replace("Connection", &format!("{headers}\r\nConnection"))).await.status
+            send_request(address, &get(path).replace("Connection", &format!("{headers}\r\nConnection"))).await.status
         };
         for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/query.csv?sql=SELECT+1"] {
             for site in ["cross-site", "same-site"] {
@@ -249,17 +250,17 @@ async fn try_token(address: &str, token: &str) -> Option<Reason> {
 /// Starts a cluster that does not count as loopback-only, so the node's own user needs a token too. The resolver reads
 /// `127.1` as 127.0.0.1; to the configuration it is a host name.
 async fn start_exposed() -> Cluster {
-    let setup = Setup { graph: Graph::Pair, days: 1, sites: 2, ..Setup::default() };
-    Cluster::start_changed(setup, |text| {
+    let setup = Setup { graph: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
+    Cluster::start_with_overrides(setup, |config| {
         for id in ["A", "B"] {
-            text["processes"][id]["host"] = "127.1".into();
+            config["processes"][id]["host"] = "127.1".into();
         }
     })
     .await
 }
 
 async fn until_leading(cluster: &Cluster, id: &str, leader: &str) {
-    until("the Leader changes", async || {
+    wait_until("the Leader changes", async || {
         let found = cluster.status(id).await.leader;
         if found.as_str() == leader { Ok(()) } else { Err(format!("{found} leads")) }
     })

@@ -1,5 +1,5 @@
-//! What others get who speak HTTP: the same rows in every format, failures with their status, and no answer that is
-//! short and looks whole.
+//! Tests the HTTP frontend: every format has the same rows, errors have the right status, and a truncated response
+//! never appears complete.
 
 use std::time::Duration;
 
@@ -15,22 +15,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::client::range;
-use crate::support::cluster::{Cluster, Graph, Setup};
-use crate::support::oracle::Question;
-use crate::support::rows::{assert_same, texts};
+use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::oracle::OracleQuery;
+use crate::support::rows::{assert_same, row_strings};
 
-/// An answer as it came.
+/// A received HTTP response.
 pub struct Reply {
     pub status: u16,
     headers: String,
     pub body: Vec<u8>,
-    /// Whether its end was said.
-    pub is_whole: bool,
+    /// False if a chunked body ended without its final chunk.
+    pub is_complete: bool,
 }
 
 impl Reply {
     pub fn text(&self) -> &str {
-        std::str::from_utf8(&self.body).expect("text")
+        std::str::from_utf8(&self.body).expect("valid UTF-8")
     }
 
     /// Returns the value of a header; name and value are in lower case.
@@ -57,37 +57,38 @@ pub async fn connect(address: &str, request: &str) -> TcpStream {
     stream
 }
 
-pub async fn ask(address: &str, request: &str) -> Reply {
-    read(connect(address, request).await, Vec::new()).await
+/// Sends a raw request and reads the response.
+pub async fn send_request(address: &str, request: &str) -> Reply {
+    read_response(connect(address, request).await, Vec::new()).await
 }
 
 /// Sends a request to a node that may be down; returns `None` unless a status and the announced body length arrive.
-pub async fn try_ask(address: &str, request: &str) -> Option<Reply> {
+pub async fn try_send_request(address: &str, request: &str) -> Option<Reply> {
     let (mut stream, mut all) = (TcpStream::connect(address).await.ok()?, Vec::new());
     stream.write_all(request.as_bytes()).await.ok()?;
     let _ = stream.read_to_end(&mut all).await;
     all.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let reply = read(stream, all).await;
+    let reply = read_response(stream, all).await;
     let has_length = reply.headers.contains("content-length") && !request.starts_with("HEAD");
     (!has_length || reply.header("content-length") == reply.body.len().to_string()).then_some(reply)
 }
 
-/// The rest of an answer of which this much was read.
-pub async fn read(mut stream: TcpStream, mut all: Vec<u8>) -> Reply {
-    // A connection that is broken off ends as well, maybe with an error.
+/// Reads the rest of a response; `all` contains the bytes already received.
+pub async fn read_response(mut stream: TcpStream, mut all: Vec<u8>) -> Reply {
+    // An aborted connection also ends the read, possibly with an error.
     let _ = stream.read_to_end(&mut all).await;
     let end = all.windows(4).position(|four| four == b"\r\n\r\n").expect("headers");
-    let headers = String::from_utf8(all[..end].to_vec()).expect("text").to_lowercase();
+    let headers = String::from_utf8(all[..end].to_vec()).expect("valid UTF-8").to_lowercase();
     let status = headers.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
     let mut rest = &all[end + 4..];
     if !headers.contains("transfer-encoding: chunked") {
-        return Reply { status, headers, body: rest.to_vec(), is_whole: true };
+        return Reply { status, headers, body: rest.to_vec(), is_complete: true };
     }
     let mut body = Vec::new();
     while let Some(line) = rest.windows(2).position(|two| two == b"\r\n") {
         let bytes = usize::from_str_radix(std::str::from_utf8(&rest[..line]).expect("a length"), 16).expect("a length");
         if bytes == 0 {
-            return Reply { status, headers, body, is_whole: true };
+            return Reply { status, headers, body, is_complete: true };
         }
         let chunk = &rest[line + 2..];
         if chunk.len() < bytes + 2 {
@@ -96,7 +97,7 @@ pub async fn read(mut stream: TcpStream, mut all: Vec<u8>) -> Reply {
         body.extend_from_slice(&chunk[..bytes]);
         rest = &chunk[bytes + 2..];
     }
-    Reply { status, headers, body, is_whole: false }
+    Reply { status, headers, body, is_complete: false }
 }
 
 pub fn get(path: &str) -> String {
@@ -115,20 +116,20 @@ fn sorted(mut rows: Vec<String>) -> Vec<String> {
 
 #[tokio::test]
 async fn every_format_has_the_same_rows() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let columns = &["parameter", "concentration", "aqi"];
-    let question =
-        Question { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), columns, ..Question::default() };
-    let expected = cluster.ask(range(&question)).await.expect("answered").rows;
+    let query =
+        OracleQuery { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), columns, ..OracleQuery::default() };
+    let expected = cluster.query(range(&query)).await.expect("the query succeeds").rows;
     assert!(expected.len() > 100, "{} rows", expected.len());
     let path = "/api/v1/query?parameter=pm2.5&min=5&max=35&columns=parameter,concentration,aqi&format=";
     for format in ["csv", "json", "jsonl", "arrow", "parquet"] {
-        let reply = ask(&address, &get(&format!("{path}{format}"))).await;
-        assert!(reply.status == 200 && reply.is_whole, "{format}: {}", reply.headers);
-        let of_batches = |batches: Vec<RecordBatch>| batches.iter().flat_map(texts).collect::<Vec<_>>();
+        let reply = send_request(&address, &get(&format!("{path}{format}"))).await;
+        assert!(reply.status == 200 && reply.is_complete, "{format}: {}", reply.headers);
+        let batch_rows = |batches: Vec<RecordBatch>| batches.iter().flat_map(row_strings).collect::<Vec<_>>();
         let row = |cells: [&Value; 3]| cells.map(|cell| cell.to_string().trim_matches('"').to_owned()).join("|");
-        let of_object = |object: &Value| row([&object["parameter"], &object["concentration"], &object["aqi"]]);
+        let object_row = |object: &Value| row([&object["parameter"], &object["concentration"], &object["aqi"]]);
         let rows = match format {
             "csv" => {
                 let cell = |cell: &str| match (cell, cell.parse::<f64>()) {
@@ -139,110 +140,112 @@ async fn every_format_has_the_same_rows() {
                 let lines = reply.text().lines().skip(1);
                 lines.map(|line| line.split(',').map(cell).collect::<Vec<_>>().join("|")).collect()
             }
-            "json" => reply.json().as_array().expect("an array").iter().map(of_object).collect(),
+            "json" => reply.json().as_array().expect("an array").iter().map(object_row).collect(),
             "jsonl" => {
                 let mut lines: Vec<Value> =
                     reply.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
                 let end = lines.pop().expect("the end");
                 assert_eq!((&end["status"], &end["rows"]), (&"ready".into(), &expected.len().into()), "{end}");
                 assert!(end["coverage"]["answered"].as_u64() > Some(0), "{end}");
-                lines.iter().map(of_object).collect()
+                lines.iter().map(object_row).collect()
             }
             "arrow" => {
                 let reader = StreamReader::try_new(reply.body.as_slice(), None).expect("a stream");
-                of_batches(reader.collect::<Result<_, _>>().expect("batches"))
+                batch_rows(reader.collect::<Result<_, _>>().expect("batches"))
             }
             _ => {
                 let reader = ParquetRecordBatchReaderBuilder::try_new(Bytes::from(reply.body)).expect("a file");
-                of_batches(reader.build().expect("a reader").collect::<Result<_, _>>().expect("batches"))
+                batch_rows(reader.build().expect("a reader").collect::<Result<_, _>>().expect("batches"))
             }
         };
-        // JSON and CSV write 5.0 where the oracle says 5.
+        // JSON and CSV write 5.0 where the oracle writes 5.
         let rows = rows.into_iter().map(|row: String| row.replace(".0|", "|")).collect();
         assert_same(&sorted(rows), &expected, format);
     }
-    // What read.csv of R 4.2 sends.
-    let by_r =
+    // The request that `read.csv` of R 4.2 sends.
+    let r_request =
         format!("GET {path}csv HTTP/1.1\r\nHost: {address}\r\nUser-Agent: libcurl/7.88.1\r\nAccept: */*\r\n\r\n");
-    let reply = ask(&address, &by_r).await;
-    assert!(reply.is_whole && reply.text().lines().count() == expected.len() + 1, "{}", reply.headers);
+    let reply = send_request(&address, &r_request).await;
+    assert!(reply.is_complete && reply.text().lines().count() == expected.len() + 1, "{}", reply.headers);
     let sql = "SELECT count(*) AS n FROM observations";
     let posted = format!(
         "POST /api/v1/query HTTP/1.1\r\nHost: {address}\r\nAccept: application/json\r\nConnection: close\r\n\
          Content-Length: {}\r\n\r\n{sql}",
         sql.len()
     );
-    assert_eq!(ask(&address, &posted).await.json()[0]["n"], cluster.oracle.rows.len());
+    assert_eq!(send_request(&address, &posted).await.json()[0]["n"], cluster.oracle.rows.len());
 }
 
-/// As Polars and DuckDB read a file by its address.
+/// Polars and DuckDB read a URL with HEAD and Range requests.
 #[tokio::test]
-async fn a_file_is_read_in_parts_of_one_answer() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
+async fn byte_ranges_come_from_one_result() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query.parquet?sql=SELECT+aqi+FROM+observations");
-    let head = ask(&address, &request.replace("GET", "HEAD")).await;
-    let named = |name: &str| head.header(name);
-    let length: usize = named("content-length").parse().expect("a number");
-    assert!(head.status == 200 && head.body.is_empty() && named("accept-ranges") == "bytes");
-    let part =
-        async |headers: &str| ask(&address, &request.replace("Connection", &format!("{headers}\r\nConnection"))).await;
+    let head = send_request(&address, &request.replace("GET", "HEAD")).await;
+    let head_header = |name: &str| head.header(name);
+    let length: usize = head_header("content-length").parse().expect("a number");
+    assert!(head.status == 200 && head.body.is_empty() && head_header("accept-ranges") == "bytes");
+    let part = async |headers: &str| {
+        send_request(&address, &request.replace("Connection", &format!("{headers}\r\nConnection"))).await
+    };
     let end = part("Range: bytes=-8").await;
     assert_eq!((end.status, &end.body[4..]), (206, &b"PAR1"[..]), "{}", end.headers);
     let middle = length / 2;
     let first = part(&format!("Range: bytes=0-{}", middle - 1)).await;
-    let second = part(&format!("Range: bytes={middle}-\r\nIf-Range: {}", named("etag"))).await;
+    let second = part(&format!("Range: bytes={middle}-\r\nIf-Range: {}", head_header("etag"))).await;
     assert!(second.headers.contains(&format!("content-range: bytes {middle}-{}/{length}", length - 1)));
     let file = Bytes::from([first.body, second.body].concat());
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build().expect("a reader");
     let rows: usize = reader.map(|batch| batch.expect("rows").num_rows()).sum();
     assert_eq!(rows, cluster.oracle.rows.len());
     assert_eq!(part(&format!("Range: bytes={length}-{}", length + 5)).await.status, 416);
-    // Computed anew it is the same, so that parts of both fit. The rest of something else is refused.
+    // A recomputed result has the same ETag, so ranges of both can be combined. Continuing any other result is
+    // rejected.
     let again = request.replace("?sql", "?client=another&sql").replace("GET", "HEAD");
-    let again = ask(&address, &again).await.headers;
-    assert!(again.contains(&named("etag")), "{again}");
+    let again = send_request(&address, &again).await.headers;
+    assert!(again.contains(&head_header("etag")), "{again}");
     part("Range: bytes=100-").await.assert_rejected(412, "BYTE_RANGE");
-    let whole = ask(&address, &request).await;
-    assert_eq!((whole.header("etag"), whole.body.len()), (named("etag"), length), "a GET after a HEAD");
+    let whole = send_request(&address, &request).await;
+    assert_eq!((whole.header("etag"), whole.body.len()), (head_header("etag"), length), "a GET after a HEAD");
     let other = part("Range: bytes=0-3\r\nIf-Range: \"another\"").await;
     assert_eq!((other.status, other.body.len()), (200, length));
 }
 
 #[tokio::test]
 async fn rejects_byte_ranges_that_cannot_be_exact() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query.csv?parameter=PM2.5");
-    assert_eq!(ask(&address, &request).await.header("accept-ranges"), "none");
+    assert_eq!(send_request(&address, &request).await.header("accept-ranges"), "none");
     // The first three would continue that stream.
     for range in ["bytes=100-", "bytes=100-199", "bytes=100-\r\nIf-Match: *", "bytes=0-1,5-6", "bytes=9-1", "rows=0-1"]
     {
         for method in ["GET", "POST"] {
             let ranged = with_headers(&request, &format!("Range: {range}")).replacen("GET", method, 1);
-            ask(&address, &ranged).await.assert_rejected(412, "BYTE_RANGE");
+            send_request(&address, &ranged).await.assert_rejected(412, "BYTE_RANGE");
         }
     }
-    assert_eq!(ask(&address, &with_headers(&request, "Range: bytes=0-")).await.status, 200);
+    assert_eq!(send_request(&address, &with_headers(&request, "Range: bytes=0-")).await.status, 200);
     let partial = get("/api/v1/query.jsonl?allow_partial=true");
-    ask(&address, &with_headers(&partial, "Range: bytes=0-99")).await.assert_rejected(412, "BYTE_RANGE");
+    send_request(&address, &with_headers(&partial, "Range: bytes=0-99")).await.assert_rejected(412, "BYTE_RANGE");
     // A result that depends on more than its tables is fixed for one read, and not reused for the next.
-    let random = get("/api/v1/query.csv?sql=SELECT+random()");
-    let head = async || ask(&address, &random.replacen("GET", "HEAD", 1)).await.header("etag");
+    let rng = get("/api/v1/query.csv?sql=SELECT+random()");
+    let head = async || send_request(&address, &rng.replacen("GET", "HEAD", 1)).await.header("etag");
     let tag = head().await;
-    assert_eq!(ask(&address, &with_headers(&random, "Range: bytes=1-2")).await.header("etag"), tag);
+    assert_eq!(send_request(&address, &with_headers(&rng, "Range: bytes=1-2")).await.header("etag"), tag);
     assert_ne!(head().await, tag);
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn tz_selects_local_days_in_streamed_and_ranged_results() {
-    let cluster = crate::queries::host_cache::with_cache().await;
+    let cluster = crate::queries::host_cache::start_with_host_cache().await;
     // B forwards to the Leader.
     let address = cluster.node("B").address().to_owned();
     let statement = "sql=SELECT+utc+FROM+observations+WHERE+utc::date+=+DATE+'2020-08-20'";
     let in_utc = cluster.oracle.rows.iter().filter(|row| row.date == "20200820").count();
-    let in_los_angeles = cluster.oracle.rows.iter().filter(|row| row.is_of_local_day()).count();
+    let in_los_angeles = cluster.oracle.rows.iter().filter(|row| row.is_on_local_day()).count();
     for query in [statement, "from=2020-08-20&to=20200820&columns=utc"] {
         let mut tags = Vec::new();
         for (zone, offset, count) in [("UTC", "Z", in_utc), ("America/Los_Angeles", "-07:00", in_los_angeles)] {
@@ -251,7 +254,7 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
             let posted = with_headers(&posted, &format!("Content-Length: {}", form.len())) + &form;
             let ranged = with_headers(&streamed, "Range: bytes=0-9999999");
             for (request, status) in [(&streamed, 200), (&posted, 200), (&ranged, 206)] {
-                let reply = ask(&address, request).await;
+                let reply = send_request(&address, request).await;
                 assert_eq!(reply.status, status, "{request}: {}", reply.text());
                 let times: Vec<&str> = reply.text().lines().skip(1).collect();
                 assert_eq!(times.len(), count, "{request}");
@@ -264,16 +267,16 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
         }
         assert_ne!(tags[0], tags[1]);
     }
-    ask(&address, &get("/api/v1/query?tz=Mars/Olympus")).await.assert_rejected(400, "QUERY");
+    send_request(&address, &get("/api/v1/query?tz=Mars/Olympus")).await.assert_rejected(400, "QUERY");
 }
 
 #[tokio::test]
 async fn never_drops_or_alters_a_parameter() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let post = async |target: &str, body: &str| {
         let request = get(&format!("/api/v1/query{target}")).replacen("GET", "POST", 1);
-        ask(&address, &(with_headers(&request, &format!("Content-Length: {}", body.len())) + body)).await
+        send_request(&address, &(with_headers(&request, &format!("Content-Length: {}", body.len())) + body)).await
     };
     for (target, body) in [
         ("?parameter=PM2.5&parameter=OZONE", ""),
@@ -302,39 +305,46 @@ async fn never_drops_or_alters_a_parameter() {
 }
 
 #[tokio::test]
-async fn a_body_is_coded_as_its_reader_wants_it() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
+async fn body_is_compressed_as_client_accepts() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query?sql=SELECT+*+FROM+observations+ORDER+BY+full_aqs_id,parameter,utc");
-    let plain = ask(&address, &request).await;
-    for coding in ["gzip", "zstd"] {
-        let coded =
-            ask(&address, &request.replace("Connection", &format!("Accept-Encoding: {coding}\r\nConnection"))).await;
-        assert!(coded.is_whole && coded.headers.contains(&format!("content-encoding: {coding}")), "{}", coded.headers);
-        assert!(coded.body.len() < plain.body.len() / 4, "{} bytes of {}", coded.body.len(), plain.body.len());
+    let plain = send_request(&address, &request).await;
+    for encoding in ["gzip", "zstd"] {
+        let encoded = send_request(
+            &address,
+            &request.replace("Connection", &format!("Accept-Encoding: {encoding}\r\nConnection")),
+        )
+        .await;
+        assert!(
+            encoded.is_complete && encoded.headers.contains(&format!("content-encoding: {encoding}")),
+            "{}",
+            encoded.headers
+        );
+        assert!(encoded.body.len() < plain.body.len() / 4, "{} bytes of {}", encoded.body.len(), plain.body.len());
         let mut text = Vec::new();
-        match coding {
-            "gzip" => std::io::copy(&mut flate2::read::GzDecoder::new(coded.body.as_slice()), &mut text),
-            _ => std::io::copy(&mut zstd::Decoder::new(coded.body.as_slice()).expect("a reader"), &mut text),
+        match encoding {
+            "gzip" => std::io::copy(&mut flate2::read::GzDecoder::new(encoded.body.as_slice()), &mut text),
+            _ => std::io::copy(&mut zstd::Decoder::new(encoded.body.as_slice()).expect("a reader"), &mut text),
         }
-        .expect(coding);
-        assert_eq!(text, plain.body, "{coding}");
+        .expect(encoding);
+        assert_eq!(text, plain.body, "{encoding}");
     }
 }
 
 #[tokio::test]
-async fn failures_have_their_status_and_nodes_tell_of_themselves() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
+async fn serves_error_statuses_health_and_metrics() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
     let [leader, worker] = ["A", "B"].map(|id| cluster.node(id).address().to_owned());
     for (address, path, status, reason) in [
         (&leader, "/api/v1/query?minimum=5", 400, "QUERY"),
         (&leader, "/api/v1/query?sql=SELECT+nothing+FROM+observations", 400, "QUERY"),
         (&leader, "/api/v1/query?sql=DROP+TABLE+observations", 400, "SQL_REFUSED"),
         (&leader, "/api/v1/query?allow_partial=true", 400, "QUERY"),
-        // Of the Leader, through a node that does not lead.
+        // The Leader's error, forwarded by another node.
         (&worker, "/api/v1/query?sql=DROP+TABLE+observations", 400, "SQL_REFUSED"),
     ] {
-        let reply = ask(address, &get(path)).await;
+        let reply = send_request(address, &get(path)).await;
         assert_eq!(
             (reply.status, &reply.json()["error"]["reason"]),
             (status, &reason.into()),
@@ -343,40 +353,40 @@ async fn failures_have_their_status_and_nodes_tell_of_themselves() {
         );
     }
     for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/query?parameter=PM2.5&min=5&format=csv"] {
-        let [own, forwarded] = [ask(&leader, &get(path)).await, ask(&worker, &get(path)).await];
+        let [own, forwarded] = [send_request(&leader, &get(path)).await, send_request(&worker, &get(path)).await];
         let sorted = |text: &str| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
-        assert_eq!((forwarded.status, forwarded.is_whole), (200, true), "{}", forwarded.text());
+        assert_eq!((forwarded.status, forwarded.is_complete), (200, true), "{}", forwarded.text());
         assert_eq!(sorted(forwarded.text()), sorted(own.text()), "{path}");
     }
-    // Read in parts, an answer may come from several nodes.
+    // Byte ranges of one result may be fetched from different nodes.
     let part = get("/api/v1/query.parquet?parameter=PM2.5").replace("Connection", "Range: bytes=0-999\r\nConnection");
-    let [own, forwarded] = [ask(&leader, &part).await, ask(&worker, &part).await];
+    let [own, forwarded] = [send_request(&leader, &part).await, send_request(&worker, &part).await];
     assert_eq!((own.status, forwarded.status), (206, 206));
     assert_eq!(forwarded.body, own.body);
     let long = format!("/api/v1/query?sql=SELECT+1&timeout={}", "9".repeat(19));
-    assert_eq!(ask(&leader, &get(&long)).await.status, 200, "time without end");
+    assert_eq!(send_request(&leader, &get(&long)).await.status, 200, "an extremely long timeout is accepted");
     let body = "x".repeat(300 << 10);
     let posted = format!("Content-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
     let posted = get("/api/v1/query").replace("GET", "POST").replace("Connection: close\r\n\r\n", &posted);
-    assert_eq!(ask(&leader, &posted).await.status, 413);
-    assert_eq!(ask(&leader, &get("/api/v1/query").replace("GET", "DELETE")).await.status, 405);
+    assert_eq!(send_request(&leader, &posted).await.status, 413);
+    assert_eq!(send_request(&leader, &get("/api/v1/query").replace("GET", "DELETE")).await.status, 405);
     let old = get("/api/v1/query?sql=SELECT+1").replace("HTTP/1.1", "HTTP/1.0");
-    assert_eq!(ask(&leader, &old).await.status, 400, "who cannot tell that an answer broke off");
+    assert_eq!(send_request(&leader, &old).await.status, 400, "HTTP/1.0 clients cannot detect a truncated response");
     for path in ["/nothing", "/favicon.ico"] {
-        assert_eq!(ask(&leader, &get(path)).await.status, 404, "{path}");
+        assert_eq!(send_request(&leader, &get(path)).await.status, 404, "{path}");
     }
-    assert_eq!(ask(&worker, &get("/healthz")).await.text(), "ok\n");
-    assert_eq!(ask(&worker, &get("/readyz")).await.status, 200);
-    assert_eq!(ask(&worker, &get("/api/v1/status")).await.json()["process_id"], "B");
-    let metrics = ask(&worker, &get("/metrics")).await;
+    assert_eq!(send_request(&worker, &get("/healthz")).await.text(), "ok\n");
+    assert_eq!(send_request(&worker, &get("/readyz")).await.status, 200);
+    assert_eq!(send_request(&worker, &get("/api/v1/status")).await.json()["process_id"], "B");
+    let metrics = send_request(&worker, &get("/metrics")).await;
     let rows = cluster.oracle.rows.len();
     assert!(metrics.text().contains(&format!("overlay_rows_held{{node=\"B\"}} {rows}\n")), "{}", metrics.text());
 }
 
-/// What looks like SQL in the place of a value is a value.
+/// Parameter values that look like SQL are treated as plain values.
 #[tokio::test]
-async fn values_are_no_sql() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+async fn parameter_values_cannot_inject_sql() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     for (name, value, status) in [
         ("parameter", "' OR 1=1 --", 200),
@@ -389,72 +399,73 @@ async fn values_are_no_sql() {
         ("min", "0 OR 1=1", 400),
         ("as", "all' --", 400),
     ] {
-        let coded: String = value.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let reply = ask(&address, &get(&format!("/api/v1/query?{name}={coded}"))).await;
+        let encoded: String = value.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let reply = send_request(&address, &get(&format!("/api/v1/query?{name}={encoded}"))).await;
         assert_eq!(reply.status, status, "{name}={value}: {}", reply.text());
         assert!(status == 400 || reply.text().lines().count() == 1, "{name}={value}: {}", reply.text());
     }
-    let count = ask(&address, &get("/api/v1/query?sql=SELECT+count(*)+AS+n+FROM+observations")).await;
+    let count = send_request(&address, &get("/api/v1/query?sql=SELECT+count(*)+AS+n+FROM+observations")).await;
     assert_eq!(count.text(), format!("n\n{}\n", cluster.oracle.rows.len()));
 }
 
 #[tokio::test]
-async fn the_dashboard_asks_for_figures_that_there_are() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
-    cluster.ask(crate::support::client::sql("SELECT 1")).await.expect("answered");
-    let figures = ask(cluster.node("A").address(), &get("/metrics")).await;
+async fn dashboard_uses_only_existing_metrics() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    cluster.query(crate::support::client::sql("SELECT 1")).await.expect("the query succeeds");
+    let metrics = send_request(cluster.node("A").address(), &get("/metrics")).await;
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/grafana/overlay.json");
     let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(path).expect("a file")).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
-    let asked = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("targets"));
-    let asked: Vec<&str> = asked.map(|target| target["expr"].as_str().expect("an expression")).collect();
-    assert!(asked.len() >= panels.len() && panels.len() > 10);
-    for expression in asked {
-        let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let names: Vec<&str> = words.filter(|word| word.starts_with("overlay_")).collect();
+    let expressions = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("targets"));
+    let expressions: Vec<&str> = expressions.map(|target| target["expr"].as_str().expect("an expression")).collect();
+    assert!(expressions.len() >= panels.len() && panels.len() > 10);
+    for expression in expressions {
+        let tokens = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let names: Vec<&str> = tokens.filter(|word| word.starts_with("overlay_")).collect();
         assert!(!names.is_empty(), "{expression}");
         for name in names {
-            assert!(figures.text().contains(&format!("\n{name}{{")), "{name} is no figure: {expression}");
+            assert!(metrics.text().contains(&format!("\n{name}{{")), "{name} is not a metric: {expression}");
         }
     }
 }
 
 #[tokio::test]
-async fn http_may_have_a_port_of_its_own_or_none() {
-    let mut cluster = Cluster::prepare(&Setup { graph: Graph::Pair, ..Setup::default() });
-    let mut text = cluster.text.clone();
+async fn http_port_can_be_separate_or_off() {
+    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Pair, ..Setup::default() });
+    let mut text = cluster.config_json.clone();
     text["processes"]["A"]["http_port"] = 0.into();
     text["processes"]["B"]["http_port"] = "off".into();
     cluster.configure(text);
     for id in cluster.ids() {
         cluster.start_node(&id).await;
     }
-    cluster.until_complete().await;
+    cluster.wait_until_complete().await;
     let own = cluster.node("A").http_address().expect("an address").to_owned();
-    let told = std::fs::read_to_string(cluster.folder().join("state/nodes/A/http_address")).expect("it is told");
-    assert_eq!(told, own);
+    let recorded = std::fs::read_to_string(cluster.dir().join("state/nodes/A/http_address"))
+        .expect("the node records its HTTP address");
+    assert_eq!(recorded, own);
     let count = get("/api/v1/query?sql=SELECT+count(*)+FROM+observations");
-    let [alone, shared] = [&own, &cluster.node("A").address().to_owned()];
-    let answers = [ask(alone, &count).await, ask(shared, &count).await];
-    assert!(answers.iter().all(|reply| reply.status == 200), "{}", answers[0].text());
-    assert_eq!(answers[0].body, answers[1].body);
-    let refused = Client::new(&own).status(Duration::from_secs(5)).await.expect_err("it speaks HTTP alone");
-    assert_eq!(refused.kind, FailureKind::Internal, "{refused}");
+    let [dedicated, shared] = [&own, &cluster.node("A").address().to_owned()];
+    let replies = [send_request(dedicated, &count).await, send_request(shared, &count).await];
+    assert!(replies.iter().all(|reply| reply.status == 200), "{}", replies[0].text());
+    assert_eq!(replies[0].body, replies[1].body);
+    let rejected = Client::new(&own).status(Duration::from_secs(5)).await.expect_err("the port serves only HTTP");
+    assert_eq!(rejected.kind, FailureKind::Internal, "{rejected}");
     for path in ["/api/v1/query?sql=SELECT+1", "/metrics", "/healthz"] {
-        assert_eq!(ask(cluster.node("B").address(), &get(path)).await.status, 404, "{path}");
+        assert_eq!(send_request(cluster.node("B").address(), &get(path)).await.status, 404, "{path}");
     }
     cluster.kill("A");
     cluster.start_node(&"A".into()).await;
-    assert_eq!(cluster.node("A").http_address(), Some(own.as_str()), "it is where it was");
+    assert_eq!(cluster.node("A").http_address(), Some(own.as_str()), "the address survives a restart");
 }
 
 #[tokio::test]
-async fn by_default_http_is_a_thousand_ports_further_or_else_anywhere() {
-    let mut cluster = Cluster::prepare(&Setup { graph: Graph::Embedded, ..Setup::default() });
+async fn default_http_port_is_grpc_port_plus_1000_if_free() {
+    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Embedded, ..Setup::default() });
     let listen = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port));
-    // Below those that the system hands out to others.
-    let port = (20_000..30_000).find(|port| listen(*port).and(listen(port + 1000)).is_ok()).expect("two free ones");
-    let mut text = cluster.text.clone();
+    // Stay below the ephemeral port range.
+    let port = (20_000..30_000).find(|port| listen(*port).and(listen(port + 1000)).is_ok()).expect("two free ports");
+    let mut text = cluster.config_json.clone();
     text["processes"]["A"]["port"] = port.into();
     cluster.configure(text);
     for is_taken in [true, false] {
@@ -462,47 +473,48 @@ async fn by_default_http_is_a_thousand_ports_further_or_else_anywhere() {
         cluster.start_node(&"A".into()).await;
         let address = cluster.node("A").http_address().expect("an address").to_owned();
         assert_eq!(address == format!("127.0.0.1:{}", port + 1000), !is_taken, "{address}");
-        assert_eq!(ask(&address, &get("/healthz")).await.status, 200);
+        assert_eq!(send_request(&address, &get("/healthz")).await.status, 200);
         cluster.kill("A");
     }
 }
 
-/// What pages of other sites can have a browser say.
+/// Covers the requests that a page on another site can make a browser send.
 #[tokio::test]
-async fn nobody_asks_in_somebody_elses_name() {
-    let cluster = Cluster::start(Setup { graph: Graph::Pair, ..Setup::default() }).await;
+async fn rejects_cross_site_requests() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/status", "/metrics"] {
         let request = get(path);
-        assert_eq!(ask(&address, &request).await.status, 200, "{path}");
+        assert_eq!(send_request(&address, &request).await.status, 200, "{path}");
         let renamed = request.replace("localhost", "example.org");
-        assert_eq!(ask(&address, &renamed).await.status, 421, "{path} under a name that leads here");
+        assert_eq!(send_request(&address, &renamed).await.status, 421, "{path} with a foreign host name");
         for header in ["Origin: http://example.org", "Origin: null", "Sec-Fetch-Site: cross-site"] {
             let foreign = request.replace("Connection", &format!("{header}\r\nConnection"));
-            assert_eq!(ask(&address, &foreign).await.status, 403, "{path} with {header}");
+            assert_eq!(send_request(&address, &foreign).await.status, 403, "{path} with {header}");
         }
     }
-    // An empty message is a request to end.
+    // An empty message is a valid shutdown request.
     let end = "POST /overlay.v1.Overlay/Shutdown HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n\
                Content-Length: 5\r\nConnection: close\r\n\r\n\0\0\0\0\0";
-    assert_eq!(ask(&address, end).await.status, 505);
+    assert_eq!(send_request(&address, end).await.status, 505);
     assert_eq!(cluster.status("A").await.state, "ready");
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_does_not_look_whole() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+async fn interrupted_response_does_not_appear_complete() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
-    // More than fits on the way to somebody who does not read.
-    let many = "SELECT+observations.*+FROM+observations+CROSS+JOIN+generate_series(1,100)+AS+times+(n)";
-    let many = many.replace("generate_series(1,100)+AS", &format!("(VALUES+{})+AS", ["(1)"; 100].join(",")));
-    let mut stream = connect(&address, &get(&format!("/api/v1/query?format=csv&sql={many}"))).await;
-    let mut begun = vec![0; 4096];
-    let bytes = stream.read(&mut begun).await.expect("the beginning");
-    begun.truncate(bytes);
-    let head = String::from_utf8_lossy(&begun).to_lowercase();
+    // More data than can be buffered for a client that is not reading.
+    let large_query = "SELECT+observations.*+FROM+observations+CROSS+JOIN+generate_series(1,100)+AS+times+(n)";
+    let large_query =
+        large_query.replace("generate_series(1,100)+AS", &format!("(VALUES+{})+AS", ["(1)"; 100].join(",")));
+    let mut stream = connect(&address, &get(&format!("/api/v1/query?format=csv&sql={large_query}"))).await;
+    let mut received = vec![0; 4096];
+    let bytes = stream.read(&mut received).await.expect("the first bytes");
+    received.truncate(bytes);
+    let head = String::from_utf8_lossy(&received).to_lowercase();
     let uid = head.lines().find_map(|line| line.strip_prefix("overlay-query-id: ")).expect("an id");
     cluster.client().node().cancel(uid.parse::<QueryId>().expect("an id")).await.expect("cancelled");
-    let reply = read(stream, begun).await;
-    assert!(reply.status == 200 && !reply.is_whole, "{} bytes", reply.body.len());
+    let reply = read_response(stream, received).await;
+    assert!(reply.status == 200 && !reply.is_complete, "{} bytes", reply.body.len());
 }

@@ -1,4 +1,4 @@
-//! TODO
+//! Tests of the frontends for third-party clients (`http`, `flight_sql`) and of the access policy (`access`).
 
 #[cfg(all(target_os = "linux", feature = "flight-sql", feature = "http"))]
 pub mod access;

@@ -1,4 +1,4 @@
-//! Arguments that make no sense: exit 2, nothing on stdout, nothing asked or started.
+//! Invalid arguments cause exit code 2 and no output on stdout, and no query or node is started.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -6,10 +6,10 @@ use std::process::Stdio;
 
 use fastrand::Rng;
 
-use super::seeded;
-use crate::support::program::Place;
+use super::seeded_rng;
+use crate::support::program::TestSandbox;
 
-/// Every command, with what it cannot do without.
+/// Every command with its required arguments.
 const COMMANDS: [&[&str]; 9] = [
     &["node", "--id", "A"],
     &["up"],
@@ -22,7 +22,7 @@ const COMMANDS: [&[&str]; 9] = [
     &["config", "check"],
 ];
 
-/// Options that take a value, the commands that have them, and values that they cannot take.
+/// Each option that takes a value, the commands that accept it, and invalid values.
 const VALUES: &[(&str, &[&str], &[&str])] = &[
     ("--leader", &["status", "query"], &["nowhere", "host:", ":1", "host:99999", "host:-1", "a b:1", "", "host:1:2x"]),
     (
@@ -52,46 +52,46 @@ const VALUES: &[(&str, &[&str], &[&str])] = &[
 ];
 
 #[track_caller]
-fn check_refused(place: &Place, arguments: &[&str]) {
-    let ended = place.run(arguments);
-    assert!(!ended.stderr.contains("panicked at"), "{ended}");
-    assert_eq!(ended.code, Some(2), "{ended}");
-    assert!(ended.stdout.is_empty() && ended.stderr.contains("error: "), "{ended}");
+fn assert_usage_error(sandbox: &TestSandbox, arguments: &[&str]) {
+    let output = sandbox.run(arguments);
+    assert!(!output.stderr.contains("panicked at"), "{output}");
+    assert_eq!(output.code, Some(2), "{output}");
+    assert!(output.stdout.is_empty() && output.stderr.contains("error: "), "{output}");
 }
 
 #[test]
-fn every_command_refuses_what_it_does_not_know() {
-    let place = Place::new("one_host.json");
+fn every_command_rejects_unknown_arguments() {
+    let sandbox = TestSandbox::new("one_host.json");
     for command in COMMANDS {
         for wrong in [&["--nonsense"][..], &["-Z"], &["--config"], &["--leader"], &["--", "a", "b", "c", "d", "e"]] {
-            check_refused(&place, &[command, wrong].concat());
+            assert_usage_error(&sandbox, &[command, wrong].concat());
         }
     }
-    assert_eq!(place.running(), [""; 0]);
+    assert_eq!(sandbox.running(), [""; 0]);
 }
 
 #[test]
-fn every_option_refuses_values_that_it_cannot_take() {
-    let place = Place::new("one_host.json");
+fn every_option_rejects_invalid_values() {
+    let sandbox = TestSandbox::new("one_host.json");
     for (option, commands, values) in VALUES {
         for command in *commands {
             for value in *values {
                 let command = COMMANDS.iter().find(|known| known[0] == *command).expect("a command");
-                // An option given twice would be refused for that alone.
+                // A repeated option would be rejected regardless of its value.
                 let command: Vec<&str> = if *option == "--id" { vec!["node"] } else { command.to_vec() };
-                check_refused(&place, &[&command[..], &[option, value]].concat());
-                check_refused(&place, &[&command[..], &[&format!("{option}={value}")]].concat());
+                assert_usage_error(&sandbox, &[&command[..], &[option, value]].concat());
+                assert_usage_error(&sandbox, &[&command[..], &[&format!("{option}={value}")]].concat());
             }
         }
     }
     for bounds in [["x", "1"], ["1", "x"], ["NaN", "1"], ["1", "NaN"], ["2", "1"], ["", ""], ["１", "２"]] {
-        check_refused(&place, &["query", "PM2.5", bounds[0], bounds[1]]);
+        assert_usage_error(&sandbox, &["query", "PM2.5", bounds[0], bounds[1]]);
     }
-    assert_eq!(place.running(), [""; 0]);
+    assert_eq!(sandbox.running(), [""; 0]);
 }
 
-/// One argument as nobody would type it.
-fn strange(random: &mut Rng) -> OsString {
+/// Returns a random, probably invalid, argument.
+fn random_argument(rng: &mut Rng) -> OsString {
     const WORDS: [&str; 24] = [
         "query",
         "sql",
@@ -118,29 +118,29 @@ fn strange(random: &mut Rng) -> OsString {
         "0.001",
         "--wait",
     ];
-    match random.u8(0..4) {
-        // Whatever is not zero can stand in an argument.
-        0 => OsString::from_vec((0..random.usize(0..30)).map(|_| random.u8(1..)).collect()),
-        1 => OsString::from("9".repeat(random.usize(1..400))),
-        _ => OsString::from(*random.choice(&WORDS).expect("some")),
+    match rng.u8(0..4) {
+        // An argument may contain any byte except NUL.
+        0 => OsString::from_vec((0..rng.usize(0..30)).map(|_| rng.u8(1..)).collect()),
+        1 => OsString::from("9".repeat(rng.usize(1..400))),
+        _ => OsString::from(*rng.choice(&WORDS).expect("not empty")),
     }
 }
 
 #[test]
-fn random_arguments_end_and_never_panic() {
-    let mut random = seeded();
-    // Nothing listens here and there is no data: what is understood by chance fails soon.
-    let place = Place::new("one_host.json");
+fn random_arguments_never_hang_or_panic() {
+    let mut rng = seeded_rng();
+    // There are no nodes and no data, so a command that happens to be valid fails quickly.
+    let sandbox = TestSandbox::new("one_host.json");
     for _ in 0..100 {
         let first =
-            *random.choice(&["query", "sql", "status", "metrics", "partitions", "config", "down"]).expect("some");
+            *rng.choice(&["query", "sql", "status", "metrics", "partitions", "config", "down"]).expect("not empty");
         let mut arguments = vec![OsString::from(first)];
-        arguments.extend((0..random.usize(0..6)).map(|_| strange(&mut random)));
-        let mut command = place.command(&[]);
-        let ended = command.args(&arguments).stdin(Stdio::null()).output().expect("it starts");
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-        let is_known = matches!(ended.status.code(), Some(0 | 1 | 2 | 4 | 124));
-        assert!(is_known && !said.contains("panicked at"), "{arguments:?}: {:?}\n{said}", ended.status);
+        arguments.extend((0..rng.usize(0..6)).map(|_| random_argument(&mut rng)));
+        let mut command = sandbox.command(&[]);
+        let output = command.args(&arguments).stdin(Stdio::null()).output().expect("the node starts");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let is_known = matches!(output.status.code(), Some(0 | 1 | 2 | 4 | 124));
+        assert!(is_known && !stderr.contains("panicked at"), "{arguments:?}: {:?}\n{stderr}", output.status);
     }
-    assert_eq!(place.running(), [""; 0]);
+    assert_eq!(sandbox.running(), [""; 0]);
 }

@@ -1,13 +1,12 @@
-//! Bytes that are no message of ours, and connections that are none: a status with a reason, or the end of that
-//! connection; never of a node.
+//! Malformed messages and connections get a status with a reason, or the connection is closed. The node keeps running.
 
 use fastrand::Rng;
 use tonic::Code;
 
 use super::invalid_values::{announcement, query, scan};
 use super::protobuf::Message;
-use super::raw::{call, check_status, frame, opened_call, throw};
-use super::{NODES, Sound, mutated, seeded};
+use super::raw::{call, check_status, frame, opened_call, send_bytes};
+use super::{NODES, TargetCluster, mutated, seeded_rng};
 
 const METHODS: [&str; 10] = [
     "Overlay/Query",
@@ -22,34 +21,34 @@ const METHODS: [&str; 10] = [
     "Peer/Scan",
 ];
 
-fn random_bytes(random: &mut Rng, max: usize) -> Vec<u8> {
-    (0..random.usize(0..max)).map(|_| random.u8(..)).collect()
+fn random_bytes(rng: &mut Rng, max: usize) -> Vec<u8> {
+    (0..rng.usize(0..max)).map(|_| rng.u8(..)).collect()
 }
 
-/// The random part of a call that must not be understood by chance: `Shutdown` would be obeyed.
-fn no_message(mut bytes: Vec<u8>) -> Vec<u8> {
-    // A field with wire type 7, which there is not.
+/// Makes random bytes undecodable. A `Shutdown` request that happened to be valid would be executed.
+fn make_undecodable(mut bytes: Vec<u8>) -> Vec<u8> {
+    // Wire type 7 does not exist.
     bytes.insert(0, 0x0f);
     bytes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_are_no_message_get_a_status() {
-    let mut random = seeded();
-    let sound = tokio::task::spawn_blocking(Sound::start).await.expect("started");
+async fn malformed_messages_get_error_status() {
+    let mut rng = seeded_rng();
+    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("started");
     for id in NODES {
-        let channel = sound.channel(id);
+        let channel = cluster.channel(id);
         for method in METHODS {
-            for bytes in [vec![], random_bytes(&mut random, 40), random_bytes(&mut random, 4000)] {
-                let code = check_status(&channel, method, no_message(bytes), id).await;
-                assert_ne!(code, Code::Ok, "{id} understood rubbish as {method}");
+            for bytes in [vec![], random_bytes(&mut rng, 40), random_bytes(&mut rng, 4000)] {
+                let code = check_status(&channel, method, make_undecodable(bytes), id).await;
+                assert_ne!(code, Code::Ok, "{id} accepted malformed bytes as {method}");
             }
             if method != "Overlay/Shutdown" {
-                for bytes in [vec![], random_bytes(&mut random, 40), random_bytes(&mut random, 4000)] {
+                for bytes in [vec![], random_bytes(&mut rng, 40), random_bytes(&mut rng, 4000)] {
                     check_status(&channel, method, bytes, id).await;
                 }
             }
-            // 17 MiB, where 16 are taken.
+            // 17 MiB exceeds the limit of 16 MiB.
             let large = Message::new().bytes(1, vec![b'x'; 17 << 20]).0;
             if id < "C" {
                 let code = check_status(&channel, method, large, id).await;
@@ -60,52 +59,52 @@ async fn bytes_that_are_no_message_get_a_status() {
             let status = call(&channel, method, vec![1]).await.expect_err("there is no such method");
             assert_eq!(status.code(), Code::Unimplemented, "{method}");
         }
-        // Messages as they should be but for a few bytes.
-        let sound_ones = [("Overlay/Query", query()), ("Peer/Scan", scan(id)), ("Peer/Announce", announcement(id))];
-        for (method, message) in &sound_ones {
+        // Valid messages with a few mutated bytes.
+        let valid_messages = [("Overlay/Query", query()), ("Peer/Scan", scan(id)), ("Peer/Announce", announcement(id))];
+        for (method, message) in &valid_messages {
             for _ in 0..12 {
-                check_status(&channel, method, mutated(&mut random, &message.0), id).await;
+                check_status(&channel, method, mutated(&mut rng, &message.0), id).await;
             }
         }
     }
     tokio::task::spawn_blocking(move || {
-        sound.check();
-        sound.end();
+        cluster.assert_healthy();
+        cluster.shut_down();
     })
     .await
-    .expect("sound");
+    .expect("the cluster is healthy");
 }
 
 #[test]
-fn connections_that_are_none_of_ours_end_alone() {
-    let mut random = seeded();
-    let sound = Sound::start();
+fn malformed_connections_do_not_affect_node() {
+    let mut rng = seeded_rng();
+    let cluster = TargetCluster::start();
     const END_STREAM: u8 = 1;
     for id in NODES {
-        let address = sound.place.address(id);
-        throw(&address, b"");
-        throw(&address, b"GET / HTTP/1.1\r\nHost: overlay\r\n\r\n");
-        throw(&address, &random_bytes(&mut random, 2000));
+        let address = cluster.place.address(id);
+        send_bytes(&address, b"");
+        send_bytes(&address, b"GET / HTTP/1.1\r\nHost: overlay\r\n\r\n");
+        send_bytes(&address, &random_bytes(&mut rng, 2000));
         for method in METHODS {
             let opened = opened_call(method);
-            let cut_at = random.usize(..opened.len());
-            throw(&address, &opened[..cut_at]);
-            throw(&address, &mutated(&mut random, &opened));
-            // A message of 100 bytes of which 3 come; one that says it has 4 GiB; one that says it is compressed.
+            let cut_at = rng.usize(..opened.len());
+            send_bytes(&address, &opened[..cut_at]);
+            send_bytes(&address, &mutated(&mut rng, &opened));
+            // Message headers that claim 100 bytes (3 follow), 4 GiB, and compression.
             for head in [[0, 0, 0, 0, 100, 1, 2, 3], [0, 255, 255, 255, 255, 1, 2, 3], [1, 0, 0, 0, 3, 1, 2, 3]] {
                 for flags in [0, END_STREAM] {
-                    throw(&address, &[opened.clone(), frame(0, flags, 1, &head)].concat());
+                    send_bytes(&address, &[opened.clone(), frame(0, flags, 1, &head)].concat());
                 }
             }
-            // Frames that lie about their length, of no known kind, on streams that nobody opened.
-            let lying =
-                [opened.clone(), vec![255, 255, 255, 0, 0, 0, 0, 0, 1], random_bytes(&mut random, 300)].concat();
-            throw(&address, &lying);
-            let (kind, stream) = (random.u8(..), random.u32(..));
-            let strange = frame(kind, random.u8(..), stream, &random_bytes(&mut random, 100));
-            throw(&address, &[opened, strange].concat());
+            // Frames with a wrong length, an unknown type, or a stream that was never opened.
+            let wrong_length =
+                [opened.clone(), vec![255, 255, 255, 0, 0, 0, 0, 0, 1], random_bytes(&mut rng, 300)].concat();
+            send_bytes(&address, &wrong_length);
+            let (kind, stream) = (rng.u8(..), rng.u32(..));
+            let unknown_frame = frame(kind, rng.u8(..), stream, &random_bytes(&mut rng, 100));
+            send_bytes(&address, &[opened, unknown_frame].concat());
         }
     }
-    sound.check();
-    sound.end();
+    cluster.assert_healthy();
+    cluster.shut_down();
 }

@@ -1,8 +1,7 @@
-//! What nobody would send on purpose: damaged configurations, arguments that make no sense, bytes that are no message,
-//! messages whose values are absurd. Each is refused with a reason, no process ends or panics, and afterwards the
-//! answers are right.
+//! Tests with malformed input: corrupt configurations, invalid arguments, undecodable bytes and messages with invalid
+//! values. Each input is rejected with a reason, no process exits or panics, and results are still correct afterwards.
 //!
-//! Everything random is drawn from a seed that is printed; `OVERLAY_SEED=n` replays it.
+//! All randomness comes from a printed seed; `OVERLAY_SEED=n` replays it.
 
 mod arguments;
 mod bytes;
@@ -18,56 +17,56 @@ use std::fs;
 use fastrand::Rng;
 
 use crate::support::csv_text::{self, assert_same};
-use crate::support::program::{Place, Process, eventually};
+use crate::support::program::{Process, TestSandbox, eventually};
 
-fn seeded() -> Rng {
+fn seeded_rng() -> Rng {
     let seed = std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("a number"));
     let seed = seed.unwrap_or_else(|| fastrand::u64(..));
     println!("replay with OVERLAY_SEED={seed}");
     Rng::with_seed(seed)
 }
 
-/// Bytes with one to three changes: some cut out, doubled, replaced, put in, or all after a place cut off.
-fn mutated(random: &mut Rng, bytes: &[u8]) -> Vec<u8> {
+/// Applies one to three random mutations: deleting, duplicating, replacing or inserting bytes, or truncating.
+fn mutated(rng: &mut Rng, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    for _ in 0..random.usize(1..=3) {
-        let at = random.usize(0..=bytes.len());
-        let end = (at + random.usize(0..20)).min(bytes.len());
-        match random.u8(0..6) {
+    for _ in 0..rng.usize(1..=3) {
+        let at = rng.usize(0..=bytes.len());
+        let end = (at + rng.usize(0..20)).min(bytes.len());
+        match rng.u8(0..6) {
             0 => drop(bytes.drain(at..end)),
             1 => {
                 let doubled = bytes[at..end].to_vec();
                 bytes.splice(at..at, doubled);
             }
-            2 => bytes[at..end].iter_mut().for_each(|byte| *byte = random.u8(..)),
+            2 => bytes[at..end].iter_mut().for_each(|byte| *byte = rng.u8(..)),
             3 => {
-                let new: Vec<u8> = (0..random.usize(1..20)).map(|_| random.u8(..)).collect();
+                let new: Vec<u8> = (0..rng.usize(1..20)).map(|_| rng.u8(..)).collect();
                 bytes.splice(at..at, new);
             }
-            4 => {
-                bytes[at..end].iter_mut().for_each(|byte| *byte = *random.choice(b"\0\"{}[],:-9e.\xff").expect("some"))
-            }
+            4 => bytes[at..end]
+                .iter_mut()
+                .for_each(|byte| *byte = *rng.choice(b"\0\"{}[],:-9e.\xff").expect("not empty")),
             _ => bytes.truncate(at),
         }
     }
     bytes
 }
 
-/// An overlay of processes that is about to be told rubbish.
-struct Sound {
-    place: Place,
+/// A multi-process cluster that receives malformed input and must stay healthy.
+struct TargetCluster {
+    place: TestSandbox,
     up: Process,
     pids: Vec<u32>,
 }
 
 const NODES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
-impl Sound {
-    fn start() -> Sound {
-        let place = Place::with_data("one_host.json");
+impl TargetCluster {
+    fn start() -> TargetCluster {
+        let place = TestSandbox::with_data("one_host.json");
         let up = place.up(&[]);
         let pids = NODES.map(|id| place.pid(id)).to_vec();
-        Sound { place, up, pids }
+        TargetCluster { place, up, pids }
     }
 
     /// Connects to a node with the cluster key, so that messages reach their handlers.
@@ -77,25 +76,25 @@ impl Sound {
         raw::keyed_channel(&self.place.address(id), key)
     }
 
-    /// The same processes run, none of them panicked, and what they answer is right.
+    /// Asserts that the original processes are still running, none has panicked, and results are correct.
     #[track_caller]
-    fn check(&self) {
-        self.place.check_ready();
-        let expected = csv_text::select(&self.place.data_set(), |_| true);
-        // Until everybody has taken back what was said in its name there may be no answer, but never a wrong one.
-        let answer = eventually("an answer", || {
-            let asked = self.place.run(&["query", "--format", "csv"]);
-            if asked.code != Some(0) {
-                asked.check(1, &[]);
+    fn assert_healthy(&self) {
+        self.place.wait_until_ready();
+        let expected = csv_text::select(&self.place.dataset_dir(), |_| true);
+        // Until every node has refuted the forged announcements, a query may fail, but it never returns a wrong result.
+        let result = eventually("a query succeeds", || {
+            let output = self.place.run(&["query", "--format", "csv"]);
+            if output.code != Some(0) {
+                output.assert_exit(1, &[]);
                 let reasons = ["A was started again since this was ordered", "is there, but does not hold it"];
-                assert!(reasons.iter().any(|reason| asked.stderr.contains(reason)), "{asked}");
+                assert!(reasons.iter().any(|reason| output.stderr.contains(reason)), "{output}");
             }
-            (asked.code == Some(0)).then_some(asked)
+            (output.code == Some(0)).then_some(output)
         });
-        assert_same(&csv_text::answer(&answer.text()), &expected, "afterwards");
-        assert_eq!(NODES.map(|id| self.place.pid(id)).to_vec(), self.pids, "nobody was started again");
+        assert_same(&csv_text::parse_result(&result.stdout_text()), &expected, "afterwards");
+        assert_eq!(NODES.map(|id| self.place.pid(id)).to_vec(), self.pids, "no node was restarted");
         assert_eq!(self.place.running(), NODES);
-        for log in fs::read_dir(self.place.path("logs")).expect("a folder of logs") {
+        for log in fs::read_dir(self.place.path("logs")).expect("the log directory") {
             let path = log.expect("a log").path();
             let text = String::from_utf8_lossy(&fs::read(&path).expect("a file")).into_owned();
             let panic = text.lines().find(|line| line.contains("panicked at"));
@@ -103,7 +102,7 @@ impl Sound {
         }
     }
 
-    fn end(self) {
-        self.up.terminate().check(0, &[]);
+    fn shut_down(self) {
+        self.up.terminate().assert_exit(0, &[]);
     }
 }

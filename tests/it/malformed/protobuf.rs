@@ -1,4 +1,4 @@
-//! Protobuf messages field by field, whether or not anybody would write them so.
+//! Builds protobuf messages field by field, including invalid ones.
 
 /// The bytes of a message.
 #[derive(Debug, Clone, Default)]
@@ -21,14 +21,14 @@ impl Message {
         self.varint(u64::from(field << 3 | wire_type));
     }
 
-    /// A number of variable length: uint32, uint64, bool, enum.
+    /// Appends a varint field: uint32, uint64, bool or enum.
     pub fn number(mut self, field: u32, number: u64) -> Message {
         self.key(field, 0);
         self.varint(number);
         self
     }
 
-    /// A signed number in zigzag form: sint32, sint64.
+    /// Appends a zigzag-encoded field: sint32 or sint64.
     pub fn signed(self, field: u32, number: i64) -> Message {
         self.number(field, (number << 1 ^ number >> 63) as u64)
     }
@@ -49,7 +49,7 @@ impl Message {
         self
     }
 
-    /// Bytes, text or a message.
+    /// Appends a length-delimited field: bytes, a string or a message.
     pub fn bytes(mut self, field: u32, bytes: impl AsRef<[u8]>) -> Message {
         self.key(field, 2);
         self.varint(bytes.as_ref().len() as u64);
@@ -61,7 +61,7 @@ impl Message {
         self.bytes(field, message.0)
     }
 
-    /// The same field for each of these.
+    /// Calls `add` for each item, to build a repeated field.
     pub fn each<T>(self, items: impl IntoIterator<Item = T>, add: impl Fn(Message, T) -> Message) -> Message {
         items.into_iter().fold(self, add)
     }

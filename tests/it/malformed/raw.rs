@@ -1,4 +1,4 @@
-//! Calls with any bytes as their message, and connections that carry anything.
+//! Sends arbitrary bytes as gRPC messages or over raw TCP connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,12 +14,12 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
-/// No call here takes as long, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Messages of one call that are looked at.
+/// A call that takes this long is considered hung.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of replies read per call.
 const REPLIES_MAX: usize = 64;
 
-/// Bytes in, bytes out.
+/// A codec that passes bytes through unchanged.
 #[derive(Default)]
 struct Raw;
 
@@ -72,19 +72,19 @@ pub fn keyed_channel(address: &str, key: ClusterKey) -> Channel {
     Channel::new(Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy(), key)
 }
 
-/// A connection to a node whose client takes 64 KiB of answers at the most until it has read them.
+/// Connects with a 64 KiB flow-control window, which limits the unread response data.
 pub fn narrow_channel(address: &str) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     let endpoint = endpoint.initial_connection_window_size(65_535).initial_stream_window_size(65_535);
     Channel::new(endpoint.connect_lazy(), ClusterKey::default())
 }
 
-/// Calls a method with these bytes as its one message; the replies are still to be read.
+/// Calls a method with `message` as its only message and returns the unread reply stream.
 pub async fn open(channel: &Channel, method: &str, message: Vec<u8>) -> Result<Streaming<Vec<u8>>, Status> {
     open_path(channel, format!("/overlay.v1.{method}"), message).await
 }
 
-/// The same with the name of the service.
+/// Like [`open`], but takes the full gRPC path.
 pub async fn open_path(channel: &Channel, path: String, message: Vec<u8>) -> Result<Streaming<Vec<u8>>, Status> {
     let path = PathAndQuery::from_maybe_shared(path).expect("a path");
     let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(64 << 20);
@@ -92,7 +92,7 @@ pub async fn open_path(channel: &Channel, path: String, message: Vec<u8>) -> Res
     Ok(grpc.server_streaming(Request::new(message), path, Raw).await?.into_inner())
 }
 
-/// Calls a method such as `Peer/Scan` with these bytes as its one message; how it ends. A reply that goes on is left.
+/// Calls a method such as `Peer/Scan` and returns its final status. Reads at most `REPLIES_MAX` replies.
 pub async fn call(channel: &Channel, method: &str, message: Vec<u8>) -> Result<(), Status> {
     let called = async {
         let mut replies = open(channel, method, message).await?.take(REPLIES_MAX);
@@ -101,39 +101,40 @@ pub async fn call(channel: &Channel, method: &str, message: Vec<u8>) -> Result<(
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, called).await.unwrap_or_else(|_| panic!("{method} hangs"))
+    tokio::time::timeout(CALL_TIMEOUT, called).await.unwrap_or_else(|_| panic!("{method} hangs"))
 }
 
-/// Calls a method with this message and never ends the request; what the node says in the end.
+/// Sends `message` but never finishes the request. Returns the status with which the node ends the call.
 pub async fn call_without_end(channel: &Channel, method: &str, message: Vec<u8>) -> Status {
     let path = PathAndQuery::from_maybe_shared(format!("/overlay.v1.{method}")).expect("a path");
     let mut grpc = Grpc::new(channel.clone());
     let request = futures::stream::iter([message]).chain(futures::stream::pending());
     match grpc.ready().await {
         Ok(()) => match grpc.client_streaming(Request::new(request), path, Raw).await {
-            Ok(_) => panic!("{method} was answered before it was whole"),
+            Ok(_) => panic!("{method} responded before the request was complete"),
             Err(status) => status,
         },
         Err(error) => Status::unavailable(error.to_string()),
     }
 }
 
-/// A call that must end with a status that says why. `Unknown` is what a connection reports that broke under a call.
-pub async fn check_status(channel: &Channel, method: &str, message: Vec<u8>, what: &str) -> Code {
+/// Calls a method and returns its status code. Asserts that an error has a message and is not `Unknown`, which
+/// indicates a broken connection.
+pub async fn check_status(channel: &Channel, method: &str, message: Vec<u8>, label: &str) -> Code {
     match call(channel, method, message).await {
         Ok(()) => Code::Ok,
         Err(status) => {
-            assert!(!status.message().is_empty(), "{method}, {what}: no reason in {status:?}");
+            assert!(!status.message().is_empty(), "{method}, {label}: no reason in {status:?}");
             let broke = matches!(status.code(), Code::Unknown) || status.message().contains("h2 protocol error");
-            assert!(!broke, "{method}, {what}: {status:?}");
+            assert!(!broke, "{method}, {label}: {status:?}");
             status.code()
         }
     }
 }
 
-/// Sends bytes over a connection of their own, and takes what comes for a moment.
-pub fn throw(address: &str, bytes: &[u8]) {
-    let mut stream = TcpStream::connect(address).expect("it listens");
+/// Sends bytes over a new connection and waits briefly for a response.
+pub fn send_bytes(address: &str, bytes: &[u8]) {
+    let mut stream = TcpStream::connect(address).expect("the node is listening");
     stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
     // The node may close before it has read everything.
     if stream.write_all(bytes).is_ok() {
@@ -141,7 +142,7 @@ pub fn throw(address: &str, bytes: &[u8]) {
     }
 }
 
-/// The beginning of an HTTP/2 connection, and a call of this method that has sent its headers.
+/// Returns an HTTP/2 connection preface followed by the headers of a call to `method`.
 pub fn opened_call(method: &str) -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, &[]));
@@ -167,7 +168,7 @@ pub fn opened_call(method: &str) -> Vec<u8> {
     bytes
 }
 
-/// One HTTP/2 frame.
+/// Encodes one HTTP/2 frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);

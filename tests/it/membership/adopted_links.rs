@@ -1,4 +1,4 @@
-//! Cut nodes that die: who is behind them adopts a link to the Leader, answers over it, and gives it up again.
+//! When a cut vertex dies, the nodes behind it adopt a link to the Leader, serve queries over it, and drop it later.
 
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
@@ -6,9 +6,9 @@ use overlay_core::api::response::QueryState;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{Link, NodeId};
 
-use crate::support::client::{Answer, range};
-use crate::support::cluster::{Cluster, Graph, Setup, until};
-use crate::support::oracle::{COLUMNS, Question};
+use crate::support::client::{CollectedResult, range};
+use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
+use crate::support::oracle::{COLUMNS, OracleQuery};
 use crate::support::rows::assert_same;
 
 fn ids(names: &str) -> Vec<NodeId> {
@@ -19,12 +19,12 @@ fn link(a: &str, b: &str) -> Link {
     Link::between(&a.into(), &b.into())
 }
 
-/// The links that are up and not configured, as the Leader sees them.
+/// Returns the links that are up but not configured, as reported by the Leader.
 fn adopted(status: &NodeStatus) -> Vec<Link> {
-    let of = |id: &NodeId| status.members.iter().find(|member| member.process_id == *id);
+    let find_member = |id: &NodeId| status.members.iter().find(|member| member.process_id == *id);
     let mut links: Vec<Link> = Vec::new();
     for member in &status.members {
-        let both = |peer: &&NodeId| of(peer).is_some_and(|other| other.has_adopted(&member.process_id));
+        let both = |peer: &&NodeId| find_member(peer).is_some_and(|other| other.has_adopted(&member.process_id));
         links.extend(
             member
                 .links
@@ -39,96 +39,96 @@ fn adopted(status: &NodeStatus) -> Vec<Link> {
     links
 }
 
-async fn until_adopted(cluster: &Cluster, wanted: &[Link]) {
-    until(&format!("{wanted:?} are adopted"), async || {
+async fn wait_until_adopted(cluster: &Cluster, expected: &[Link]) {
+    wait_until(&format!("{expected:?} are adopted"), async || {
         let status = cluster.status("A").await;
-        if adopted(&status) == wanted { Ok(()) } else { Err(format!("{status:#?}")) }
+        if adopted(&status) == expected { Ok(()) } else { Err(format!("{status:#?}")) }
     })
     .await;
 }
 
-fn route_to(answer: &Answer, node: &str) -> Option<Vec<NodeId>> {
-    answer.footer.work.iter().find(|work| work.node == node.into()).map(|work| work.route.clone())
+fn route_to(result: &CollectedResult, node: &str) -> Option<Vec<NodeId>> {
+    result.footer.work.iter().find(|work| work.node == node.into()).map(|work| work.route.clone())
 }
 
-/// Kills a cut node: exactly its own dates are missing, and the rows of the node behind it come over an adopted link.
+/// Kills a cut vertex. Only its own partitions go missing, and the node behind it is reached over an adopted link.
 async fn check_cut(cut: &str, behind: &str) {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let mut lost = cluster.held(cut);
+    let mut lost = cluster.stored_dates(cut);
     lost.sort();
-    assert!(!lost.is_empty() && !cluster.held(behind).is_empty());
+    assert!(!lost.is_empty() && !cluster.stored_dates(behind).is_empty());
     cluster.kill(cut);
-    until_adopted(&cluster, &[link("A", behind)]).await;
+    wait_until_adopted(&cluster, &[link("A", behind)]).await;
 
-    let all = range(&Question::default());
-    let failure = cluster.ask(all.clone()).await.err().expect("something is missing");
+    let all = range(&OracleQuery::default());
+    let failure = cluster.query(all.clone()).await.err().expect("something is missing");
     let mut dates = failure.dates.clone();
     dates.sort();
     assert_eq!((failure.kind, dates), (FailureKind::Unavailable, lost.clone()), "{failure}");
 
-    let answer = cluster.ask(QuerySpec { allow_partial: true, ..all.clone() }).await.expect("the rest");
-    let mut gaps: Vec<String> = answer.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
+    let result = cluster.query(QuerySpec { allow_partial: true, ..all.clone() }).await.expect("a partial result");
+    let mut gaps: Vec<String> = result.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
     gaps.sort();
-    assert_eq!((answer.footer.state, gaps), (QueryState::Partial, lost.clone()));
+    assert_eq!((result.footer.state, gaps), (QueryState::Partial, lost.clone()));
     let others = cluster.oracle.rows.iter().filter(|row| !lost.contains(&row.date));
     let mut expected: Vec<String> = others.map(|row| row.canonical(&COLUMNS)).collect();
     expected.sort();
-    assert_same(&answer.rows, &expected, cut);
-    assert_eq!(route_to(&answer, behind), Some(ids(&format!("A{behind}"))));
-    assert_eq!(answer.footer.adopted, [link("A", behind)]);
+    assert_same(&result.rows, &expected, cut);
+    assert_eq!(route_to(&result, behind), Some(ids(&format!("A{behind}"))));
+    assert_eq!(result.footer.adopted, [link("A", behind)]);
 
     cluster.start_node(&cut.into()).await;
-    // Complete means the links of the configuration and no others.
-    cluster.until_complete().await;
-    let answer = cluster.ask(all).await.expect("all is there again");
-    assert_same(&answer.rows, &cluster.oracle.answer(&Question::default()), "back again");
-    assert_eq!(route_to(&answer, behind), Some(ids(&format!("A{cut}{behind}"))));
-    assert_eq!(answer.footer.adopted, []);
+    // A complete cluster has exactly the configured links.
+    cluster.wait_until_complete().await;
+    let result = cluster.query(all).await.expect("all partitions are available again");
+    assert_same(&result.rows, &cluster.oracle.expected_rows(&OracleQuery::default()), "after the restart");
+    assert_eq!(route_to(&result, behind), Some(ids(&format!("A{cut}{behind}"))));
+    assert_eq!(result.footer.adopted, []);
 }
 
 #[tokio::test]
-async fn while_b_is_dead_c_answers_over_a_link_of_its_own() {
+async fn c_adopts_link_while_b_is_down() {
     check_cut("B", "C").await;
 }
 
 #[tokio::test]
-async fn while_e_is_dead_f_answers_over_a_link_of_its_own() {
+async fn f_adopts_link_while_e_is_down() {
     check_cut("E", "F").await;
 }
 
 #[tokio::test]
-async fn everybody_behind_the_only_way_to_the_leader_finds_another() {
-    let mut cluster = Cluster::start(Setup { graph: Graph::Five, ..Setup::default() }).await;
-    let mut lost = cluster.held("B");
+async fn all_nodes_behind_cut_vertex_find_another_route() {
+    let mut cluster = Cluster::start(Setup { graph: TestTopology::Five, ..Setup::default() }).await;
+    let mut lost = cluster.stored_dates("B");
     lost.sort();
     cluster.kill("B");
-    until("C, D and E are reached", async || {
-        let answer = cluster.ask(QuerySpec { allow_partial: true, ..range(&Question::default()) }).await;
-        let answer = answer.map_err(|failure| failure.to_string())?;
-        let mut gaps: Vec<String> = answer.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
+    wait_until("C, D and E are reached", async || {
+        let result = cluster.query(QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) }).await;
+        let result = result.map_err(|failure| failure.to_string())?;
+        let mut gaps: Vec<String> = result.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
         gaps.sort();
         if gaps == lost { Ok(()) } else { Err(format!("{gaps:?} are missing")) }
     })
     .await;
     cluster.start_node(&"B".into()).await;
-    cluster.until_complete().await;
+    cluster.wait_until_complete().await;
 }
 
 #[tokio::test]
-async fn a_leader_that_comes_back_finds_its_adopted_link_again() {
+async fn restarted_leader_regains_adopted_link() {
     let mut cluster = Cluster::start(Setup::default()).await;
     cluster.kill("B");
-    until_adopted(&cluster, &[link("A", "C")]).await;
-    let lost = cluster.ask(range(&Question::default())).await.err().expect("B is dead").dates;
+    wait_until_adopted(&cluster, &[link("A", "C")]).await;
+    let lost = cluster.query(range(&OracleQuery::default())).await.err().expect("B is dead").dates;
     cluster.kill("A");
     cluster.start_node(&"A".into()).await;
-    until_adopted(&cluster, &[link("A", "C")]).await;
-    until("only B's dates are missing", async || match cluster.ask(range(&Question::default())).await {
+    wait_until_adopted(&cluster, &[link("A", "C")]).await;
+    wait_until("only B's dates are missing", async || match cluster.query(range(&OracleQuery::default())).await {
         Err(failure) if failure.dates == lost => Ok(()),
         Err(failure) => Err(failure.to_string()),
-        Ok(_) => Err("whole".into()),
+        Ok(_) => Err("the result is complete".into()),
     })
     .await;
     cluster.start_node(&"B".into()).await;
-    cluster.until_complete().await;
+    cluster.wait_until_complete().await;
 }

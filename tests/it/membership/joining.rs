@@ -1,5 +1,5 @@
-//! Nodes that join a running overlay are given their share and answer for it, may die or leave, and answers are right
-//! throughout.
+//! Nodes that join a running cluster receive and serve their share of the partitions, and may later die or leave.
+//! Results stay correct throughout.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
+use overlay::config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay::node::NodeError;
 use overlay::node::membership::key_file;
 use overlay_core::api::reason::Reason;
@@ -16,13 +16,13 @@ use overlay_core::{NodeId, Role};
 use overlay_transport::services::JoinOffer;
 use serde_json::json;
 
-use crate::membership::succession::until_led_by;
-use crate::support::client::{range, read};
-use crate::support::cluster::{Cluster, Graph, Setup, until};
-use crate::support::oracle::Question;
+use crate::membership::succession::wait_until_led_by;
+use crate::support::client::{collect_result, range};
+use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
+use crate::support::oracle::OracleQuery;
 use crate::support::rows::assert_same;
 
-/// Joins as a host that has no data, and runs in this process.
+/// Joins a new in-process node that has no data files.
 async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
     join_at(cluster, "A", team, None).await.0
 }
@@ -39,7 +39,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         port: free.port(),
         token: None,
     };
-    let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("it is let in");
+    let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("the join is accepted");
     let process = ProcessConfig {
         id: welcome.id.clone(),
         role: Role::Worker,
@@ -52,34 +52,35 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         neighbors: welcome.neighbors,
         holds_data: true,
     };
-    let state_dir: PathBuf = cluster.folder().join(format!("state of {} at {}", welcome.id, free.port()));
-    key_file::keep(&state_dir, welcome.key.as_deref().expect("the key")).expect("the key is stored");
-    let newcomer = Newcomer { process: &process, state_dir: &state_dir, data: None };
-    let mut config = Config::of_newcomer(&welcome.agreed, newcomer).expect("what was agreed");
+    let state_dir: PathBuf = cluster.dir().join(format!("state of {} at {}", welcome.id, free.port()));
+    key_file::store_if_absent(&state_dir, welcome.key.as_deref().expect("the key")).expect("the key is stored");
+    let newcomer = JoiningProcess { process: &process, state_dir: &state_dir, data: None };
+    let mut config =
+        Config::from_shared_json(&welcome.shared_config, newcomer).expect("the shared configuration is valid");
     config.limits.threads = 1;
     let config = Arc::new(config);
-    cluster.start_with(&welcome.id, Arc::clone(&config)).await.expect("it starts");
+    cluster.start_with(&welcome.id, Arc::clone(&config)).await.expect("the node starts");
     (welcome.id, config)
 }
 
-async fn check_answers(cluster: &Cluster, what: &str) {
-    let answer = read(&cluster.client(), range(&Question::default())).await;
-    let answer = answer.unwrap_or_else(|failure| panic!("{what}: {failure:?}"));
-    assert_same(&answer.rows, &cluster.oracle.answer(&Question::default()), what);
+async fn check_results(cluster: &Cluster, label: &str) {
+    let result = collect_result(&cluster.client(), range(&OracleQuery::default())).await;
+    let result = result.unwrap_or_else(|failure| panic!("{label}: {failure:?}"));
+    assert_same(&result.rows, &cluster.oracle.expected_rows(&OracleQuery::default()), label);
 }
 
-/// Who holds how many partitions, once everybody holds what it should and nothing else.
-async fn settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeId, u64> {
+/// Waits until the stored replicas match the placement. Returns the partition count of each node.
+async fn wait_until_settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeId, u64> {
     let is_settled = |status: &NodeStatus| {
-        let held = status.partitions.iter().all(|partition| {
-            let (mut holders, mut placed) = (partition.holders.clone(), partition.placed.clone());
-            holders.sort();
+        let all_placed = status.partitions.iter().all(|partition| {
+            let (mut replica_nodes, mut placed) = (partition.holders.clone(), partition.placed.clone());
+            replica_nodes.sort();
             placed.sort();
-            !placed.is_empty() && holders == placed
+            !placed.is_empty() && replica_nodes == placed
         });
-        held && status.members.iter().filter(|member| member.state == "ready").count() == members
+        all_placed && status.members.iter().filter(|member| member.state == "ready").count() == members
     };
-    until("all hold what they should", async || {
+    wait_until("the replicas match the placement", async || {
         let status = cluster.status("A").await;
         if is_settled(&status) { Ok(()) } else { Err(format!("{status:#?}")) }
     })
@@ -89,69 +90,69 @@ async fn settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeId, u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_join_hold_their_share_and_leave() {
+async fn nodes_join_store_their_share_and_leave() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), days: 24, sites: 8, ..Setup::default() }).await;
     let first = join(&mut cluster, Some("green")).await;
-    check_answers(&cluster, "one has joined").await;
+    check_results(&cluster, "one node has joined").await;
     let second = join(&mut cluster, None).await;
     assert_eq!((first.as_str(), second.as_str()), ("N1", "N2"));
-    let held = settled(&cluster, 8).await;
-    assert!(held[&first] > 0 && held[&second] > 0, "{held:?}");
-    check_answers(&cluster, "both hold their share").await;
-    let hears_all = cluster.status(first.as_str()).await;
-    assert_eq!(hears_all.members.len(), 8, "a newcomer knows the others, also who came after it");
+    let counts = wait_until_settled(&cluster, 8).await;
+    assert!(counts[&first] > 0 && counts[&second] > 0, "{counts:?}");
+    check_results(&cluster, "both store their share").await;
+    let newcomer_status = cluster.status(first.as_str()).await;
+    assert_eq!(newcomer_status.members.len(), 8, "a new node sees all members, including later ones");
 
     let members = cluster.client().node().members().clone();
-    let refused = members.leave(&"B".into()).await.expect_err("it is of the configuration");
-    assert!(refused.message.contains("configuration"), "{refused:?}");
+    let rejected = members.leave(&"B".into()).await.expect_err("a configured node cannot leave");
+    assert!(rejected.message.contains("configuration"), "{rejected:?}");
     let taken_over = members.leave(&first).await.expect("others take over");
-    assert_eq!(u64::from(taken_over), held[&first]);
-    check_answers(&cluster, "one has left").await;
+    assert_eq!(u64::from(taken_over), counts[&first]);
+    check_results(&cluster, "one node has left").await;
     let mut left = cluster.take(first.as_str());
-    assert!(left.ended_by_itself().await, "it ends by itself");
+    assert!(left.exits_on_its_own().await, "the node exits after leaving");
     cluster.kill(second.as_str());
-    check_answers(&cluster, "the other is gone, and has copies elsewhere").await;
+    check_results(&cluster, "the other node is dead, but has replicas elsewhere").await;
     assert_eq!(cluster.status("A").await.members.len(), 7);
-    members.leave(&second).await.expect("who is gone may leave");
-    settled(&cluster, 6).await;
-    check_answers(&cluster, "the configuration's nodes are left").await;
+    members.leave(&second).await.expect("a dead member can be removed");
+    wait_until_settled(&cluster, 6).await;
+    check_results(&cluster, "only the configured nodes remain").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_a_replicas_setting_keeps_two_once_a_node_joins() {
-    let setup = Setup { graph: Graph::Embedded, days: 4, sites: 4, ..Setup::default() };
+    let setup = Setup { graph: TestTopology::Embedded, days: 4, sites: 4, ..Setup::default() };
     let mut cluster =
-        Cluster::start_changed(setup, |text| drop(text.as_object_mut().unwrap().remove("replicas"))).await;
+        Cluster::start_with_overrides(setup, |config| drop(config.as_object_mut().unwrap().remove("replicas"))).await;
     join(&mut cluster, None).await;
-    assert_eq!(settled(&cluster, 2).await.into_values().collect::<Vec<_>>(), [4, 4]);
+    assert_eq!(wait_until_settled(&cluster, 2).await.into_values().collect::<Vec<_>>(), [4, 4]);
 }
 
-/// The kill is not noticed yet when `leave` begins, so the dead member still counts as a holder.
+/// The kill has not been detected when `leave` begins, so the dead member's replicas are still listed.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_does_not_count_replicas_on_an_unreachable_member() {
-    let setup = Setup { graph: Graph::Embedded, replicas: json!("all"), days: 4, sites: 4, ..Setup::default() };
-    let mut cluster = Cluster::start_changed(setup, |text| {
-        text["membership"] = json!({ "down_after_ms": 2000 });
-        text["repair_after_s"] = json!(0);
+    let setup = Setup { graph: TestTopology::Embedded, replicas: json!("all"), days: 4, sites: 4, ..Setup::default() };
+    let mut cluster = Cluster::start_with_overrides(setup, |config| {
+        config["membership"] = json!({ "down_after_ms": 2000 });
+        config["repair_after_s"] = json!(0);
     })
     .await;
     let (leaving, dead) = (join(&mut cluster, None).await, join(&mut cluster, None).await);
-    settled(&cluster, 3).await;
+    wait_until_settled(&cluster, 3).await;
     cluster.kill(dead.as_str());
     let members = cluster.client().node().members().clone();
-    let refused = members.leave(&leaving).await.expect_err("too few members are reachable");
-    assert_eq!(refused.reason, Some(Reason::NotHeld), "{refused:?}");
-    assert_eq!(settled(&cluster, 2).await[&leaving], 4);
+    let rejected = members.leave(&leaving).await.expect_err("too few members are reachable");
+    assert_eq!(rejected.reason, Some(Reason::NotHeld), "{rejected:?}");
+    assert_eq!(wait_until_settled(&cluster, 2).await[&leaving], 4);
     members.leave(&dead).await.expect("a dead member without a last replica is removed");
     members.leave(&leaving).await.expect("the dead member no longer counts");
     assert_eq!(cluster.status("A").await.members.len(), 1);
-    check_answers(&cluster, "both have left").await;
+    check_results(&cluster, "both have left").await;
 }
 
 /// Stopping one side while the other runs stands in for a split.
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
-    let mut cluster = Cluster::start(Setup { graph: Graph::Pair, days: 2, sites: 4, ..Setup::default() }).await;
+    let mut cluster = Cluster::start(Setup { graph: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() }).await;
     cluster.kill("B");
     let (left, left_config) = join_at(&mut cluster, "A", None, None).await;
     let (twin, earlier_config) = join_at(&mut cluster, "A", None, Some("twin")).await;
@@ -159,57 +160,61 @@ async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
         cluster.kill(id);
     }
     cluster.start_node(&"B".into()).await;
-    until_led_by(&cluster, "B", "B").await;
+    wait_until_led_by(&cluster, "B", "B").await;
     let (right, _) = join_at(&mut cluster, "B", None, None).await;
     assert_ne!(left, right);
     join_at(&mut cluster, "B", None, Some("twin")).await;
     let _later = cluster.take("twin");
 
     cluster.start_node(&"A".into()).await;
-    cluster.start_with(&left, left_config).await.expect("it starts");
-    settled(&cluster, 5).await;
-    cluster.start_with(&twin, earlier_config).await.expect("it starts");
+    cluster.start_with(&left, left_config).await.expect("the node starts");
+    wait_until_settled(&cluster, 5).await;
+    cluster.start_with(&twin, earlier_config).await.expect("the node starts");
     let error = cluster.take("twin").failure().await;
     assert!(matches!(error, NodeError::IdInUse { .. }), "{error}");
-    assert_eq!(settled(&cluster, 5).await.len(), 5);
-    check_answers(&cluster, "the split has healed").await;
+    assert_eq!(wait_until_settled(&cluster, 5).await.len(), 5);
+    check_results(&cluster, "the split has healed").await;
 }
 
 /// `OVERLAY_JOINING=20 cargo test --test it many_join -- --ignored --nocapture`
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it measures, and takes a minute"]
+#[ignore = "a benchmark that takes a minute"]
 async fn many_join_some_leave_and_some_die() {
     let count = std::env::var("OVERLAY_JOINING").ok().and_then(|count| count.parse().ok()).unwrap_or(20);
     let mut cluster = Cluster::start(Setup { replicas: json!(2), days: 41, sites: 8, ..Setup::default() }).await;
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut joined = Vec::new();
     for _ in 0..count {
         joined.push(join(&mut cluster, None).await);
-        check_answers(&cluster, "while they join").await;
+        check_results(&cluster, "while they join").await;
     }
-    let held = settled(&cluster, 6 + count).await;
-    println!("{count} joined and hold their share after {:.1?}: {held:?}", begun.elapsed());
-    let begun = Instant::now();
+    let counts = wait_until_settled(&cluster, 6 + count).await;
+    println!("{count} nodes joined and stored their share after {:.1?}: {counts:?}", start.elapsed());
+    let start = Instant::now();
     let members = cluster.client().node().members().clone();
     for id in joined.drain(..count / 2) {
         members.leave(&id).await.expect("others take over");
-        check_answers(&cluster, "while they leave").await;
+        check_results(&cluster, "while they leave").await;
     }
-    println!("{} have left after {:.1?}", count / 2, begun.elapsed());
-    let begun = Instant::now();
+    println!("{} have left after {:.1?}", count / 2, start.elapsed());
+    let start = Instant::now();
     for id in joined.drain(..count / 4) {
         cluster.kill(id.as_str());
-        check_answers(&cluster, "while they die").await;
-        // Only one copy is lost at a time.
-        until("its days have two holders again", async || {
+        check_results(&cluster, "while they die").await;
+        // Lose only one replica at a time.
+        wait_until("every partition has two replicas again", async || {
             let status = cluster.status("A").await;
-            let alone = status.partitions.iter().filter(|partition| partition.holders.len() < 2).count();
-            // For some seconds nobody knows.
+            let under_replicated = status.partitions.iter().filter(|partition| partition.holders.len() < 2).count();
+            // Failure detection takes a few seconds.
             let is_noticed = status.members.iter().any(|member| member.process_id == id && member.state == "dead");
-            let is_whole = is_noticed && alone == 0;
-            if is_whole { Ok(()) } else { Err(format!("{alone} days are on one node, {id} is gone")) }
+            let is_repaired = is_noticed && under_replicated == 0;
+            if is_repaired {
+                Ok(())
+            } else {
+                Err(format!("{under_replicated} partitions have one replica after killing {id}"))
+            }
         })
         .await;
     }
-    println!("{} died, one after the other, and all is held twice after {:.1?}", count / 4, begun.elapsed());
+    println!("{} nodes were killed in turn; all partitions were repaired after {:.1?}", count / 4, start.elapsed());
 }

@@ -1,5 +1,5 @@
-//! `capacity` over real nodes: a holder that is busy says so with its replies, is given less, and is given its part
-//! again when it is free.
+//! Tests the `capacity` strategy on real nodes. A busy node reports its load in scan responses, is assigned less work,
+//! and regains its share once it is idle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,29 +21,29 @@ use overlay_transport::connector::Tcp;
 use serde_json::json;
 
 use crate::support::client::range;
-use crate::support::cluster::{Cluster, Graph, Setup, until};
-use crate::support::oracle::Question;
+use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
+use crate::support::oracle::OracleQuery;
 
-/// Pieces of work that wait at the busy node, far more than a query has partitions.
+/// The number of jobs queued on the busy node; far more than a query has partitions.
 const WAITING: usize = 500;
 
-/// A question whose zones have to be looked at.
-fn looked_at() -> Question {
-    Question { min: Some(1.0), ..Question::default() }
+/// Returns a query that has to scan its zones.
+fn scanning_query() -> OracleQuery {
+    OracleQuery { min: Some(1.0), ..OracleQuery::default() }
 }
 
-/// Rows that each node looked at for one query.
+/// Runs one query and returns the number of rows that each node scanned.
 async fn scanned(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
-    let answer = cluster.ask(range(&looked_at())).await.expect("answered");
-    assert_eq!(answer.rows, cluster.oracle.answer(&looked_at()));
+    let result = cluster.query(range(&scanning_query())).await.expect("the query succeeds");
+    assert_eq!(result.rows, cluster.oracle.expected_rows(&scanning_query()));
     let mut rows = BTreeMap::new();
-    for work in &answer.footer.work {
+    for work in &result.footer.work {
         *rows.entry(work.node.clone()).or_default() += work.rows_scanned;
     }
     rows
 }
 
-/// What a node says of itself at the end of a scan.
+/// Returns the load that a node reports at the end of a scan.
 async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
     let next = NodeId::from(id);
     let address = cluster.node(id).address().to_owned();
@@ -67,22 +67,22 @@ async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
     };
     let mut messages = links.scan(&next, request).await.expect("a stream");
     while let Some(message) = messages.next().await {
-        if let ScanMessage::Done { load, .. } = message.expect("no failure of the link") {
-            return load.expect("a reply says how busy its node is");
+        if let ScanMessage::Done { load, .. } = message.expect("the link does not fail") {
+            return load.expect("the response includes the node's load");
         }
     }
-    panic!("the scan told its end");
+    panic!("the scan ended without a Done message");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_holder_is_given_less_until_it_is_free() {
+async fn busy_node_is_assigned_less_until_idle() {
     let strategies = json!({ "forwarding_strategy": "capacity", "async_forwarding": true });
-    let setup = Setup { graph: Graph::Five, strategies, replicas: json!(2), ..Setup::default() };
+    let setup = Setup { graph: TestTopology::Five, strategies, replicas: json!(2), ..Setup::default() };
     let cluster = Cluster::start(setup).await;
     let c = NodeId::from("C");
     let all: u64 = scanned(&cluster).await.values().sum();
-    let of_c = async || scanned(&cluster).await.get(&c).copied().unwrap_or(0);
-    until("C has its part", async || match of_c().await {
+    let scanned_by_c = async || scanned(&cluster).await.get(&c).copied().unwrap_or(0);
+    wait_until("C scans its share", async || match scanned_by_c().await {
         rows if rows >= all / 8 => Ok(()),
         rows => Err(format!("{rows} of {all} rows")),
     })
@@ -91,17 +91,16 @@ async fn a_busy_holder_is_given_less_until_it_is_free() {
     let pool = cluster.node("C").pool().clone();
     let busy = Arc::new(AtomicBool::new(true));
     let share = Share { flow: Flow(Some("busy".into())), client: 1, query: QueryId(1), weight: 1 };
-    // Each gives way to a zone of a query and then comes back, so that C is slow and not dead.
+    // Each job requeues itself, which lets query zones run in between, so C is slow but not dead.
     fn work(pool: &overlay_scheduler::cpu_pool::CpuPool, share: &Share, busy: &Arc<AtomicBool>) {
-        let (again, of, still) = (pool.clone(), share.clone(), Arc::clone(busy));
+        let (next_pool, next_share, still_busy) = (pool.clone(), share.clone(), Arc::clone(busy));
         pool.spawn(
             share,
             Box::new(move || {
-                // This is the work: it takes a thread of C for a time. Nothing here waits for anything to have
-                // happened.
+                // The sleep simulates work by occupying one of C's threads; it is not used for synchronization.
                 std::thread::sleep(Duration::from_micros(200));
-                if still.load(Ordering::Relaxed) {
-                    work(&again, &of, &still);
+                if still_busy.load(Ordering::Relaxed) {
+                    work(&next_pool, &next_share, &still_busy);
                 }
             }),
         );
@@ -110,13 +109,13 @@ async fn a_busy_holder_is_given_less_until_it_is_free() {
     let load = load_in_reply(&cluster, "C").await;
     assert!(load.queued as usize >= WAITING / 2 && load.capacity == 1 && load.service_ms > 0.0, "{load:?}");
     assert!((load_in_reply(&cluster, "D").await.queued as usize) < WAITING / 2, "D has nothing to do");
-    until("C is given little", async || match of_c().await {
+    wait_until("C is assigned little work", async || match scanned_by_c().await {
         rows if rows <= all / 50 => Ok(()),
         rows => Err(format!("{rows} of {all} rows")),
     })
     .await;
     busy.store(false, Ordering::Relaxed);
-    until("C has its part again", async || match of_c().await {
+    wait_until("C scans its share again", async || match scanned_by_c().await {
         rows if rows >= all / 8 => Ok(()),
         rows => Err(format!("{rows} of {all} rows")),
     })

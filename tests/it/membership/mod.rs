@@ -1,4 +1,10 @@
-//! TODO
+//! Tests of cluster membership and failure handling, with in-process nodes.
+//!
+//! - `failures`, `liveness`, `adopted_links`, `trace`: failure detection and routing around dead nodes.
+//! - `leader_restart`, `succession`: Leader restart and failover.
+//! - `joining`: nodes that join and leave.
+//! - `live_load`: assignment by reported load.
+//! - `simulation`: deterministic simulation with random faults.
 
 pub mod adopted_links;
 pub mod failures;

@@ -1,9 +1,9 @@
-//! A whole cluster in one thread, on a simulated network and clock: nodes are killed, links are cut, one way or both,
-//! and held up, and disks are full, as a seed says, while clients ask. Every answer is held against the rows of the CSV text, and every
-//! seed can be played again.
+//! Deterministic simulation of a whole cluster in one thread, on a simulated network and clock. While a client runs
+//! queries, a seed decides when nodes crash, links are cut (in one or both directions) or delayed, and disks fill up.
+//! Every result is checked against the CSV rows, and every seed can be replayed.
 //!
-//! Odd seeds lose more: once every node has copies of its own, the data set and its cache are gone, and one node's
-//! copies are damaged time and again. Everything is on two nodes there.
+//! Odd seeds use two replicas and add storage faults: once every node has its own replicas, the dataset and its cache
+//! are deleted, and one node's replicas are corrupted repeatedly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,33 +33,33 @@ use overlay_ingest::disk::FileChange;
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::{Connection, Connector, Incoming};
 use overlay_transport::datagrams::{DatagramNetwork, DatagramSocket};
-use overlay_transport::listener::{Listener, placed};
+use overlay_transport::listener::{Listener, admit_connections};
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::support::client::{Answer, range, read, sql};
-use crate::support::cluster::{Cluster, Graph, Setup, parse};
-use crate::support::oracle::{Oracle, Question};
+use crate::support::client::{CollectedResult, collect_result, range, sql};
+use crate::support::cluster::{Cluster, Setup, TestTopology, parse_config};
+use crate::support::oracle::{Oracle, OracleQuery};
 
 pub const PORT: u16 = 60051;
-/// Where the data set is that a simulation may remove.
-const DATA_SET: &str = "data-set";
-/// How long the network is disturbed.
-const TROUBLE: Duration = Duration::from_secs(30);
-/// How long everything may take to be well again after that.
-const HEALED_AFTER: Duration = Duration::from_secs(30);
-/// What queries are given.
-const TIME: Duration = Duration::from_secs(8);
-/// What others are given: enough to outlive a Leader, and to be gone on with by another one.
-const LONG_TIME: Duration = Duration::from_secs(25);
-/// By how much a query may be late: a second, and a step of the clock.
+/// The directory of the dataset copy that a simulation may delete.
+const DATASET_DIR: &str = "data-set";
+/// How long faults are injected.
+const FAULT_PERIOD: Duration = Duration::from_secs(30);
+/// How long recovery may take after the last fault.
+const RECOVERY_MAX: Duration = Duration::from_secs(30);
+/// The timeout of most queries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout of the other queries; long enough to resume on another Leader.
+const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
+/// How far a query may overrun its timeout: one second, plus a clock tick.
 const LATE_MAX: Duration = Duration::from_millis(1_100);
-/// For how long a Leader is waited for that gave rows when the time was over, and fell silent then.
+/// How long the client waits for a Leader that was still sending rows at the deadline and then went silent.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// A data set and its cache, for any number of simulations.
+/// Prepares a dataset and its cache, which any number of simulations can share.
 fn prepared() -> Arc<Cluster> {
-    Arc::new(Cluster::prepare(&Setup { graph: Graph::Six, days: 8, sites: 4, ..Setup::default() }))
+    Arc::new(Cluster::prepare(&Setup { graph: TestTopology::Six, days: 8, sites: 4, ..Setup::default() }))
 }
 
 pub struct SimulatedNetwork;
@@ -80,17 +80,17 @@ impl Listener for SimulatedNetwork {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
             let address = listener.local_addr()?;
             let accepted = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
-            Ok((address, placed(accepted.boxed(), places)))
+            Ok((address, admit_connections(accepted.boxed(), places)))
         })
     }
 }
 
-/// Each datagram arrives so many times: with 0, a firewall lets none through.
+/// A UDP network that delivers each datagram the given number of times. Zero simulates a firewall.
 struct SimulatedDatagrams(u64);
 struct SimulatedSocket(UdpSocket, u64);
 
 impl SimulatedDatagrams {
-    fn of(seed: u64) -> SimulatedDatagrams {
+    fn for_seed(seed: u64) -> SimulatedDatagrams {
         SimulatedDatagrams([1, 1, 1, 2, 0][seed as usize % 5])
     }
 }
@@ -125,21 +125,21 @@ impl DatagramSocket for SimulatedSocket {
     }
 }
 
-/// One that may be full.
+/// Returns a disk on which writes fail while `is_full` is set.
 fn disk(is_full: Arc<AtomicBool>) -> Disk {
     Disk::gated(move |change, _| match change {
-        FileChange::CreateFolder | FileChange::Write if is_full.load(Ordering::Relaxed) => {
+        FileChange::CreateDir | FileChange::Write if is_full.load(Ordering::Relaxed) => {
             Err(io::ErrorKind::StorageFull.into())
         }
         _ => Ok(()),
     })
 }
 
-/// The same bytes for the same seed.
+/// Returns a deterministic entropy source.
 fn entropy(seed: u64) -> Entropy {
-    let random = Mutex::new(Rng::with_seed(seed));
+    let rng = Mutex::new(Rng::with_seed(seed));
     Arc::new(move |bytes| {
-        random.lock().expect("nothing panics there").fill(bytes);
+        rng.lock().expect("the lock is not poisoned").fill(bytes);
         Ok(())
     })
 }
@@ -148,46 +148,46 @@ fn host(id: &NodeId) -> String {
     id.as_str().to_lowercase()
 }
 
-/// Seeds with nothing but copies.
-fn has_copies_only(seed: u64) -> bool {
+/// Returns whether the seed deletes the dataset, leaving only the replicas.
+fn has_replicas_only(seed: u64) -> bool {
     seed % 2 == 1
 }
 
-/// The cluster of the prepared data set with its state in this folder; there the data set is a copy that can be
-/// removed.
+/// Builds the configuration, with its state below `state`. Seeds that delete the dataset get their own copy of it
+/// there.
 fn config(prepared: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
-    let mut text = prepared.text.clone();
-    if has_copies_only(seed) {
-        let (cache, own) = (prepared.data_set().join(".overlay"), state.join(DATA_SET).join(".overlay"));
-        fs::create_dir_all(&own).expect("a folder");
+    let mut json = prepared.config_json.clone();
+    if has_replicas_only(seed) {
+        let (cache, own) = (prepared.dataset_dir().join(".overlay"), state.join(DATASET_DIR).join(".overlay"));
+        fs::create_dir_all(&own).expect("a directory");
         for file in fs::read_dir(cache).expect("a cache").flatten() {
             fs::copy(file.path(), own.join(file.file_name())).expect("copied");
         }
-        text["dataset"]["root"] = state.join(DATA_SET).to_str().expect("a name").into();
-        text["replicas"] = 2.into();
-        text["repair_after_s"] = 2.into();
+        json["dataset"]["root"] = state.join(DATASET_DIR).to_str().expect("a valid name").into();
+        json["replicas"] = 2.into();
+        json["repair_after_s"] = 2.into();
     }
-    config_of(text, state)
+    simulated_config(json, state)
 }
 
 /// Adapts a configuration to the simulated network, with its state below `state`.
-pub fn config_of(mut text: serde_json::Value, state: &Path) -> Arc<Config> {
-    text["state_dir"] = state.to_str().expect("a name").into();
-    // The client is on a machine of its own, and names are the simulation's.
-    text["clients_insecure"] = true.into();
-    for (id, process) in text["processes"].as_object_mut().expect("processes") {
+pub fn simulated_config(mut json: serde_json::Value, state: &Path) -> Arc<Config> {
+    json["state_dir"] = state.to_str().expect("a valid name").into();
+    // The client runs on its own host, and host names exist only in the simulation.
+    json["clients_insecure"] = true.into();
+    for (id, process) in json["processes"].as_object_mut().expect("processes") {
         process["host"] = id.to_lowercase().into();
         process["port"] = PORT.into();
     }
-    let config = parse(&text);
-    key_file::of_host(&config, true).unwrap_or_else(|error| panic!("{error}"));
+    let config = parse_config(&json);
+    key_file::read_or_create(&config, true).unwrap_or_else(|error| panic!("{error}"));
     config
 }
 
-const QUESTIONS: [Question; 4] = [
-    Question { parameter: None, min: None, max: None, dates: None, bbox: None, columns: &[] },
-    Question { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), dates: None, bbox: None, columns: &[] },
-    Question {
+const QUERIES: [OracleQuery; 4] = [
+    OracleQuery { parameter: None, min: None, max: None, dates: None, bbox: None, columns: &[] },
+    OracleQuery { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), dates: None, bbox: None, columns: &[] },
+    OracleQuery {
         parameter: None,
         min: Some(10.0),
         max: None,
@@ -195,41 +195,48 @@ const QUESTIONS: [Question; 4] = [
         bbox: None,
         columns: &["utc", "aqs_id", "concentration"],
     },
-    Question { parameter: Some("OZONE"), min: None, max: None, dates: None, bbox: None, columns: &["concentration"] },
+    OracleQuery {
+        parameter: Some("OZONE"),
+        min: None,
+        max: None,
+        dates: None,
+        bbox: None,
+        columns: &["concentration"],
+    },
 ];
 
-/// Asked as well: it is answered with partial states, of which a day must have all or none.
+/// An aggregate query. A partition must contribute either all of its partial aggregates or none.
 const GROUPS: &str =
     "SELECT utc::date, parameter, count(*), max(concentration) FROM observations GROUP BY utc::date, parameter";
 
-/// What the rows are that answer it, each with its day.
+/// Returns the expected rows of [`GROUPS`], each with its date.
 fn groups(oracle: &Oracle) -> Vec<(String, String)> {
     let mut groups: BTreeMap<(&str, &str), (usize, Option<f64>)> = BTreeMap::new();
-    for row in oracle.matching(&Question::default()) {
-        let (count, most) = groups.entry((&row.date, row.text("parameter"))).or_default();
+    for row in oracle.matching(&OracleQuery::default()) {
+        let (count, max) = groups.entry((&row.date, row.text("parameter"))).or_default();
         *count += 1;
-        *most = (*most).into_iter().chain(row.number("concentration")).reduce(f64::max);
+        *max = (*max).into_iter().chain(row.number("concentration")).reduce(f64::max);
     }
-    let text = |((day, parameter), (count, most)): ((&str, &str), (usize, Option<f64>))| {
-        let most = most.map_or("null".to_owned(), |most| most.to_string());
+    let text = |((day, parameter), (count, max)): ((&str, &str), (usize, Option<f64>))| {
+        let max = max.map_or("null".to_owned(), |max| max.to_string());
         let date = format!("{}-{}-{}", &day[..4], &day[4..6], &day[6..]);
-        (day.to_owned(), format!("{date}|{parameter}|{count}|{most}"))
+        (day.to_owned(), format!("{date}|{parameter}|{count}|{max}"))
     };
     groups.into_iter().map(text).collect()
 }
 
-/// The rows that answer a question, each with its day.
-fn rows(oracle: &Oracle, question: &Question) -> Vec<(String, String)> {
-    oracle.matching(question).map(|row| (row.date.clone(), row.canonical(question.columns()))).collect()
+/// Returns the expected rows of a range query, each with its date.
+fn rows(oracle: &Oracle, query: &OracleQuery) -> Vec<(String, String)> {
+    oracle.matching(query).map(|row| (row.date.clone(), row.canonical(query.columns()))).collect()
 }
 
-/// Panics if an answer is wrong, or lacks rows whose days it does not name.
-fn check(answer: &Answer, expected: Vec<(String, String)>) {
-    let coverage = &answer.footer.coverage;
+/// Panics if a result has wrong rows, or lacks rows of a partition that it does not report as missing.
+fn check(result: &CollectedResult, expected: Vec<(String, String)>) {
+    let coverage = &result.footer.coverage;
     let missing: BTreeSet<String> = coverage.gaps.iter().map(|gap| gap.date.replace('-', "")).collect();
-    assert_eq!(answer.footer.state == QueryState::Ready, coverage.is_complete(), "{:?}", answer.footer);
+    assert_eq!(result.footer.state == QueryState::Ready, coverage.is_complete(), "{:?}", result.footer);
     let mut found: BTreeMap<&str, usize> = BTreeMap::new();
-    for row in &answer.rows {
+    for row in &result.rows {
         *found.entry(row).or_default() += 1;
     }
     let mut take = |row: &str| match found.get_mut(row) {
@@ -239,28 +246,28 @@ fn check(answer: &Answer, expected: Vec<(String, String)>) {
         }
         _ => false,
     };
-    let (may_lack, must_be): (Vec<_>, Vec<_>) =
+    let (optional, required): (Vec<_>, Vec<_>) =
         expected.into_iter().partition(|(date, _)| missing.contains(date) || !coverage.unheard.is_empty());
-    for (date, text) in must_be {
-        assert!(take(&text), "a row of {date} is missing, and it is not said: {text}; {:?}", answer.footer);
+    for (date, text) in required {
+        assert!(take(&text), "a row of {date} is missing but not reported: {text}; {:?}", result.footer);
     }
-    for (_, text) in may_lack {
+    for (_, text) in optional {
         take(&text);
     }
-    let more: Vec<_> = found.into_iter().filter(|(_, count)| *count > 0).collect();
-    assert!(more.is_empty(), "rows that there are not: {more:?}");
+    let extra: Vec<_> = found.into_iter().filter(|(_, count)| *count > 0).collect();
+    assert!(extra.is_empty(), "unexpected rows: {extra:?}");
 }
 
-/// What a client asked, when, and what became of it.
+/// The start time, duration and outcome of each client query.
 type History = Arc<Mutex<Vec<String>>>;
 
-/// Whether everybody follows the first Leader, and has all others for alive; without datagrams, for suspect.
+/// Returns whether every node follows the first Leader and sees all others as alive (or as suspect, without datagrams).
 async fn all_agree(nodes: &[String], seed: u64) -> bool {
-    let liveness = if SimulatedDatagrams::of(seed).0 == 0 { "suspect" } else { "alive" };
+    let liveness = if SimulatedDatagrams::for_seed(seed).0 == 0 { "suspect" } else { "alive" };
     let has_all = |status: &NodeStatus| {
         status.members.iter().all(|member| member.liveness == liveness || member.process_id == status.process_id)
     };
-    let clients = nodes.iter().map(|node| Client::over(Arc::new(SimulatedNetwork), node).named("client"));
+    let clients = nodes.iter().map(|node| Client::with_connector(Arc::new(SimulatedNetwork), node).named("client"));
     for client in clients {
         let status = client.status(Duration::from_secs(1)).await;
         if !status.is_ok_and(|status| status.leader == "A".into() && has_all(&status)) {
@@ -270,30 +277,30 @@ async fn all_agree(nodes: &[String], seed: u64) -> bool {
     true
 }
 
-/// Asks until the trouble is over, and then until everything is there again.
-async fn ask(prepared: Arc<Cluster>, seed: u64, history: History) -> turmoil::Result {
-    let mut random = Rng::with_seed(seed);
+/// Runs queries until the faults have ended and the cluster has recovered.
+async fn run_client(prepared: Arc<Cluster>, seed: u64, history: History) -> turmoil::Result {
+    let mut rng = Rng::with_seed(seed);
     let nodes = ["a", "b", "e", "c", "d", "f"].map(|host| format!("{host}:{PORT}"));
-    let client = Client::among(Arc::new(SimulatedNetwork), nodes.to_vec()).named("client");
+    let client = Client::with_candidates(Arc::new(SimulatedNetwork), nodes.to_vec()).named("client");
     loop {
-        let question = random.choice(QUESTIONS).expect("there are some");
-        let (is_grouped, allow_partial) = (random.u8(..4) == 0, random.bool());
-        let asked = if is_grouped { sql(GROUPS) } else { range(&question) };
-        let time = if random.u8(..3) == 0 { LONG_TIME } else { TIME };
-        let spec = QuerySpec { time_left: Some(time), allow_partial, ..asked };
-        let begun = turmoil::elapsed();
-        let outcome = read(&client, spec).await;
-        let took = turmoil::elapsed() - begun;
+        let query = rng.choice(QUERIES).expect("not empty");
+        let (is_grouped, allow_partial) = (rng.u8(..4) == 0, rng.bool());
+        let base_spec = if is_grouped { sql(GROUPS) } else { range(&query) };
+        let time = if rng.u8(..3) == 0 { LONG_QUERY_TIMEOUT } else { QUERY_TIMEOUT };
+        let spec = QuerySpec { time_left: Some(time), allow_partial, ..base_spec };
+        let start = turmoil::elapsed();
+        let outcome = collect_result(&client, spec).await;
+        let elapsed = turmoil::elapsed() - start;
         let fell_silent = outcome.as_ref().is_err_and(|failure| failure.message.contains("fell silent after"));
         let late = if fell_silent { LATE_MAX + PAUSE_MAX } else { LATE_MAX };
-        assert!(took <= time + late, "asked at {begun:?}, it took {took:?}");
-        let words = match &outcome {
-            Ok(answer) => {
+        assert!(elapsed <= time + late, "the query started at {start:?} took {elapsed:?}");
+        let summary = match &outcome {
+            Ok(result) => {
                 let oracle = &prepared.oracle;
-                check(answer, if is_grouped { groups(oracle) } else { rows(oracle, &question) });
-                assert!(allow_partial || answer.footer.state == QueryState::Ready, "{:?}", answer.footer);
-                let (rows, state, gaps) = (answer.rows.len(), answer.footer.state, answer.footer.coverage.gaps.len());
-                format!("{rows} rows, {state}, {gaps} missing, {} Leaders lost", answer.leaders_lost)
+                check(result, if is_grouped { groups(oracle) } else { rows(oracle, &query) });
+                assert!(allow_partial || result.footer.state == QueryState::Ready, "{:?}", result.footer);
+                let (rows, state, gaps) = (result.rows.len(), result.footer.state, result.footer.coverage.gaps.len());
+                format!("{rows} rows, {state}, {gaps} missing, {} Leaders lost", result.leaders_lost)
             }
             Err(failure) => {
                 let is_expected = matches!(
@@ -301,61 +308,61 @@ async fn ask(prepared: Arc<Cluster>, seed: u64, history: History) -> turmoil::Re
                     FailureKind::Unavailable | FailureKind::DeadlineExceeded | FailureKind::ResourceExhausted
                 );
                 assert!(is_expected, "{failure:?}");
-                format!("{}: {}", failure.kind.name(), failure.word())
+                format!("{}: {}", failure.kind.name(), failure.reason_code())
             }
         };
-        history.lock().expect("no panic").push(format!("{begun:?} + {took:?}: {words}"));
-        let is_whole = outcome.is_ok_and(|answer| answer.footer.coverage.is_complete());
-        if begun > TROUBLE && is_whole && all_agree(&nodes, seed).await {
+        history.lock().expect("the task does not panic").push(format!("{start:?} + {elapsed:?}: {summary}"));
+        let is_complete = outcome.is_ok_and(|result| result.footer.coverage.is_complete());
+        if start > FAULT_PERIOD && is_complete && all_agree(&nodes, seed).await {
             return Ok(());
         }
-        assert!(begun < TROUBLE + HEALED_AFTER, "it is not well again");
-        tokio::time::sleep(Duration::from_millis(random.u64(..2_000))).await;
+        assert!(start < FAULT_PERIOD + RECOVERY_MAX, "the cluster did not recover");
+        tokio::time::sleep(Duration::from_millis(rng.u64(..2_000))).await;
     }
 }
 
-/// Something that happens to the cluster, and what ends it.
+/// A fault that can be started and later repaired.
 enum Fault {
-    /// A host without power: nobody hears that its connections have ended. (Told by them, others would hear in an order
-    /// of chance, and a seed would have several histories.)
+    /// A power failure: peers are not notified that the connections closed. Notifications would arrive in random order,
+    /// which would make a seed nondeterministic.
     Crash {
         host: String,
         others: Vec<String>,
     },
     Cut(String, String),
     CutOneWay(String, String),
-    HoldUp(String, String),
-    /// Nothing can be written on a host.
+    Delay(String, String),
+    /// All writes on one host fail.
     FullDisk(Arc<AtomicBool>),
 }
 
 impl Fault {
     fn crash(host: &str, hosts: &[String]) -> Fault {
-        let others = hosts.iter().filter(|other| *other != host).cloned().chain(["client".to_owned()]);
+        let others = hosts.iter().filter(|other_host| *other_host != host).cloned().chain(["client".to_owned()]);
         Fault::Crash { others: others.collect(), host: host.to_owned() }
     }
 
-    fn draw(hosts: &[String], disks: &[Arc<AtomicBool>], random: &mut Rng) -> Fault {
-        let mut two = random.choose_multiple(hosts.iter().cloned(), 2).into_iter();
-        let (one, other) = (two.next().expect("a host"), two.next().expect("another"));
-        match random.u8(..5) {
-            0 => Fault::crash(&one, hosts),
-            1 => Fault::Cut(one, other),
-            2 => Fault::CutOneWay(one, other),
-            3 => Fault::FullDisk(random.choice(disks).cloned().expect("a disk")),
-            _ => Fault::HoldUp(one, other),
+    fn draw(hosts: &[String], disks: &[Arc<AtomicBool>], rng: &mut Rng) -> Fault {
+        let mut two = rng.choose_multiple(hosts.iter().cloned(), 2).into_iter();
+        let (first, second) = (two.next().expect("a host"), two.next().expect("another"));
+        match rng.u8(..5) {
+            0 => Fault::crash(&first, hosts),
+            1 => Fault::Cut(first, second),
+            2 => Fault::CutOneWay(first, second),
+            3 => Fault::FullDisk(rng.choice(disks).cloned().expect("a disk")),
+            _ => Fault::Delay(first, second),
         }
     }
 
     fn begin(&self, sim: &mut Sim<'_>) {
         match self {
             Fault::Crash { host, others } => {
-                others.iter().for_each(|other| sim.partition(host.as_str(), other.as_str()));
+                others.iter().for_each(|other_host| sim.partition(host.as_str(), other_host.as_str()));
                 sim.crash(host.as_str());
             }
-            Fault::Cut(one, other) => sim.partition(one.as_str(), other.as_str()),
+            Fault::Cut(first, second) => sim.partition(first.as_str(), second.as_str()),
             Fault::CutOneWay(from, to) => sim.partition_oneway(from.as_str(), to.as_str()),
-            Fault::HoldUp(one, other) => sim.hold(one.as_str(), other.as_str()),
+            Fault::Delay(first, second) => sim.hold(first.as_str(), second.as_str()),
             Fault::FullDisk(is_full) => is_full.store(true, Ordering::Relaxed),
         }
     }
@@ -364,28 +371,28 @@ impl Fault {
         match self {
             Fault::Crash { host, others } => {
                 sim.bounce(host.as_str());
-                others.iter().for_each(|other| sim.repair(host.as_str(), other.as_str()));
+                others.iter().for_each(|other_host| sim.repair(host.as_str(), other_host.as_str()));
             }
-            Fault::Cut(one, other) => sim.repair(one.as_str(), other.as_str()),
+            Fault::Cut(first, second) => sim.repair(first.as_str(), second.as_str()),
             Fault::CutOneWay(from, to) => sim.repair_oneway(from.as_str(), to.as_str()),
-            Fault::HoldUp(one, other) => sim.release(one.as_str(), other.as_str()),
+            Fault::Delay(first, second) => sim.release(first.as_str(), second.as_str()),
             Fault::FullDisk(is_full) => is_full.store(false, Ordering::Relaxed),
         }
     }
 }
 
-/// Changes a bit of some copy.
-fn damage_a_copy(copies: &Path, random: &mut Rng) {
-    let in_folder = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut files: Vec<PathBuf> = in_folder(copies).flat_map(|copy| in_folder(&copy).collect::<Vec<_>>()).collect();
+/// Flips one bit in a random replica file.
+fn corrupt_replica(replicas_dir: &Path, rng: &mut Rng) {
+    let list_dir = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut files: Vec<PathBuf> = list_dir(replicas_dir).flat_map(|copy| list_dir(&copy).collect::<Vec<_>>()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "parquet"));
     files.sort();
-    let Some(file) = random.choice(files) else { return };
-    let mut bytes = fs::read(&file).expect("a copy");
+    let Some(file) = rng.choice(files) else { return };
+    let mut bytes = fs::read(&file).expect("a replica file");
     if !bytes.is_empty() {
-        let place = random.usize(..bytes.len());
-        bytes[place] ^= 1 << random.u8(..8);
-        fs::write(&file, bytes).expect("written");
+        let offset = rng.usize(..bytes.len());
+        bytes[offset] ^= 1 << rng.u8(..8);
+        fs::write(&file, bytes).expect("the write succeeds");
     }
 }
 
@@ -406,21 +413,21 @@ pub fn environment(seed: u64) -> Environment {
     Environment {
         connector: Arc::new(SimulatedNetwork),
         listener: Arc::new(SimulatedNetwork),
-        datagrams: Arc::new(SimulatedDatagrams::of(seed)),
+        datagrams: Arc::new(SimulatedDatagrams::for_seed(seed)),
         entropy: entropy(seed),
-        threads: Threads::Callers,
+        threads: Threads::Shared,
         disk: Disk::default(),
         is_real_host: false,
     }
 }
 
-/// Plays one seed; gives what its client saw.
+/// Runs one seed and returns the client's history.
 fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
     fastrand::seed(seed);
-    let state = tempfile::tempdir().expect("a temporary folder");
+    let state = tempfile::tempdir().expect("a temporary directory");
     let config = config(prepared, state.path(), seed);
-    let mut random = Rng::with_seed(seed);
-    let mut sim = simulator(seed, TROUBLE + HEALED_AFTER + LONG_TIME * 2);
+    let mut rng = Rng::with_seed(seed);
+    let mut sim = simulator(seed, FAULT_PERIOD + RECOVERY_MAX + LONG_QUERY_TIMEOUT * 2);
     let environment = environment(seed);
     let mut disks = Vec::new();
     let hosts: Vec<String> = config.processes.keys().map(host).collect();
@@ -436,7 +443,7 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
                 let mut node = loop {
                     match Node::start(Arc::clone(&config), &id, environment.clone()).await {
                         Ok(node) => break node,
-                        // Whoever looks after it starts it again.
+                        // Retry, as a service manager would.
                         Err(_) if is_full.load(Ordering::Relaxed) => tokio::time::sleep(Duration::from_secs(1)).await,
                         Err(error) => return Err(error.into()),
                     }
@@ -447,50 +454,50 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
         });
     }
     let history = History::default();
-    sim.client("client", ask(Arc::clone(prepared), seed, Arc::clone(&history)));
+    sim.client("client", run_client(Arc::clone(prepared), seed, Arc::clone(&history)));
 
-    let mut under_way: Vec<(Duration, Fault)> = Vec::new();
+    let mut active: Vec<(Duration, Fault)> = Vec::new();
     let mut upcoming = Vec::new();
     let mut next = Duration::from_secs(5);
-    let mut is_data_set_there = has_copies_only(seed);
-    let damaged = random.choice(["B", "C", "D", "E", "F"]).expect("there are some");
+    let mut dataset_exists = has_replicas_only(seed);
+    let corrupt_node = rng.choice(["B", "C", "D", "E", "F"]).expect("not empty");
     while !sim.step().unwrap_or_else(|error| panic!("{error}; {:#?}", history.lock())) {
         let now = sim.elapsed();
         let is_over = |(until, _): &mut (Duration, Fault)| *until <= now;
-        for (_, fault) in under_way.extract_if(.., is_over) {
+        for (_, fault) in active.extract_if(.., is_over) {
             fault.end(&mut sim);
         }
         for (_, fault) in upcoming.extract_if(.., is_over) {
             fault.begin(&mut sim);
-            under_way.push((TROUBLE.min(now + Duration::from_millis(random.u64(100..12_000))), fault));
+            active.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
         }
-        if next <= now && now < TROUBLE {
-            if std::mem::take(&mut is_data_set_there) {
-                fs::remove_dir_all(state.path().join(DATA_SET)).expect("it is removed");
+        if next <= now && now < FAULT_PERIOD {
+            if std::mem::take(&mut dataset_exists) {
+                fs::remove_dir_all(state.path().join(DATASET_DIR)).expect("it is removed");
             }
-            if has_copies_only(seed) {
-                damage_a_copy(
-                    &state.path().join("nodes").join(format!("{damaged}@{PORT}")).join("copies"),
-                    &mut random,
+            if has_replicas_only(seed) {
+                corrupt_replica(
+                    &state.path().join("nodes").join(format!("{corrupt_node}@{PORT}")).join("copies"),
+                    &mut rng,
                 );
             }
-            let fault = match random.u8(..5) {
-                // Answers that want rows of C have begun and cannot end when their Leader dies.
+            let fault = match rng.u8(..5) {
+                // Queries that need C's rows have started but cannot finish when the Leader crashes.
                 0 => {
-                    upcoming.push((now + Duration::from_millis(random.u64(500..2_000)), Fault::crash("a", &hosts)));
-                    Fault::HoldUp("b".to_owned(), "c".to_owned())
+                    upcoming.push((now + Duration::from_millis(rng.u64(500..2_000)), Fault::crash("a", &hosts)));
+                    Fault::Delay("b".to_owned(), "c".to_owned())
                 }
-                _ => Fault::draw(&hosts, &disks, &mut random),
+                _ => Fault::draw(&hosts, &disks, &mut rng),
             };
             fault.begin(&mut sim);
-            under_way.push((TROUBLE.min(now + Duration::from_millis(random.u64(100..12_000))), fault));
-            next = now + Duration::from_millis(random.u64(500..8_000));
+            active.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
+            next = now + Duration::from_millis(rng.u64(500..8_000));
         }
     }
-    std::mem::take(&mut history.lock().expect("no panic"))
+    std::mem::take(&mut history.lock().expect("the task does not panic"))
 }
 
-/// Which seeds are played: `OVERLAY_SEEDS`, as `17` or `0..500`.
+/// Returns the seeds to run, from `OVERLAY_SEEDS` (such as `17` or `0..500`) or the default.
 pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let Ok(text) = std::env::var("OVERLAY_SEEDS") else { return default };
     let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("OVERLAY_SEEDS: {text:?} is not a number"));
@@ -500,43 +507,43 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
     }
 }
 
-/// Answers are right or say what is missing, nothing takes longer than it may, and afterwards everything is well again.
+/// Results are correct or report their gaps, queries meet their deadlines, and the cluster recovers.
 #[test]
-fn no_trouble_gives_a_wrong_answer() {
+fn faults_never_cause_wrong_results() {
     let prepared = prepared();
     let (seeds, failed) = (Mutex::new(seeds(0..50)), Mutex::new(Vec::new()));
-    let (answers, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let play = || {
-        while let Some(seed) = { seeds.lock().expect("no panic").next() } {
+    let (results, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let run_seeds = || {
+        while let Some(seed) = { seeds.lock().expect("the task does not panic").next() } {
             match std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&prepared, seed))) {
                 Ok(history) => {
-                    let of = |words: &str| history.iter().filter(|line| line.contains(words)).count();
-                    answers.fetch_add(of("Leaders lost"), Ordering::Relaxed);
-                    resumed.fetch_add(of("Leaders lost") - of(" 0 Leaders lost"), Ordering::Relaxed);
+                    let count_lines = |summary: &str| history.iter().filter(|line| line.contains(summary)).count();
+                    results.fetch_add(count_lines("Leaders lost"), Ordering::Relaxed);
+                    resumed.fetch_add(count_lines("Leaders lost") - count_lines(" 0 Leaders lost"), Ordering::Relaxed);
                 }
                 Err(panic) => {
-                    let words = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-                    eprintln!("seed {seed}: {words}");
-                    failed.lock().expect("no panic").push(seed);
+                    let summary = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+                    eprintln!("seed {seed}: {summary}");
+                    failed.lock().expect("the task does not panic").push(seed);
                 }
             }
         }
     };
     std::thread::scope(|scope| {
-        let players = [scope.spawn(play), scope.spawn(play)];
-        players.map(|player| player.join().expect("what panics is caught"))
+        let threads = [scope.spawn(run_seeds), scope.spawn(run_seeds)];
+        threads.map(|thread| thread.join().expect("panics are caught"))
     });
-    println!("{answers:?} answers, {resumed:?} of them by more than one Leader");
-    // Each round of fifty seeds has some.
-    assert!(answers.into_inner() < 900 || resumed.into_inner() > 0, "no other Leader ever went on");
-    let failed = failed.into_inner().expect("no panic");
-    assert!(failed.is_empty(), "play one again with OVERLAY_SEEDS=SEED: {failed:?}");
+    println!("{results:?} results, {resumed:?} of them resumed on another Leader");
+    // Every run of fifty seeds includes some resumed queries.
+    assert!(results.into_inner() < 900 || resumed.into_inner() > 0, "no query resumed on another Leader");
+    let failed = failed.into_inner().expect("the task does not panic");
+    assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");
 }
 
-/// Nearly always: headers have the time of day, whose length differs by some bytes when a second begins, and what
-/// several tasks wait for in tokio wakes them in an order of chance. So one of three seeds is enough.
+/// Determinism is not perfect: headers contain the wall-clock time, whose length varies by a few bytes, and tokio wakes
+/// multiple waiters in random order. One reproducible seed out of three is therefore enough.
 #[test]
-fn a_seed_gives_one_history() {
+fn same_seed_gives_same_history() {
     let prepared = prepared();
     assert!((0..3).any(|seed| simulate(&prepared, seed) == simulate(&prepared, seed)));
 }

@@ -1,12 +1,12 @@
-//! The route probe: who is visited over whom, and what a dead node looks like in it.
+//! Tests the route trace: the path to each node, and how a dead node appears.
 
 use std::time::Duration;
 
 use overlay_cluster::routing::trace::{Trace, TraceHop};
 
-use crate::support::cluster::{Cluster, Setup, until};
+use crate::support::cluster::{Cluster, Setup, wait_until};
 
-/// Every path of the tree as its nodes' names, sorted; a branch that failed ends in `!`.
+/// Returns every path of the tree as a string of node ids, sorted. A failed branch ends in `!`.
 fn paths(trace: &Trace) -> Vec<String> {
     fn add(hop: &TraceHop, before: &str, paths: &mut Vec<String>) {
         let path = format!("{before}{}", hop.node);
@@ -37,14 +37,14 @@ async fn every_node_is_visited_over_the_path_of_a_query() {
     assert_eq!(paths(&trace(&cluster, "F").await), ["F", "FE", "FEA", "FEAB", "FEABC", "FED"]);
     let f = &whole.root.branches.iter().find(|branch| branch.next == "E".into()).expect("E").hop;
     let f = f.iter().flat_map(|hop| &hop.branches).find(|branch| branch.next == "F".into()).expect("F");
-    let f = f.hop.as_ref().expect("it answers");
-    assert_eq!(f.partitions as usize, cluster.held("F").len());
+    let f = f.hop.as_ref().expect("F responds");
+    assert_eq!(f.partitions as usize, cluster.stored_dates("F").len());
     assert_eq!((f.state.as_str(), f.team.as_str()), ("ready", "pink"));
 
     cluster.kill("F");
-    until("F is not visited", async || {
+    wait_until("F is not visited", async || {
         let trace = trace(&cluster, "A").await;
-        // First its link fails, then everybody knows.
+        // F first appears as a failed branch, then as unreached once the failure has propagated.
         let found = (paths(&trace), trace.unreached);
         match found.0.iter().any(|path| path == "AEF") {
             false if found.1 == ["F".into()] => Ok(()),
@@ -58,7 +58,7 @@ async fn every_node_is_visited_over_the_path_of_a_query() {
 async fn an_adopted_link_is_marked() {
     let mut cluster = Cluster::start(Setup::default()).await;
     cluster.kill("B");
-    until("C is visited over a link of its own", async || {
+    wait_until("C is visited over an adopted link", async || {
         let trace = trace(&cluster, "A").await;
         let adopted: Vec<_> = trace.root.branches.iter().filter(|b| b.adopted).map(|b| b.next.clone()).collect();
         match adopted.as_slice() {

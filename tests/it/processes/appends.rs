@@ -16,15 +16,15 @@ use tonic::transport::Endpoint;
 
 use super::versions::write_hour;
 use crate::frontend::flight_sql::Driver;
-use crate::frontend::http::{Reply, get, try_ask, with_headers};
-use crate::support::program::{Place, eventually};
-use crate::support::rows::texts;
+use crate::frontend::http::{Reply, get, try_send_request, with_headers};
+use crate::support::program::{TestSandbox, eventually};
+use crate::support::rows::row_strings;
 
 const NODES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 const SITES: usize = 10;
 const HEADER: &str = "hour,site\n";
 const SQL: &str = "SELECT CAST(concentration AS BIGINT) AS hour, full_aqs_id AS site FROM live ORDER BY utc DESC, site";
-/// Between two queries of a reader. It limits the load; nothing is waited for with it.
+/// The pause between a reader's queries. It limits the load and is not used for synchronization.
 const READ_PAUSE: Duration = Duration::from_millis(60);
 /// Runs of `dataset add` for one hour. A run may fail with the Leader, but the next must not.
 const ATTEMPTS_MAX: usize = 2;
@@ -44,7 +44,7 @@ enum Protocol {
 fn expected(hours: usize) -> String {
     let mut text = HEADER.to_owned();
     for hour in (0..hours).rev() {
-        (0..SITES).for_each(|site| writeln!(text, "{hour},84006{site:07}").expect("written"));
+        (0..SITES).for_each(|site| writeln!(text, "{hour},84006{site:07}").expect("the write succeeds"));
     }
     text
 }
@@ -54,22 +54,22 @@ fn runtime() -> Runtime {
 }
 
 async fn http(address: &str, request: &str, status: u16) -> Result<Reply, String> {
-    let reply = try_ask(address, request).await.ok_or("no response")?;
-    match reply.status == status && reply.is_whole {
+    let reply = try_send_request(address, request).await.ok_or("no response")?;
+    match reply.status == status && reply.is_complete {
         true => Ok(reply),
         false => Err(format!("{} {}", reply.status, reply.text().chars().take(300).collect::<String>())),
     }
 }
 
 /// Runs [`SQL`] and returns the result as CSV, or the error that the client saw.
-async fn read(place: &Place, protocol: Protocol, node: &str) -> Result<String, String> {
-    let address = local_address(&place.config(), &node.into()).ok_or("the node is down")?;
+async fn read(sandbox: &TestSandbox, protocol: Protocol, node: &str) -> Result<String, String> {
+    let address = local_address(&sandbox.config(), &node.into()).ok_or("the node is down")?;
     let request = get(&format!("/api/v1/query.csv?timeout=20&sql={}", SQL.replace(' ', "+")));
     let request = with_headers(&request, &format!("User-Agent: {protocol:?}"));
     match protocol {
         Protocol::Cli => {
-            let ended = place.run(&["sql", SQL, "--format", "csv", "--timeout", "20"]);
-            if ended.code == Some(0) { Ok(ended.text()) } else { Err(ended.stderr) }
+            let output = sandbox.run(&["sql", SQL, "--format", "csv", "--timeout", "20"]);
+            if output.code == Some(0) { Ok(output.stdout_text()) } else { Err(output.stderr) }
         }
         Protocol::HttpStream => Ok(http(&address, &request, 200).await?.text().to_owned()),
         Protocol::HttpRanges | Protocol::HttpValidatedRanges => {
@@ -79,7 +79,7 @@ async fn read(place: &Place, protocol: Protocol, node: &str) -> Result<String, S
             for part in 0..3 {
                 let mut headers = format!("Range: bytes={}-{}", length * part / 3, length * (part + 1) / 3 - 1);
                 if matches!(protocol, Protocol::HttpValidatedRanges) {
-                    write!(headers, "\r\nIf-Match: {}", head.header("etag")).expect("written");
+                    write!(headers, "\r\nIf-Match: {}", head.header("etag")).expect("the write succeeds");
                 }
                 text += http(&address, &with_headers(&request, &headers), 206).await?.text();
             }
@@ -95,18 +95,18 @@ async fn read_flight(address: &str) -> Result<String, Box<dyn std::error::Error>
     let info = driver.execute(SQL.to_owned(), None).await?;
     let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
     let batches: Vec<RecordBatch> = driver.do_get(ticket).await?.try_collect().await?;
-    Ok(batches.iter().flat_map(texts).fold(HEADER.to_owned(), |text, row| text + &row.replace('|', ",") + "\n"))
+    Ok(batches.iter().flat_map(row_strings).fold(HEADER.to_owned(), |text, row| text + &row.replace('|', ",") + "\n"))
 }
 
-/// How far the writer is, in hours.
+/// The writer's progress, in hours.
 #[derive(Default)]
 struct Progress {
-    begun: AtomicUsize,
+    started: AtomicUsize,
     acknowledged: AtomicUsize,
     is_over: AtomicBool,
 }
 
-/// Stops the other threads when one ends, also by a panic.
+/// Stops the other threads when one of them exits or panics.
 struct StopOnDrop<'a>(&'a Progress);
 
 impl Drop for StopOnDrop<'_> {
@@ -117,36 +117,42 @@ impl Drop for StopOnDrop<'_> {
 
 impl Progress {
     /// Runs one query, and panics unless it fails or returns a version that was current meanwhile.
-    fn check_read(&self, runtime: &Runtime, place: &Place, protocol: Protocol, node: &str) -> Result<(), String> {
-        let least = self.acknowledged.load(Ordering::SeqCst);
-        let text = runtime.block_on(read(place, protocol, node))?;
-        let most = self.begun.load(Ordering::SeqCst);
+    fn check_read(
+        &self,
+        runtime: &Runtime,
+        sandbox: &TestSandbox,
+        protocol: Protocol,
+        node: &str,
+    ) -> Result<(), String> {
+        let min = self.acknowledged.load(Ordering::SeqCst);
+        let text = runtime.block_on(read(sandbox, protocol, node))?;
+        let max = self.started.load(Ordering::SeqCst);
         let hours = text.lines().count().saturating_sub(1) / SITES;
-        assert!(text == expected(hours), "{protocol:?} at {node}: none of versions {least} to {most}:\n{text}");
-        assert!((least..=most).contains(&hours), "{protocol:?} at {node}: version {hours}, not {least} to {most}");
+        assert!(text == expected(hours), "{protocol:?} at {node}: none of versions {min} to {max}:\n{text}");
+        assert!((min..=max).contains(&hours), "{protocol:?} at {node}: version {hours}, not {min} to {max}");
         Ok(())
     }
 
     /// Appends the next hour, and returns how many runs of the command failed.
-    fn append(&self, place: &Place) -> usize {
-        let hour = self.begun.fetch_add(1, Ordering::SeqCst);
-        let directory = write_hour(place, hour, SITES);
+    fn append(&self, sandbox: &TestSandbox) -> usize {
+        let hour = self.started.fetch_add(1, Ordering::SeqCst);
+        let directory = write_hour(sandbox, hour, SITES);
         for failed in 0..ATTEMPTS_MAX {
-            let ended = place.run(&["dataset", "add", "live", &directory]);
-            if ended.code == Some(0) {
+            let output = sandbox.run(&["dataset", "add", "live", &directory]);
+            if output.code == Some(0) {
                 self.acknowledged.store(hour + 1, Ordering::SeqCst);
                 return failed;
             }
-            println!("hour {hour}: {ended}");
+            println!("hour {hour}: {output}");
         }
         panic!("hour {hour} was not acknowledged in {ATTEMPTS_MAX} attempts");
     }
 }
 
-/// Returns whether the node is ready and takes A for the Leader.
-fn follows_a(runtime: &Runtime, place: &Place, node: &str) -> bool {
-    let Some(address) = local_address(&place.config(), &node.into()) else { return false };
-    let reply = runtime.block_on(try_ask(&address, &get("/api/v1/status")));
+/// Returns whether the node is ready and regards A as the Leader.
+fn follows_a(runtime: &Runtime, sandbox: &TestSandbox, node: &str) -> bool {
+    let Some(address) = local_address(&sandbox.config(), &node.into()) else { return false };
+    let reply = runtime.block_on(try_send_request(&address, &get("/api/v1/status")));
     let status = reply.and_then(|reply| serde_json::from_slice::<Value>(&reply.body).ok());
     status.is_some_and(|status| status["leader"] == "A" && status["state"] == "ready")
 }
@@ -154,60 +160,61 @@ fn follows_a(runtime: &Runtime, place: &Place, node: &str) -> bool {
 /// `OVERLAY_KILLS` sets the number of kills, at most 900, and `OVERLAY_SEED` their timing.
 #[test]
 fn every_result_is_a_current_version_across_leader_kills() {
-    let setting = |name: &str, or: u64| std::env::var(name).map_or(or, |value| value.parse().expect("a number"));
+    let setting =
+        |name: &str, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
     let (kills, seed): (u64, u64) = (setting("OVERLAY_KILLS", 2), setting("OVERLAY_SEED", 23));
     println!("seed {seed}, {kills} kills");
-    let mut random = fastrand::Rng::with_seed(seed);
-    let place = &Place::with_data_and("one_host.json", |config| config["replicas"] = json!(2));
-    let mut nodes = NODES.map(|id| place.start(&["node", "--id", id]));
-    place.check_ready();
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let sandbox = &TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));
+    let mut nodes = NODES.map(|id| sandbox.start(&["node", "--id", id]));
+    sandbox.wait_until_ready();
     let (progress, started) = (&Progress::default(), Instant::now());
-    progress.append(place);
+    progress.append(sandbox);
     let protocols =
         [Protocol::Cli, Protocol::HttpStream, Protocol::HttpRanges, Protocol::HttpValidatedRanges, Protocol::FlightSql];
     let (main_runtime, mut failed_appends) = (runtime(), 0);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(progress);
         for protocol in protocols {
-            let mut random = random.fork();
+            let mut rng = rng.fork();
             scope.spawn(move || {
-                let (_stop, runtime, mut right, mut failed) = (StopOnDrop(progress), runtime(), 0, 0);
+                let (_stop, runtime, mut correct, mut failed) = (StopOnDrop(progress), runtime(), 0, 0);
                 while !progress.is_over.load(Ordering::SeqCst) {
                     // Half of the requests go to the Leader itself, the others to any node.
-                    let node = if random.bool() { "A" } else { NODES[random.usize(..NODES.len())] };
-                    match progress.check_read(&runtime, place, protocol, node) {
-                        Ok(()) => right += 1,
+                    let node = if rng.bool() { "A" } else { NODES[rng.usize(..NODES.len())] };
+                    match progress.check_read(&runtime, sandbox, protocol, node) {
+                        Ok(()) => correct += 1,
                         Err(_) => failed += 1,
                     }
                     std::thread::sleep(READ_PAUSE);
                 }
-                println!("{protocol:?}: {right} results checked, {failed} queries failed");
+                println!("{protocol:?}: {correct} results checked, {failed} queries failed");
             });
         }
-        // An undisturbed append under this load tells when a kill falls within one.
-        let begun = Instant::now();
-        progress.append(place);
-        let append_time = begun.elapsed().min(Duration::from_secs(1));
+        // Time an undisturbed append under this load, so that kills can be aimed inside one.
+        let start = Instant::now();
+        progress.append(sandbox);
+        let append_time = start.elapsed().min(Duration::from_secs(1));
         for kill in (0..kills).take_while(|_| !progress.is_over.load(Ordering::SeqCst)) {
-            let append = scope.spawn(|| progress.append(place));
-            std::thread::sleep(append_time.mul_f64(1.2 * random.f64()));
-            place.kill("A");
-            // In turn, a successor finishes the append, or A returns while it is in progress.
+            let append = scope.spawn(|| progress.append(sandbox));
+            std::thread::sleep(append_time.mul_f64(1.2 * rng.f64()));
+            sandbox.kill("A");
+            // Alternate: either a successor finishes the append, or A returns while it is in progress.
             if kill % 2 == 0 {
                 eventually("the append ends", || append.is_finished().then_some(()));
             }
-            nodes[0] = place.start(&["node", "--id", "A"]);
+            nodes[0] = sandbox.start(&["node", "--id", "A"]);
             failed_appends += append.join().expect("the append is acknowledged");
             for node in NODES {
-                eventually("A leads again", || follows_a(&main_runtime, place, node).then_some(()));
+                eventually("A leads again", || follows_a(&main_runtime, sandbox, node).then_some(()));
             }
         }
     });
     println!("{kills} kills in {:.0?}; {failed_appends} appends had to be run again", started.elapsed());
-    place.check_ready();
+    sandbox.wait_until_ready();
     for protocol in protocols {
         progress
-            .check_read(&main_runtime, place, protocol, "A")
+            .check_read(&main_runtime, sandbox, protocol, "A")
             .unwrap_or_else(|error| panic!("{protocol:?}: {error}"));
     }
 }

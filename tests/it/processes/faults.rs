@@ -1,4 +1,4 @@
-//! Nodes that die, stop and come back, and answers that break off.
+//! Tests node processes that die, pause and restart, and results that are interrupted.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -6,77 +6,87 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::csv_text::{self, UTC, assert_same};
-use crate::support::program::{Place, eventually};
+use crate::support::program::{TestSandbox, eventually};
 
-/// The dates that a node holds, as `overlay partitions` lists them.
-fn dates_held(place: &Place, id: &str) -> Vec<String> {
-    let listed = place.check(&["partitions", "--format", "csv"], 0, &[]);
+/// Returns the dates that a node stores, according to `overlay partitions`.
+fn stored_dates(sandbox: &TestSandbox, id: &str) -> Vec<String> {
+    let listed = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
     let rows = listed.lines().skip(1).map(csv_text::cells).filter(|cells| cells[5] == id);
     rows.map(|cells| cells[0].clone()).collect()
 }
 
-/// The rows of all days but some, of which dates are like 20200810.
-fn rows_but(place: &Place, dates: &[String]) -> Vec<String> {
-    csv_text::select(&place.data_set(), |row| !dates.contains(&row[UTC][..10].replace('-', "")))
+/// Returns the rows of all dates except `dates`, which have the format `YYYYMMDD`.
+fn rows_except(sandbox: &TestSandbox, dates: &[String]) -> Vec<String> {
+    csv_text::select(&sandbox.dataset_dir(), |row| !dates.contains(&row[UTC][..10].replace('-', "")))
 }
 
 #[test]
-fn a_killed_node_is_named_with_its_route_and_dates_and_comes_back() {
-    let place = Place::with_data("one_host.json");
-    let up = place.up(&[]);
-    let dates = dates_held(&place, "F");
-    assert!(!dates.is_empty(), "F holds something");
-    let pids: Vec<u32> = ["A", "B", "C", "D", "E"].map(|id| place.pid(id)).into();
-    place.kill("F");
+fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let up = sandbox.up(&[]);
+    let dates = stored_dates(&sandbox, "F");
+    assert!(!dates.is_empty(), "F stores a partition");
+    let pids: Vec<u32> = ["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)).into();
+    sandbox.kill("F");
 
-    // At once, while the others may still believe in it, and once they know.
-    let mut words = vec!["F", "A → E → F", "hint: start the missing nodes"];
-    words.extend(dates.iter().map(String::as_str));
-    place.check(&["query", "--format", "table"], 1, &words);
-    place.check(&["query", "-o", "answer.csv"], 1, &words);
-    assert!(!place.path("answer.csv").exists());
+    // Check both before and after the other nodes detect the failure.
+    let mut patterns = vec!["F", "A → E → F", "hint: start the missing nodes"];
+    patterns.extend(dates.iter().map(String::as_str));
+    sandbox.run_expecting(&["query", "--format", "table"], 1, &patterns);
+    sandbox.run_expecting(&["query", "-o", "answer.csv"], 1, &patterns);
+    assert!(!sandbox.path("answer.csv").exists());
     eventually("the Leader lists F as dead", || {
-        // It was heard a moment ago, and is gone all the same.
-        let asked = place.run(&["query", "--format", "table"]);
-        assert!(asked.code == Some(1) && !asked.stderr.contains("is there"), "{asked}");
-        let status = place.run(&["status"]);
-        status.text().lines().any(|line| line.starts_with("F ") && line.contains(" dead ")).then_some(())
+        // F must not be described as present just because it announced recently.
+        let output = sandbox.run(&["query", "--format", "table"]);
+        assert!(output.code == Some(1) && !output.stderr.contains("is there"), "{output}");
+        let status = sandbox.run(&["status"]);
+        status.stdout_text().lines().any(|line| line.starts_with("F ") && line.contains(" dead ")).then_some(())
     });
-    place.check(&["query", "--format", "table"], 1, &words);
-    let status = place.check(&["status"], 1, &[]);
+    sandbox.run_expecting(&["query", "--format", "table"], 1, &patterns);
+    let status = sandbox.run_expecting(&["status"], 1, &[]);
     let ranges = overlay_core::date_summary::ranges(dates.iter().map(|date| date.parse().unwrap()));
-    let (ranges, count) = (overlay_core::date_summary::named(&ranges), dates.len());
+    let (ranges, count) = (overlay_core::date_summary::format_ranges(&ranges), dates.len());
     let holes: Vec<&str> = status.lines().filter(|line| line.starts_with("hole: ")).collect();
     assert_eq!(holes, [format!("hole: {ranges} ({count} partitions of observations, last held by F)")]);
 
-    let partial = place.run(&["query", "--allow-partial"]);
-    partial.check(3, &["MISSING", "PARTIAL"]);
-    partial.check(3, &words[..2]);
-    partial.check(3, &words[3..]);
-    assert_same(&csv_text::answer(&partial.text()), &rows_but(&place, &dates), "all but what F held");
-    // Pruned partitions are not asked for, so nobody misses the node that held them.
-    let others = place.check(&["query", "--to", "20200820"], 0, &["11 answered, 5 pruned"]);
-    let green = csv_text::select(&place.data_set(), |row| &row[UTC][..10] <= "2020-08-20");
-    assert_same(&csv_text::answer(&others), &green, "the other team is whole");
+    let partial = sandbox.run(&["query", "--allow-partial"]);
+    partial.assert_exit(3, &["MISSING", "PARTIAL"]);
+    partial.assert_exit(3, &patterns[..2]);
+    partial.assert_exit(3, &patterns[3..]);
+    assert_same(
+        &csv_text::parse_result(&partial.stdout_text()),
+        &rows_except(&sandbox, &dates),
+        "all except F's partitions",
+    );
+    // Pruned partitions are not requested, so their dead node does not matter.
+    let others = sandbox.run_expecting(&["query", "--to", "20200820"], 0, &["11 answered, 5 pruned"]);
+    let green = csv_text::select(&sandbox.dataset_dir(), |row| &row[UTC][..10] <= "2020-08-20");
+    assert_same(&csv_text::parse_result(&others), &green, "the other team is complete");
 
-    let node = place.start(&["node", "--id", "F"]);
-    place.check_ready();
-    assert_same(&csv_text::answer(&place.check(&["query"], 0, &[])), &rows_but(&place, &[]), "F is back");
-    assert_eq!(["A", "B", "C", "D", "E"].map(|id| place.pid(id)).to_vec(), pids, "nobody else was started again");
-    assert_eq!(dates_held(&place, "F"), dates);
-    // One of those that `up` started died, and it says so by its exit.
-    up.terminate().check(1, &["F ended by itself"]);
-    node.end().check(0, &[]);
+    let node = sandbox.start(&["node", "--id", "F"]);
+    sandbox.wait_until_ready();
+    assert_same(
+        &csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[])),
+        &rows_except(&sandbox, &[]),
+        "F is back",
+    );
+    assert_eq!(["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)).to_vec(), pids, "no other node was restarted");
+    assert_eq!(stored_dates(&sandbox, "F"), dates);
+    // `up` exits with 1 because one of its nodes died.
+    up.terminate().assert_exit(1, &["F ended by itself"]);
+    node.wait().assert_exit(0, &[]);
 }
 
 #[test]
-fn an_answer_that_breaks_off_cannot_be_taken_for_the_whole() {
-    // However late the queries start, F is still waited for.
-    let place = Place::with_data_and("one_host.json", |config| config["membership"]["down_after_ms"] = 60_000.into());
-    let _up = place.up(&[]);
-    let dates = dates_held(&place, "F");
-    place.signal("F", Signal::STOP);
-    let asked: Vec<_> = [
+fn interrupted_result_does_not_appear_complete() {
+    // Keep F from being marked down, however late the queries start.
+    let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
+        config["membership"]["down_after_ms"] = 60_000.into()
+    });
+    let _up = sandbox.up(&[]);
+    let dates = stored_dates(&sandbox, "F");
+    sandbox.signal("F", Signal::STOP);
+    let queries: Vec<_> = [
         &["--format", "json"][..],
         &["--format", "csv"],
         &["--format", "arrow"],
@@ -85,119 +95,130 @@ fn an_answer_that_breaks_off_cannot_be_taken_for_the_whole() {
         &["--allow-partial"],
     ]
     .into_iter()
-    .map(|how| place.start(&[&["query", "--timeout", "3"], how].concat()))
+    .map(|options| sandbox.start(&[&["query", "--timeout", "3"], options].concat()))
     .collect();
     let [json, csv, arrow, table, file, partial]: [_; 6] =
-        asked.into_iter().map(|query| query.end()).collect::<Vec<_>>().try_into().unwrap();
-    place.signal("F", Signal::CONT);
+        queries.into_iter().map(|query| query.wait()).collect::<Vec<_>>().try_into().unwrap();
+    sandbox.signal("F", Signal::CONT);
 
-    // Chunks are handed out whole, so some rows that came in time may not be printed; what is printed is counted.
-    let printed = csv.text().lines().count() - 1;
-    assert!((1..=rows_but(&place, &dates).len()).contains(&printed), "{printed}");
+    // Only whole chunks are delivered, so some rows that arrived in time may not be printed. Printed rows are counted.
+    let printed = csv.stdout_text().lines().count() - 1;
+    assert!((1..=rows_except(&sandbox, &dates).len()).contains(&printed), "{printed}");
     let last = |rows: usize| Some(format!("incomplete: {rows} rows were printed"));
     for broken in [&json, &csv, &arrow] {
-        broken.check(1, &["the query's time was over before it ended", "F (route A → E → F)"]);
+        broken.assert_exit(1, &["the query's time was over before it ended", "F (route A → E → F)"]);
     }
     assert_eq!(csv.stderr.lines().last().map(str::to_owned), last(printed));
-    assert_eq!(json.stderr.lines().last().map(str::to_owned), last(json.text().matches("{\"latitude\"").count()));
+    assert_eq!(
+        json.stderr.lines().last().map(str::to_owned),
+        last(json.stdout_text().matches("{\"latitude\"").count())
+    );
     assert!(arrow.stderr.lines().last().is_some_and(|line| line.starts_with("incomplete: ")));
-    assert!(json.stdout.starts_with(b"[{") && !json.text().trim_end().ends_with(']'), "{json}");
-    assert!(!arrow.stdout.ends_with(&[255, 255, 255, 255, 0, 0, 0, 0]), "no end mark");
-    // Nothing was printed, so nothing is incomplete: it is a timeout.
+    assert!(json.stdout.starts_with(b"[{") && !json.stdout_text().trim_end().ends_with(']'), "{json}");
+    assert!(!arrow.stdout.ends_with(&[255, 255, 255, 255, 0, 0, 0, 0]), "no end-of-stream marker");
+    // Nothing was printed, so this is a timeout and not an incomplete result.
     for none in [&table, &file] {
-        none.check(124, &["F (route A → E → F)", "hint: give it more time with --timeout"]);
-        assert_eq!(none.text(), "");
+        none.assert_exit(124, &["F (route A → E → F)", "hint: give it more time with --timeout"]);
+        assert_eq!(none.stdout_text(), "");
     }
-    assert!(!place.path("answer.csv").exists());
-    partial.check(3, &["PARTIAL", "F"]);
-    // On a busy machine others may not be in time either; whoever is not is named.
+    assert!(!sandbox.path("answer.csv").exists());
+    partial.assert_exit(3, &["PARTIAL", "F"]);
+    // On a busy machine other nodes may also miss the deadline; each is reported.
     let named = partial.stderr.lines().filter(|line| line.starts_with("missing: "));
     let missing: Vec<String> =
         named.flat_map(|line| line.rsplit(": ").next().unwrap_or_default().split(' ').map(str::to_owned)).collect();
     assert!(dates.iter().all(|date| missing.contains(date)), "{partial}");
-    assert_same(&csv_text::answer(&partial.text()), &rows_but(&place, &missing), "what was there in time");
-    for ended in [json, csv, arrow, table, file, partial] {
-        assert!(ended.took < Duration::from_secs(30), "{ended}");
+    assert_same(
+        &csv_text::parse_result(&partial.stdout_text()),
+        &rows_except(&sandbox, &missing),
+        "the rows that arrived in time",
+    );
+    for output in [json, csv, arrow, table, file, partial] {
+        assert!(output.elapsed < Duration::from_secs(30), "{output}");
     }
 
-    place.check_ready();
-    assert_same(&csv_text::answer(&place.check(&["query"], 0, &[])), &rows_but(&place, &[]), "F goes on");
+    sandbox.wait_until_ready();
+    assert_same(
+        &csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[])),
+        &rows_except(&sandbox, &[]),
+        "after F resumed",
+    );
 }
 
 #[test]
 fn an_interrupt_cancels_on_the_servers() {
-    let place = Place::with_data("one_host.json");
-    let _up = place.up(&[]);
-    place.signal("F", Signal::STOP);
-    let query = place.start(&["query", "--timeout", "60"]);
-    eventually("the first rows", || (query.text().len() > 10_000).then_some(()));
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let _up = sandbox.up(&[]);
+    sandbox.signal("F", Signal::STOP);
+    let query = sandbox.start(&["query", "--timeout", "60"]);
+    eventually("the first rows", || (query.stdout_text().len() > 10_000).then_some(()));
     query.signal(Signal::INT);
-    query.end().check(130, &["interrupted: cancelling query", "incomplete: "]);
+    query.wait().assert_exit(130, &["interrupted: cancelling query", "incomplete: "]);
     eventually("the Leader is idle", || {
-        let figures: serde_json::Value =
-            serde_json::from_str(&place.check(&["metrics", "--format", "json"], 0, &[])).unwrap();
-        (figures["active_requests"] == 0 && figures["results"] == 0).then_some(())
+        let metrics: serde_json::Value =
+            serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
+        (metrics["active_requests"] == 0 && metrics["results"] == 0).then_some(())
     });
-    let query = place.start(&["query", "--timeout", "60", "-o", "answer.csv"]);
-    let begun = || {
-        let mut files = std::fs::read_dir(place.path("")).unwrap().map(|file| file.unwrap().file_name());
+    let query = sandbox.start(&["query", "--timeout", "60", "-o", "answer.csv"]);
+    let partial_file = || {
+        let mut files = std::fs::read_dir(sandbox.path("")).unwrap().map(|file| file.unwrap().file_name());
         files.any(|name| name.to_string_lossy().starts_with("answer.csv")).then_some(())
     };
-    eventually("the file is begun", begun);
+    eventually("the output file is created", partial_file);
     query.signal(Signal::INT);
-    query.end().check(130, &["interrupted: cancelling query"]);
-    assert_eq!(begun(), None, "nothing is left of it");
-    place.signal("F", Signal::CONT);
+    query.wait().assert_exit(130, &["interrupted: cancelling query"]);
+    assert_eq!(partial_file(), None, "the partial file is removed");
+    sandbox.signal("F", Signal::CONT);
 }
 
-/// A pager that waits, a notebook that was stopped: the write blocks, and Ctrl-C has to be heard nevertheless.
+/// Ctrl-C must work while a write to stdout is blocked, for example by a pager or a suspended notebook.
 #[cfg(target_os = "linux")]
 #[test]
-fn an_interrupt_ends_a_query_whose_reader_waits() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
+fn interrupt_ends_query_blocked_on_stdout() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
     let json = ["query", "--format", "json"];
-    for how in [&["query"][..], &json, &["sql", "SELECT * FROM observations"], &["query", "--local"]] {
-        let mut command = place.command(how);
+    for options in [&["query"][..], &json, &["sql", "SELECT * FROM observations"], &["query", "--local"]] {
+        let mut command = sandbox.command(options);
         let mut query = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let pipe = query.stdout.take().unwrap();
-        // The answer is larger than a pipe.
+        // The result is larger than the pipe buffer.
         eventually("the pipe is full", || (rustix::io::ioctl_fionread(&pipe).unwrap() >= 1 << 15).then_some(()));
         kill_process(Pid::from_child(&query), Signal::INT).unwrap();
-        let ended = eventually("its end", || query.try_wait().unwrap());
-        assert_eq!(ended.code(), Some(130), "{how:?}");
+        let status = eventually("the query exits", || query.try_wait().unwrap());
+        assert_eq!(status.code(), Some(130), "{options:?}");
     }
 }
 
 #[test]
-fn a_full_queue_refuses_with_5() {
-    let place = Place::with_data_and("one_host.json", |config| {
+fn full_queue_rejects_with_exit_code_5() {
+    let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
         config["limits"]["concurrent_max"] = 1.into();
         config["limits"]["team_concurrent_max"] = 1.into();
         config["limits"]["queue_capacity"] = 1.into();
     });
-    let _up = place.up(&[]);
-    place.signal("F", Signal::STOP);
-    let running = place.start(&["query", "--timeout", "60"]);
-    eventually("the first rows", || (running.text().len() > 10_000).then_some(()));
-    let waiting = place.start(&["query", "--timeout", "60", "--format", "json"]);
-    let figure = |name: &str| {
-        let figures: serde_json::Value =
-            serde_json::from_str(&place.check(&["metrics", "--format", "json"], 0, &[])).unwrap();
-        figures[name].as_u64().unwrap()
+    let _up = sandbox.up(&[]);
+    sandbox.signal("F", Signal::STOP);
+    let running = sandbox.start(&["query", "--timeout", "60"]);
+    eventually("the first rows", || (running.stdout_text().len() > 10_000).then_some(()));
+    let waiting = sandbox.start(&["query", "--timeout", "60", "--format", "json"]);
+    let metric = |name: &str| {
+        let metrics: serde_json::Value =
+            serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
+        metrics[name].as_u64().unwrap()
     };
-    eventually("the second waits", || (figure("queue_size") == 1).then_some(()));
-    // The client comes back when it was told to, as long as its own time lasts.
-    let refused = place.check(&["query", "--timeout", "3"], 5, &[" waiting and ", "hint: try again in about"]);
-    assert_eq!(refused, "");
-    assert_eq!((figure("queue_peak"), figure("active_peak")), (1, 1));
-    assert!(figure("queries_refused") >= 1);
-    place.signal("F", Signal::CONT);
-    // The stop may have lasted so long that F was given up; then both say so.
+    eventually("the second query is queued", || (metric("queue_size") == 1).then_some(()));
+    // The client retries after the suggested delay until its own timeout expires.
+    let stdout = sandbox.run_expecting(&["query", "--timeout", "3"], 5, &[" waiting and ", "hint: try again in about"]);
+    assert_eq!(stdout, "");
+    assert_eq!((metric("queue_peak"), metric("active_peak")), (1, 1));
+    assert!(metric("queries_refused") >= 1);
+    sandbox.signal("F", Signal::CONT);
+    // F may have been paused long enough to be marked down; then both queries fail.
     for query in [running, waiting] {
-        let ended = query.end();
-        assert!(matches!(ended.code, Some(0 | 1)), "{ended}");
+        let output = query.wait();
+        assert!(matches!(output.code, Some(0 | 1)), "{output}");
     }
-    place.check_ready();
-    place.check(&["query", "--quiet"], 0, &[]);
+    sandbox.wait_until_ready();
+    sandbox.run_expecting(&["query", "--quiet"], 0, &[]);
 }

@@ -6,21 +6,21 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::support::program::{Place, Process, project};
+use crate::support::program::{Process, TestSandbox, project_dir};
 
-/// Runs a command in a subdirectory of the place, without `OVERLAY_CONFIG`, and returns its standard output.
+/// Runs a command in a subdirectory of the sandbox, without `OVERLAY_CONFIG`, and returns its standard output.
 #[track_caller]
-fn check_in(place: &Place, directory: &str, arguments: &[&str], code: i32, words: &[&str]) -> String {
-    fs::create_dir_all(place.path(directory)).unwrap();
-    let mut command = place.command(arguments);
-    command.current_dir(place.path(directory)).env_remove("OVERLAY_CONFIG").stdin(Stdio::null());
-    let ended = Process::start(&mut command, arguments.join(" ")).end();
-    ended.check(code, words);
-    ended.text()
+fn check_in(sandbox: &TestSandbox, directory: &str, arguments: &[&str], code: i32, patterns: &[&str]) -> String {
+    fs::create_dir_all(sandbox.path(directory)).unwrap();
+    let mut command = sandbox.command(arguments);
+    command.current_dir(sandbox.path(directory)).env_remove("OVERLAY_CONFIG").stdin(Stdio::null());
+    let output = Process::start(&mut command, arguments.join(" ")).wait();
+    output.assert_exit(code, patterns);
+    output.stdout_text()
 }
 
-/// Stops the detached nodes of a place whose configuration is not at the usual path.
-struct StopOnDrop<'a>(&'a Place);
+/// Stops the detached nodes of a sandbox whose configuration is not at the usual path.
+struct StopOnDrop<'a>(&'a TestSandbox);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -30,14 +30,14 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn up_without_configuration_starts_a_node_that_keeps_its_data() {
-    let place = Place::new("embedded.json");
-    fs::remove_file(place.path("overlay.json")).unwrap();
-    place.generate();
-    let _stop = StopOnDrop(&place);
-    let check = |arguments: &[&str], code, words: &[&str]| check_in(&place, "a/b", arguments, code, words);
+    let sandbox = TestSandbox::new("embedded.json");
+    fs::remove_file(sandbox.path("overlay.json")).unwrap();
+    sandbox.generate();
+    let _stop = StopOnDrop(&sandbox);
+    let check = |arguments: &[&str], code, patterns: &[&str]| check_in(&sandbox, "a/b", arguments, code, patterns);
     check(&["status"], 2, &["overlay up"]);
-    let shown = check_in(&place, "", &["up", "--detach"], 0, &[]);
-    assert!(shown.contains("127.0.0.1:") && shown.contains("overlay dataset add"), "{shown}");
+    let stdout = check_in(&sandbox, "", &["up", "--detach"], 0, &[]);
+    assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay dataset add"), "{stdout}");
     check(&["up"], 1, &["overlay down"]);
 
     check(&["dataset", "add", "fire", "../../data-set"], 0, &[]);
@@ -54,66 +54,66 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     check(&["down"], 0, &[]);
     check(&["logs", "N1"], 0, &[]);
 
-    let config: Value = serde_json::from_slice(&fs::read(place.path(".overlay/overlay.json")).unwrap()).unwrap();
+    let config: Value = serde_json::from_slice(&fs::read(sandbox.path(".overlay/overlay.json")).unwrap()).unwrap();
     // If this fails, another program has taken the port, which has the same effect.
     let _taken = TcpListener::bind(format!("127.0.0.1:{}", config["processes"]["N1"]["port"]));
     check(&["query"], 4, &["overlay up"]);
     check(&["up", "--detach"], 0, &[]);
     check(&["status", "--wait", "60"], 0, &[]);
     assert_eq!(rows(&["query"]), all);
-    assert_eq!(fs::read_dir(place.path("a/b")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(sandbox.path("a/b")).unwrap().count(), 0);
 }
 
 #[test]
 fn shipped_configuration_is_found_from_a_subdirectory() {
-    let place = Place::new("embedded.json");
-    fs::remove_file(place.path("overlay.json")).unwrap();
-    place.generate();
+    let sandbox = TestSandbox::new("embedded.json");
+    fs::remove_file(sandbox.path("overlay.json")).unwrap();
+    sandbox.generate();
     for directory in ["configs", "datasets"] {
-        fs::create_dir(place.path(directory)).unwrap();
+        fs::create_dir(sandbox.path(directory)).unwrap();
     }
-    fs::rename(place.data_set(), place.path("datasets/2020-fire")).unwrap();
-    let shipped = fs::read_to_string(project().join("configs/embedded.json")).unwrap();
+    fs::rename(sandbox.dataset_dir(), sandbox.path("datasets/2020-fire")).unwrap();
+    let shipped = fs::read_to_string(project_dir().join("configs/embedded.json")).unwrap();
     let mut config: Value = serde_json::from_str(&shipped).unwrap();
     config["processes"]["A"]["port"] = json!(0);
-    fs::write(place.path("configs/one_host.json"), config.to_string()).unwrap();
-    let _stop = StopOnDrop(&place);
-    assert!(!check_in(&place, "a", &["up", "--detach"], 0, &[]).contains("--config"));
-    check_in(&place, "", &["query", "--limit", "1"], 0, &["1 row"]);
-    assert!(place.path(".overlay/nodes/A").exists() && place.path("logs/A.log").exists());
-    assert_eq!(fs::read_dir(place.path("a")).unwrap().count(), 0);
+    fs::write(sandbox.path("configs/one_host.json"), config.to_string()).unwrap();
+    let _stop = StopOnDrop(&sandbox);
+    assert!(!check_in(&sandbox, "a", &["up", "--detach"], 0, &[]).contains("--config"));
+    check_in(&sandbox, "", &["query", "--limit", "1"], 0, &["1 row"]);
+    assert!(sandbox.path(".overlay/nodes/A").exists() && sandbox.path("logs/A.log").exists());
+    assert_eq!(fs::read_dir(sandbox.path("a")).unwrap().count(), 0);
 }
 
 #[test]
 fn paths_relative_to_the_working_directory_keep_their_state() {
-    let place = Place::with_data("embedded.json");
-    place.check(&["up", "--detach"], 0, &[]);
-    fs::create_dir(place.path("configs")).unwrap();
+    let sandbox = TestSandbox::with_data("embedded.json");
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    fs::create_dir(sandbox.path("configs")).unwrap();
     for name in ["configs/old.json", "configs/one_host.json"] {
-        fs::copy(place.path("overlay.json"), place.path(name)).unwrap();
+        fs::copy(sandbox.path("overlay.json"), sandbox.path(name)).unwrap();
     }
-    place.check(&["--config", "configs/old.json", "query", "--limit", "1"], 0, &["1 row"]);
-    check_in(&place, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
-    let checked = place.check(&["config", "check", "configs/old.json"], 0, &[]);
+    sandbox.run_expecting(&["--config", "configs/old.json", "query", "--limit", "1"], 0, &["1 row"]);
+    check_in(&sandbox, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
+    let checked = sandbox.run_expecting(&["config", "check", "configs/old.json"], 0, &[]);
     assert!(checked.contains("warning: paths are resolved against the working directory"), "{checked}");
 }
 
 #[test]
 fn up_fails_when_running_nodes_have_another_configuration() {
-    let place = Place::with_data("one_host.json");
-    place.check(&["up", "--detach"], 0, &[]);
-    place.check(&["down", "--only", "F"], 0, &[]);
-    place.change(|config| config["teams"]["pink"]["to"] = json!("20201231"));
-    place.check(&["up", "--only", "F", "--detach"], 1, &["teams.pink", "overlay down"]);
-    assert!(!place.running().contains(&"F".to_owned()));
+    let sandbox = TestSandbox::with_data("one_host.json");
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    sandbox.run_expecting(&["down", "--only", "F"], 0, &[]);
+    sandbox.edit_config(|config| config["teams"]["pink"]["to"] = json!("20201231"));
+    sandbox.run_expecting(&["up", "--only", "F", "--detach"], 1, &["teams.pink", "overlay down"]);
+    assert!(!sandbox.running().contains(&"F".to_owned()));
 }
 
 #[test]
 fn short_help_has_examples_and_omits_rare_options() {
-    let place = Place::new("embedded.json");
-    let listing = place.check(&["--help"], 0, &[]);
+    let sandbox = TestSandbox::new("embedded.json");
+    let listing = sandbox.run_expecting(&["--help"], 0, &[]);
     assert!(listing.contains("\nQuery:\n  query ") && listing.contains("Examples:"), "{listing}");
-    let [short, long] = ["-h", "--help"].map(|flag| place.check(&["sql", flag], 0, &[]));
+    let [short, long] = ["-h", "--help"].map(|flag| sandbox.run_expecting(&["sql", flag], 0, &[]));
     assert!(short.contains("Examples:") && !short.contains("--encoding"), "{short}");
     assert!(long.contains("Examples:") && long.contains("--encoding"), "{long}");
 }

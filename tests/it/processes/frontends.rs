@@ -1,5 +1,5 @@
-//! A node that holds rows is killed while clients of other protocols read an answer: each of them sees an error, and
-//! none takes what it has for all.
+//! Kills a worker while HTTP and Flight SQL clients are reading a result. Each client must see an error, and none may
+//! mistake its partial data for the complete result.
 
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use futures::TryStreamExt;
@@ -7,52 +7,57 @@ use rustix::process::Signal;
 use tokio::io::AsyncReadExt;
 
 use crate::frontend::flight_sql;
-use crate::frontend::http::{connect, get, read};
-use crate::support::program::Place;
+use crate::frontend::http::{connect, get, read_response};
+use crate::support::program::TestSandbox;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_holder_that_is_killed_in_mid_answer_is_an_error_to_every_client() {
-    let place = tokio::task::spawn_blocking(|| Place::with_data("one_host.json")).await.expect("made");
-    let up = place.up(&[]);
-    // Any node: B asks the Leader for its clients.
-    let addresses = [place.address("A"), place.address("B")];
-    // The rows of the others come, and those of F do not.
-    place.signal("F", Signal::STOP);
-    let mut answers = Vec::new();
+async fn worker_killed_mid_result_is_an_error_for_every_client() {
+    let sandbox =
+        tokio::task::spawn_blocking(|| TestSandbox::with_data("one_host.json")).await.expect("the sandbox is created");
+    let up = sandbox.up(&[]);
+    // Any node works: B forwards to the Leader.
+    let addresses = [sandbox.address("A"), sandbox.address("B")];
+    // The rows of the other nodes arrive, but those of F do not.
+    sandbox.signal("F", Signal::STOP);
+    let mut responses = Vec::new();
     for address in &addresses {
         for format in ["csv", "json", "jsonl", "arrow"] {
             let mut stream = connect(address, &get(&format!("/api/v1/query?format={format}"))).await;
-            let mut begun = vec![0; 1 << 16];
-            let bytes = stream.read(&mut begun).await.expect("the beginning");
-            begun.truncate(bytes);
-            answers.push((format, stream, begun));
+            let mut received = vec![0; 1 << 16];
+            let bytes = stream.read(&mut received).await.expect("the first bytes");
+            received.truncate(bytes);
+            responses.push((format, stream, received));
         }
     }
-    // It has no bytes before its first row group is full, so there is still time for a status.
+    // Parquet sends nothing until the first row group is full, so an error status is still possible.
     let parquet = connect(&addresses[0], &get("/api/v1/query?format=parquet")).await;
     let mut streams = Vec::new();
     for address in &addresses {
         let mut driver: FlightSqlServiceClient<_> = flight_sql::connect(address).await;
-        let info = driver.execute("SELECT * FROM observations".to_owned(), None).await.expect("begun");
+        let info = driver.execute("SELECT * FROM observations".to_owned(), None).await.expect("the query starts");
         let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
         let mut rows = driver.do_get(ticket).await.expect("rows");
         assert!(rows.try_next().await.expect("the first rows").is_some());
         streams.push(rows);
     }
 
-    place.kill("F");
-    for (format, stream, begun) in answers {
-        let reply = read(stream, begun).await;
-        assert!(reply.status == 200 && !reply.is_whole, "{format}: {} bytes look whole", reply.body.len());
+    sandbox.kill("F");
+    for (format, stream, received) in responses {
+        let reply = read_response(stream, received).await;
+        assert!(
+            reply.status == 200 && !reply.is_complete,
+            "{format}: a response of {} bytes appears complete",
+            reply.body.len()
+        );
         let end: &[u8] = b"\"status\":\"ready\"";
         assert!(!reply.body.windows(end.len()).any(|part| part == end), "{format}");
     }
-    let reply = read(parquet, Vec::new()).await;
+    let reply = read_response(parquet, Vec::new()).await;
     assert!(reply.status == 503 && reply.text().contains("MISSING_PARTITIONS"), "Parquet: {}", reply.status);
     for rows in streams {
-        let ended = rows.try_collect::<Vec<_>>().await;
-        let error = ended.expect_err("an answer without the rows of F").to_string();
+        let outcome = rows.try_collect::<Vec<_>>().await;
+        let error = outcome.expect_err("F's rows are missing").to_string();
         assert!(error.contains('F'), "{error}");
     }
-    up.terminate().check(1, &["F ended by itself"]);
+    up.terminate().assert_exit(1, &["F ended by itself"]);
 }

@@ -1,5 +1,5 @@
-//! The program `overlay`, process by process, on a small generated data set: what it prints where, how it ends, and
-//! what it does when processes die, stop, or find other files than they expect.
+//! Runs the `overlay` binary as real processes on a small generated dataset. The tests check its output and exit codes,
+//! and its behavior when processes die or pause, or when files are missing or corrupt.
 
 mod appends;
 mod caches;

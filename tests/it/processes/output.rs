@@ -1,4 +1,4 @@
-//! Answers in every form, compared with the text of the CSV files.
+//! Tests every output format against the rows of the CSV files.
 
 use std::io::{Cursor, Read};
 use std::process::Stdio;
@@ -11,17 +11,17 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 
 use crate::support::csv_text::{self, CONCENTRATION, FULL_AQS_ID, HEADER, PARAMETER, UTC, assert_same, concentration};
-use crate::support::program::{Place, Process};
+use crate::support::program::{Process, TestSandbox};
 
-/// Whether a row in normal form has a parameter and a concentration within bounds.
+/// Returns whether a row in normal form has the given parameter and a concentration within the bounds.
 fn within(row: &[String], parameter: &str, min: f64, max: f64) -> bool {
     row[PARAMETER] == parameter && concentration(row).is_some_and(|value| (min..=max).contains(&value))
 }
 
-type Wanted = fn(&[String]) -> bool;
+type RowPredicate = fn(&[String]) -> bool;
 
-/// What is asked, and which rows must come.
-const CASES: &[(&[&str], Wanted)] = &[
+/// Query arguments, each with a predicate that selects the expected rows.
+const CASES: &[(&[&str], RowPredicate)] = &[
     (&[], |_| true),
     // Only a bound excludes rows without a concentration.
     (&["PM2.5"], |row| row[PARAMETER] == "PM2.5"),
@@ -41,7 +41,7 @@ const CASES: &[(&[&str], Wanted)] = &[
         let inside = (30.0..=40.5).contains(&latitude) && (-120.0..=-90.0).contains(&longitude);
         row[PARAMETER] == "PM10" && inside
     }),
-    // West of its west and east of its east: the box that crosses 180 degrees.
+    // West is greater than east, so the box crosses the antimeridian.
     (&["PM10", "--bbox", "30,-90,40.5,-120"], |row| {
         let [latitude, longitude] = [0, 1].map(|column| row[column].parse::<f64>().unwrap());
         row[PARAMETER] == "PM10" && (30.0..=40.5).contains(&latitude) && !(-120.0 < longitude && longitude < -90.0)
@@ -58,115 +58,121 @@ const AQI: usize = 7;
 const SITE_NAME: usize = 9;
 const AGENCY: usize = 10;
 
-const DIRECT: [&str; 2] = ["--format", "csv"];
+const CSV_FORMAT: [&str; 2] = ["--format", "csv"];
 
-/// By their ids in the order that was asked for, by how these begin, and all.
+/// Fetches rows by key (in the requested order), by key prefix, and all together.
 #[test]
-fn rows_are_had_by_their_keys() {
-    let place = Place::with_data("one_host.json");
-    let up = place.up(&[]);
-    let all = csv_text::select(&place.data_set(), |_| true);
+fn get_fetches_rows_by_key() {
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let up = sandbox.up(&[]);
+    let all = csv_text::select(&sandbox.dataset_dir(), |_| true);
     let key = |row: &str| row.rsplit('\u{1f}').next().expect("a key").to_owned();
     let mut keys: Vec<String> = all.iter().map(|row| key(row)).collect();
     keys.sort();
     keys.dedup();
     let (last, first) = (keys[keys.len() - 1].as_str(), keys[0].as_str());
 
-    let ended = place.run(&["get", "--format", "csv", "--key", last, "8400", first, last]);
-    ended.check(0, &["note: no rows of 8400\n"]);
-    let text = ended.text();
+    let output = sandbox.run(&["get", "--format", "csv", "--key", last, "8400", first, last]);
+    output.assert_exit(0, &["note: no rows of 8400\n"]);
+    let text = output.stdout_text();
     let mut in_order: Vec<String> =
         text.lines().skip(1).map(|line| csv_text::cells(line).remove(FULL_AQS_ID)).collect();
     in_order.dedup();
     assert_eq!(in_order, [last, first]);
-    let of = |wanted: &dyn Fn(&str) -> bool| -> Vec<String> {
-        all.iter().filter(|row| wanted(&key(row))).cloned().collect()
+    let rows_with_key = |predicate: &dyn Fn(&str) -> bool| -> Vec<String> {
+        all.iter().filter(|row| predicate(&key(row))).cloned().collect()
     };
-    assert_same(&csv_text::answer(&text), &of(&|key| key == last || key == first), "two keys");
+    assert_same(&csv_text::parse_result(&text), &rows_with_key(&|key| key == last || key == first), "two keys");
 
     let prefix = &first[..7];
-    let begun = place.check(&["get", "--format", "csv", "--prefix", prefix], 0, &[]);
-    assert_same(&csv_text::answer(&begun), &of(&|key| key.starts_with(prefix)), "a prefix");
-    assert_same(&csv_text::answer(&place.check(&["get", "--all", "--format", "csv"], 0, &[])), &all, "all");
-    place.check(&["get"], 2, &["--all"]);
-    let odd = place.check(&["get", "--key", "x' OR '1'='1", "--quiet", "--format", "csv"], 0, &[]);
-    assert_eq!(odd.lines().count(), 1, "a header, and no row");
+    let by_prefix = sandbox.run_expecting(&["get", "--format", "csv", "--prefix", prefix], 0, &[]);
+    assert_same(&csv_text::parse_result(&by_prefix), &rows_with_key(&|key| key.starts_with(prefix)), "a prefix");
+    assert_same(
+        &csv_text::parse_result(&sandbox.run_expecting(&["get", "--all", "--format", "csv"], 0, &[])),
+        &all,
+        "all",
+    );
+    sandbox.run_expecting(&["get"], 2, &["--all"]);
+    let injection = sandbox.run_expecting(&["get", "--key", "x' OR '1'='1", "--quiet", "--format", "csv"], 0, &[]);
+    assert_eq!(injection.lines().count(), 1, "a header, and no row");
     assert_eq!(up.terminate().code, Some(0));
 }
 
 #[test]
-fn the_manual_and_completions_know_every_command() {
-    let place = Place::new("one_host.json");
-    let script = place.check(&["completions", "bash"], 0, &[]);
+fn manual_and_completions_cover_commands() {
+    let sandbox = TestSandbox::new("one_host.json");
+    let script = sandbox.run_expecting(&["completions", "bash"], 0, &[]);
     assert!(script.contains("overlay__subcmd__query") && script.contains("--allow-partial"), "{script}");
-    assert!(place.check(&["man"], 0, &[]).contains(".TH overlay 1"));
-    place.check(&["man", "pages"], 0, &[]);
-    assert!(place.path("pages/overlay-control-fairness.1").exists());
-    place.check(&["completions", "tcl"], 2, &["possible values: bash"]);
+    assert!(sandbox.run_expecting(&["man"], 0, &[]).contains(".TH overlay 1"));
+    sandbox.run_expecting(&["man", "pages"], 0, &[]);
+    assert!(sandbox.path("pages/overlay-control-fairness.1").exists());
+    sandbox.run_expecting(&["completions", "tcl"], 2, &["possible values: bash"]);
 }
 
 #[test]
-fn days_without_room_in_memory_are_answered_from_disk() {
-    let place = Place::with_data_and("one_host.json", |config| config["limits"]["data_bytes_max"] = json!(100_000));
-    let up = place.up(&[]);
-    for (question, wanted) in CASES {
-        let arguments = [&["query"], *question, &DIRECT].concat();
-        let answer = csv_text::answer(&place.check(&arguments, 0, &[]));
-        assert_same(&answer, &csv_text::select(&place.data_set(), wanted), &arguments.join(" "));
+fn partitions_beyond_memory_limit_are_read_from_disk() {
+    let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
+        config["limits"]["data_bytes_max"] = json!(100_000)
+    });
+    let up = sandbox.up(&[]);
+    for (query_args, predicate) in CASES {
+        let arguments = [&["query"], *query_args, &CSV_FORMAT].concat();
+        let result = csv_text::parse_result(&sandbox.run_expecting(&arguments, 0, &[]));
+        assert_same(&result, &csv_text::select(&sandbox.dataset_dir(), predicate), &arguments.join(" "));
     }
-    let status = place.check(&["status"], 0, &[]);
+    let status = sandbox.run_expecting(&["status"], 0, &[]);
     assert!(status.contains("of its partitions from disk: limits.data_bytes_max is full"), "{status}");
-    let figures: Vec<Value> =
-        serde_json::from_str(&place.check(&["metrics", "--all", "--format", "json"], 0, &[])).unwrap();
-    let sum = |name: &str| figures.iter().map(|node| node[name].as_u64().unwrap()).sum::<u64>();
+    let metrics: Vec<Value> =
+        serde_json::from_str(&sandbox.run_expecting(&["metrics", "--all", "--format", "json"], 0, &[])).unwrap();
+    let sum = |name: &str| metrics.iter().map(|node| node[name].as_u64().unwrap()).sum::<u64>();
     let [entries, hits, misses] = ["entries", "hits", "misses"].map(|name| sum(&format!("footer_cache_{name}")));
     assert!(
         entries > 0 && entries <= misses && misses < hits,
-        "each file is read whole once: {entries}, {misses}, {hits}"
+        "each file is read in full only once: {entries}, {misses}, {hits}"
     );
-    let partitions = place.check(&["partitions"], 0, &[]);
+    let partitions = sandbox.run_expecting(&["partitions"], 0, &[]);
     let on_disk = partitions.lines().filter(|line| line.contains(" on disk")).count();
-    // The header is none of them.
+    // Exclude the header line.
     assert!((1..partitions.lines().count() - 1).contains(&on_disk), "{partitions}");
-    up.terminate().check(0, &[]);
+    up.terminate().assert_exit(0, &[]);
 }
 
 #[test]
-fn ranges_are_answered_as_the_files_say_and_locally_the_same() {
-    let place = Place::with_data("one_host.json");
-    let up = place.up(&[]);
-    for (question, wanted) in CASES {
-        let expected = csv_text::select(&place.data_set(), wanted);
-        for how in [&["--format", "csv"][..], &["--encoding", "json", "--quiet"], &["--local"]] {
-            let arguments = [&["query"], *question, how].concat();
-            let answer = csv_text::answer(&place.check(&arguments, 0, &[]));
-            assert_same(&answer, &expected, &arguments.join(" "));
+fn range_queries_match_csv_files_remotely_and_locally() {
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let up = sandbox.up(&[]);
+    for (query_args, predicate) in CASES {
+        let expected = csv_text::select(&sandbox.dataset_dir(), predicate);
+        for options in [&["--format", "csv"][..], &["--encoding", "json", "--quiet"], &["--local"]] {
+            let arguments = [&["query"], *query_args, options].concat();
+            let result = csv_text::parse_result(&sandbox.run_expecting(&arguments, 0, &[]));
+            assert_same(&result, &expected, &arguments.join(" "));
         }
     }
-    up.terminate().check(0, &[]);
+    up.terminate().assert_exit(0, &[]);
 }
 
 #[test]
-fn every_form_has_the_same_rows() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
-    let expected = csv_text::select(&place.data_set(), |row| within(row, "PM2.5", 5.0, 35.0));
-    let ask = |more: &[&str]| place.run(&[&["query", "PM2.5", "5", "35"], more].concat());
+fn every_format_has_same_rows() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    let expected = csv_text::select(&sandbox.dataset_dir(), |row| within(row, "PM2.5", 5.0, 35.0));
+    let run_query = |more: &[&str]| sandbox.run(&[&["query", "PM2.5", "5", "35"], more].concat());
 
-    let csv = ask(&DIRECT);
-    csv.check(0, &["rows in", "coverage: 16 partitions", "query "]);
-    assert_same(&csv_text::answer(&csv.text()), &expected, "csv");
-    assert_same(&from_json(&ask(&["--format", "json"]).stdout), &expected, "json");
-    assert_same(&from_arrow(&ask(&["--format", "arrow"]).stdout), &expected, "arrow");
-    let table = ask(&["--format", "table"]).text();
+    let csv = run_query(&CSV_FORMAT);
+    csv.assert_exit(0, &["rows in", "coverage: 16 partitions", "query "]);
+    assert_same(&csv_text::parse_result(&csv.stdout_text()), &expected, "csv");
+    assert_same(&from_json(&run_query(&["--format", "json"]).stdout), &expected, "json");
+    assert_same(&from_arrow(&run_query(&["--format", "arrow"]).stdout), &expected, "arrow");
+    let table = run_query(&["--format", "table"]).stdout_text();
     assert_eq!(table.lines().count(), expected.len() + 1, "a header and every row, although it is long");
     assert_eq!(table.lines().next().unwrap().split_whitespace().collect::<Vec<_>>().join(","), HEADER);
 
-    let quiet = ask(&["--quiet"]);
+    let quiet = run_query(&["--quiet"]);
     assert_eq!(quiet.stderr, "", "no footer");
-    assert_eq!(quiet.text().lines().count(), expected.len() + 1, "a pipe gets csv");
-    assert_eq!(ask(&["--limit", "7"]).text().lines().count(), 8);
-    assert_eq!(ask(&["--limit", "0"]).text().lines().count(), 1);
+    assert_eq!(quiet.stdout_text().lines().count(), expected.len() + 1, "a pipe gets csv");
+    assert_eq!(run_query(&["--limit", "7"]).stdout_text().lines().count(), 8);
+    assert_eq!(run_query(&["--limit", "0"]).stdout_text().lines().count(), 1);
     let empty = [
         ("csv", format!("{HEADER}\n")),
         ("tsv", HEADER.replace(',', "\t") + "\n"),
@@ -174,30 +180,31 @@ fn every_form_has_the_same_rows() {
         ("jsonl", String::new()),
     ];
     for (format, expected) in empty {
-        assert_eq!(place.check(&["query", "XENON", "--format", format], 0, &[]), expected);
+        assert_eq!(sandbox.run_expecting(&["query", "XENON", "--format", format], 0, &[]), expected);
     }
-    // Some readers take an answer without a batch for a broken one.
-    let none = place.run(&["query", "XENON", "--format", "arrow"]).stdout;
+    // Some readers treat a stream without batches as corrupt.
+    let none = sandbox.run(&["query", "XENON", "--format", "arrow"]).stdout;
     let none: Vec<_> = StreamReader::try_new(Cursor::new(none), None).unwrap().map(Result::unwrap).collect();
     assert_eq!(none.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [0]);
-    let columns = place.check(&["query", "PM2.5", "5", "35", "--columns", "full_aqs_id,concentration"], 0, &[]);
+    let columns =
+        sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--columns", "full_aqs_id,concentration"], 0, &[]);
     assert_eq!(columns.lines().next(), Some("full_aqs_id,concentration"));
     let mut got: Vec<_> = columns.lines().skip(1).map(|line| csv_text::cells(line).join(",")).collect();
     let pick = |row: &String| {
         let cells: Vec<&str> = row.split('\u{1f}').collect();
         format!("{},{}", cells[FULL_AQS_ID], cells[CONCENTRATION])
     };
-    let mut wanted: Vec<_> = expected.iter().map(pick).collect();
+    let mut expected_cells: Vec<_> = expected.iter().map(pick).collect();
     got.sort();
-    wanted.sort();
-    assert_same(&got, &wanted, "two columns");
+    expected_cells.sort();
+    assert_same(&got, &expected_cells, "two columns");
 }
 
 #[test]
-fn a_file_appears_whole_and_in_the_form_of_its_name() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
-    let expected = csv_text::select(&place.data_set(), |row| within(row, "OZONE", 20.0, 40.0));
+fn output_file_is_atomic_and_format_follows_extension() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    let expected = csv_text::select(&sandbox.dataset_dir(), |row| within(row, "OZONE", 20.0, 40.0));
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     let unpacked = |bytes: &[u8]| {
         let mut text = String::new();
@@ -205,13 +212,13 @@ fn a_file_appears_whole_and_in_the_form_of_its_name() {
         text
     };
     type Read<'a> = &'a dyn Fn(Vec<u8>) -> Vec<String>;
-    let csv: Read = &|bytes| csv_text::answer(&text(bytes));
+    let csv: Read = &|bytes| csv_text::parse_result(&text(bytes));
     let as_list = |lines: &str| format!("[{}]", lines.lines().collect::<Vec<_>>().join(","));
     let lines: Read = &|bytes| from_json(as_list(&text(bytes)).as_bytes());
-    // A form of its own beside the name, where the name has none.
+    // `--format` applies where the file name implies no format.
     let files: [(&[&str], &str, Read); 13] = [
         (&[], "answer.csv", csv),
-        (&[], "answer.CSV.gz", &|bytes| csv_text::answer(&unpacked(&bytes))),
+        (&[], "answer.CSV.gz", &|bytes| csv_text::parse_result(&unpacked(&bytes))),
         (&[], "answer", csv),
         (&["--format", "csv"], "answer.2020", csv),
         (&[], "answer.tsv", &|bytes| {
@@ -234,13 +241,13 @@ fn a_file_appears_whole_and_in_the_form_of_its_name() {
             rows_of(reader.build().unwrap())
         }),
     ];
-    for (how, name, read) in files {
-        let ask = ["query", "OZONE", "20", "40", "-o", name];
-        let stdout = place.check(&[&ask, how].concat(), 0, &["rows in"]);
+    for (options, name, read) in files {
+        let arguments = ["query", "OZONE", "20", "40", "-o", name];
+        let stdout = sandbox.run_expecting(&[&arguments, options].concat(), 0, &["rows in"]);
         assert_eq!(stdout, "");
-        assert_same(&read(std::fs::read(place.path(name)).unwrap()), &expected, name);
+        assert_same(&read(std::fs::read(sandbox.path(name)).unwrap()), &expected, name);
     }
-    for (how, name, why) in [
+    for (options, name, message) in [
         (
             &["--format", "csv"][..],
             "other.parquet",
@@ -249,19 +256,19 @@ fn a_file_appears_whole_and_in_the_form_of_its_name() {
         (&[], "other.xlsx", "no format is known by .xlsx; there are .csv, .tsv, .json"),
         (&[], "other.parquet.gz", "leave out .gz"),
     ] {
-        place.check(&[&["query", "OZONE", "-o", name], how].concat(), 2, &[why]);
-        assert!(!place.path(name).exists());
+        sandbox.run_expecting(&[&["query", "OZONE", "-o", name], options].concat(), 2, &[message]);
+        assert!(!sandbox.path(name).exists());
     }
-    place.check(&["query", "--columns", "nothing", "-o", "none.csv"], 2, &["error: ", "nothing"]);
-    let left: Vec<_> = std::fs::read_dir(place.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    sandbox.run_expecting(&["query", "--columns", "nothing", "-o", "none.csv"], 2, &["error: ", "nothing"]);
+    let left: Vec<_> = std::fs::read_dir(sandbox.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(!left.iter().any(|name| name.to_string_lossy().contains("none.csv")), "{left:?}");
 }
 
 #[test]
 fn sql_is_taken_from_an_argument_a_file_or_a_pipe() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
-    let rows = csv_text::select(&place.data_set(), |_| true);
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    let rows = csv_text::select(&sandbox.dataset_dir(), |_| true);
     let mut counts = std::collections::BTreeMap::<&str, usize>::new();
     for row in &rows {
         *counts.entry(row.split('\u{1f}').nth(PARAMETER).unwrap()).or_default() += 1;
@@ -269,26 +276,26 @@ fn sql_is_taken_from_an_argument_a_file_or_a_pipe() {
     let lines: String = counts.iter().map(|(parameter, count)| format!("{parameter},{count}\n")).collect();
     let expected = format!("parameter,n\n{lines}");
     let sql = "SELECT parameter, count(*) AS n FROM observations GROUP BY parameter ORDER BY parameter";
-    assert_eq!(place.check(&["sql", sql], 0, &["6 rows in"]), expected);
-    assert_eq!(place.check(&["sql", sql, "--local"], 0, &["6 rows in"]), expected);
-    std::fs::write(place.path("count.sql"), format!("-- a comment\n{sql}\n;\n")).unwrap();
-    assert_eq!(place.check(&["sql", "-f", "count.sql"], 0, &[]), expected);
-    let piped = place.command(&["sql", "-"]).stdin(std::fs::File::open(place.path("count.sql")).unwrap()).output();
+    assert_eq!(sandbox.run_expecting(&["sql", sql], 0, &["6 rows in"]), expected);
+    assert_eq!(sandbox.run_expecting(&["sql", sql, "--local"], 0, &["6 rows in"]), expected);
+    std::fs::write(sandbox.path("count.sql"), format!("-- a comment\n{sql}\n;\n")).unwrap();
+    assert_eq!(sandbox.run_expecting(&["sql", "-f", "count.sql"], 0, &[]), expected);
+    let piped = sandbox.command(&["sql", "-"]).stdin(std::fs::File::open(sandbox.path("count.sql")).unwrap()).output();
     assert_eq!(String::from_utf8(piped.unwrap().stdout).unwrap(), expected);
 }
 
 #[test]
-fn a_query_that_nothing_can_match_is_told_which_condition() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
-    let check = |arguments: &[&str], words: &str| {
-        for how in [&["--format", "csv"][..], &["--local"]] {
-            let ended = place.run(&[&["query"], arguments, how].concat());
-            ended.check(0, &["0 rows in", "note: ", words]);
+fn empty_result_explains_unmatched_condition() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    let check = |arguments: &[&str], patterns: &str| {
+        for options in [&["--format", "csv"][..], &["--local"]] {
+            let output = sandbox.run(&[&["query"], arguments, options].concat());
+            output.assert_exit(0, &["0 rows in", "note: ", patterns]);
             assert_eq!(
-                ended.stderr.contains("is there a parameter"),
-                words.contains("is there a parameter"),
-                "{ended}"
+                output.stderr.contains("is there a parameter"),
+                patterns.contains("is there a parameter"),
+                "{output}"
             );
         }
     };
@@ -300,24 +307,24 @@ fn a_query_that_nothing_can_match_is_told_which_condition() {
     );
     check(&["PM2.5", "90000", "90001"], "no concentration from 90000 up to 90001; there are ");
     check(&["--bbox=10,10,20,20"], "nothing from south 10, west 10 to north 20, east 20; there are latitudes ");
-    // Among the sites, so that no partition is left out.
+    // The box lies between the sites, so no partition is pruned.
     check(&["--bbox=33.00001,-99.00002,33.00002,-99.00001"], "nothing from south 33.00001, west -99.00002 to north ");
-    // As other services order it.
+    // The coordinate order that other services use.
     check(&["--bbox=-89,20,-67,50"], "if that was west,south,east,north: --bbox=20,-89,50,-67");
 }
 
 #[test]
-fn a_reader_that_has_had_enough_is_no_error() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
+fn closed_stdout_is_not_an_error() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
     for format in ["csv", "json", "arrow", "table"] {
-        let mut command = place.command(&["query", "--format", format]);
+        let mut command = sandbox.command(&["query", "--format", format]);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // As `head -c 64` does: the beginning is read, then the pipe is closed. The answer is larger than a pipe.
+        // Read the first bytes and close the pipe, as `head -c 64` does. The result is larger than the pipe buffer.
         child.stdout.take().unwrap().read_exact(&mut [0; 64]).unwrap();
-        let ended = child.wait_with_output().unwrap();
-        let said = String::from_utf8(ended.stderr).unwrap();
-        assert_eq!((ended.status.code(), said.as_str()), (Some(0), ""), "{format}");
+        let output = child.wait_with_output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), stderr.as_str()), (Some(0), ""), "{format}");
     }
 }
 
@@ -350,9 +357,9 @@ fn rows_of(batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>) -> Ve
 
 #[test]
 fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
-    let place = Place::with_data("one_host.json");
+    let sandbox = TestSandbox::with_data("one_host.json");
     let one_day = ["query", "--local", "--from", "20200820", "--to", "20200820", "--limit", "1"];
-    let rows = place.check(&one_day, 0, &["1 row in ", " partitions: 1 answered, "]);
+    let rows = sandbox.run_expecting(&one_day, 0, &["1 row in ", " partitions: 1 answered, "]);
     assert_eq!(rows.lines().count(), 2);
 }
 
@@ -360,12 +367,12 @@ fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
 #[cfg(target_os = "linux")]
 #[test]
 fn table_fits_a_terminal_and_is_complete_in_a_pipe() {
-    let place = Place::with_data("one_host.json");
+    let sandbox = TestSandbox::with_data("one_host.json");
     let run = |shell: &str| {
-        let mut command = place.command_after(shell, &["query", "--local", "--limit", "3", "--format", "table"]);
-        let ended = Process::start(command.env("COLUMNS", "80").stdin(Stdio::null()), shell.to_owned()).end();
-        ended.check(0, &[]);
-        ended.text()
+        let mut command = sandbox.command_after(shell, &["query", "--local", "--limit", "3", "--format", "table"]);
+        let output = Process::start(command.env("COLUMNS", "80").stdin(Stdio::null()), shell.to_owned()).wait();
+        output.assert_exit(0, &[]);
+        output.stdout_text()
     };
     let terminal = run(r#"exec script -qec "COLUMNS=80 '$0' query --local --limit 3 -q" /dev/null"#);
     assert!(terminal.lines().all(|line| line.chars().count() <= 80), "{terminal}");

@@ -1,26 +1,26 @@
-//! What is refused, by whom, and the exit code that a script sees.
+//! Tests which inputs the CLI and the Leader reject, and the resulting exit codes.
 
 use serde_json::json;
 
-use crate::support::program::{Place, project};
+use crate::support::program::{TestSandbox, project_dir};
 
 #[test]
-fn shipped_configurations_are_sound() {
-    let place = Place::new("one_host.json");
+fn shipped_configurations_are_valid() {
+    let sandbox = TestSandbox::new("one_host.json");
     for name in ["one_host.json", "two_hosts.json", "five_process.json", "embedded.json"] {
-        let path = project().join("configs").join(name);
-        let said = place.check(&["config", "check", "--config", path.to_str().unwrap()], 0, &[]);
-        assert!(said.lines().last().unwrap().ends_with(&format!("{name}: ok")), "{said}");
-        assert!(!said.contains("warning"), "{said}");
+        let path = project_dir().join("configs").join(name);
+        let stdout = sandbox.run_expecting(&["config", "check", "--config", path.to_str().unwrap()], 0, &[]);
+        assert!(stdout.lines().last().unwrap().ends_with(&format!("{name}: ok")), "{stdout}");
+        assert!(!stdout.contains("warning"), "{stdout}");
     }
 }
 
 #[test]
-fn a_wrong_configuration_is_refused_by_the_path_of_its_key() {
-    let check = |change: fn(&mut serde_json::Value), words: &[&str]| {
-        let place = Place::with("one_host.json", change);
+fn invalid_configuration_is_rejected_with_key_path() {
+    let check = |change: fn(&mut serde_json::Value), patterns: &[&str]| {
+        let sandbox = TestSandbox::with_config("one_host.json", change);
         for arguments in [&["config", "check"][..], &["up"], &["node", "--id", "A"], &["query"]] {
-            place.check(arguments, 2, words);
+            sandbox.run_expecting(arguments, 2, patterns);
         }
     };
     check(
@@ -37,18 +37,18 @@ fn a_wrong_configuration_is_refused_by_the_path_of_its_key() {
         &["processes.F.neighbors[0]", "A does not list F"],
     );
     check(|config| config["limits"]["queue_capacity"] = json!("many"), &["limits.queue_capacity"]);
-    let place = Place::new("one_host.json");
-    std::fs::write(place.path("overlay.json"), "{\n  \"dataset\": }").unwrap();
-    place.check(&["config", "check"], 2, &["overlay.json:2:"]);
-    place.check(&["--config", "none.json", "query"], 2, &["none.json", "--config"]);
-    place.configure(&json!({}));
-    place.check(&["config", "check"], 2, &["processes"]);
+    let sandbox = TestSandbox::new("one_host.json");
+    std::fs::write(sandbox.path("overlay.json"), "{\n  \"dataset\": }").unwrap();
+    sandbox.run_expecting(&["config", "check"], 2, &["overlay.json:2:"]);
+    sandbox.run_expecting(&["--config", "none.json", "query"], 2, &["none.json", "--config"]);
+    sandbox.configure(&json!({}));
+    sandbox.run_expecting(&["config", "check"], 2, &["processes"]);
 }
 
 #[test]
-fn usage_ends_with_2_before_anything_is_asked() {
-    let place = Place::new("one_host.json");
-    let refused: &[(&[&str], &[&str])] = &[
+fn usage_errors_exit_with_2_before_connecting() {
+    let sandbox = TestSandbox::new("one_host.json");
+    let cases: &[(&[&str], &[&str])] = &[
         (&["quarry"], &["quarry"]),
         (&[], &["Usage"]),
         (&["query", "PM2.5", "five", "35"], &["five"]),
@@ -67,18 +67,18 @@ fn usage_ends_with_2_before_anything_is_asked() {
         (&["up", "--chunk-size", "0"], &["chunk"]),
         (&["up", "--forwarding-strategy", "paralel"], &["paralel", "did you mean", "parallel"]),
     ];
-    for (arguments, words) in refused {
-        assert_eq!(place.check(arguments, 2, words), "", "stdout is data only");
+    for (arguments, patterns) in cases {
+        assert_eq!(sandbox.run_expecting(arguments, 2, patterns), "", "stdout is data only");
     }
-    place.check(&["--help"], 0, &[]);
-    assert!(place.check(&["--version"], 0, &[]).starts_with("overlay "));
+    sandbox.run_expecting(&["--help"], 0, &[]);
+    assert!(sandbox.run_expecting(&["--version"], 0, &[]).starts_with("overlay "));
 }
 
 #[test]
-fn the_leader_refuses_what_it_cannot_answer() {
-    let place = Place::with_data("embedded.json");
-    let _up = place.up(&[]);
-    let refused: &[(&[&str], &[&str])] = &[
+fn leader_rejects_invalid_queries() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    let cases: &[(&[&str], &[&str])] = &[
         (&["sql", "SELEC 1"], &["error: "]),
         (&["sql", ""], &["error: "]),
         (&["sql", "SELECT nothing FROM observations"], &["nothing"]),
@@ -92,29 +92,33 @@ fn the_leader_refuses_what_it_cannot_answer() {
         (&["query", "--columns", "utc,sitename"], &["sitename"]),
         (&["query", "--as", "blue"], &["there is no team \"blue\"", "all"]),
     ];
-    for (arguments, words) in refused {
-        assert_eq!(place.check(arguments, 2, words), "", "stdout is data only");
-        assert_eq!(place.check(arguments, 2, words), "");
+    for (arguments, patterns) in cases {
+        assert_eq!(sandbox.run_expecting(arguments, 2, patterns), "", "stdout is data only");
+        assert_eq!(sandbox.run_expecting(arguments, 2, patterns), "");
     }
-    assert_eq!(place.check(&["sql", "SELECT 1 AS one"], 0, &["1 row in"]), "one\n1\n", "it goes on");
+    assert_eq!(
+        sandbox.run_expecting(&["sql", "SELECT 1 AS one"], 0, &["1 row in"]),
+        "one\n1\n",
+        "the node still serves queries"
+    );
 }
 
 #[test]
-fn nobody_there_ends_with_4() {
-    let place = Place::new("one_host.json");
+fn unreachable_cluster_exits_with_4() {
+    let sandbox = TestSandbox::new("one_host.json");
     for arguments in [&["query"][..], &["sql", "SELECT 1"], &["status"], &["metrics"], &["partitions"]] {
-        place.check(arguments, 4, &["overlay up"]);
-        // A port that was free a moment ago: bound, asked for its number, given back.
+        sandbox.run_expecting(arguments, 4, &["overlay up"]);
+        // Find a free port by binding and releasing it.
         let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let said = [&["--leader", &address], arguments].concat();
-        place.check(&said, 4, &[&format!("no node can be reached at {address}"), "overlay up"]);
+        let with_leader = [&["--leader", &address], arguments].concat();
+        sandbox.run_expecting(&with_leader, 4, &[&format!("no node can be reached at {address}"), "overlay up"]);
     }
-    place.check(&["status", "--wait", "0.2"], 4, &[]);
-    let worker = Place::with_data("five_process.json");
+    sandbox.run_expecting(&["status", "--wait", "0.2"], 4, &[]);
+    let worker = TestSandbox::with_data("five_process.json");
     let _up = worker.up(&[]);
     let status: serde_json::Value =
-        serde_json::from_str(&worker.check(&["status", "--format", "json"], 0, &[])).unwrap();
+        serde_json::from_str(&worker.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let members = status["members"].as_array().unwrap();
     let address = members.iter().find(|member| member["process_id"] == "C").unwrap()["address"].as_str().unwrap();
-    worker.check(&["--leader", address, "query"], 1, &["C takes no queries", "ask the Leader, A at"]);
+    worker.run_expecting(&["--leader", address, "query"], 1, &["C takes no queries", "ask the Leader, A at"]);
 }

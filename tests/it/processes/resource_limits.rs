@@ -1,4 +1,4 @@
-//! One client that takes all it can get: connections, memory. Others are served, and the node lives.
+//! One client tries to exhaust connections or memory. The node must survive and keep serving other clients.
 
 use std::net::TcpStream;
 use std::process::Stdio;
@@ -9,11 +9,11 @@ use overlay_core::api::reason::Reason;
 use serde_json::json;
 
 use crate::sql::rejected::rejected_statements;
-use crate::support::client::{read, sql};
+use crate::support::client::{collect_result, sql};
 use crate::support::csv_text;
-use crate::support::program::{MemoryGroup, Place, Process, eventually, memory};
+use crate::support::program::{MemoryGroup, Process, TestSandbox, eventually, memory};
 
-/// Speaks HTTP/2 as far as a connection's first words.
+/// Opens a connection that sends only the HTTP/2 preface.
 fn idle(address: &str) -> TcpStream {
     use std::io::Write;
     let mut connection = TcpStream::connect(address).unwrap();
@@ -22,40 +22,44 @@ fn idle(address: &str) -> TcpStream {
 }
 
 #[test]
-fn idle_connections_keep_nobody_away() {
-    let place = Place::with_data("embedded.json");
-    let mut limited = place.command_after("ulimit -n 64", &["node", "--id", "A"]);
+fn idle_connections_do_not_block_clients() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let mut limited = sandbox.command_after("ulimit -n 64", &["node", "--id", "A"]);
     let node = Process::start(limited.stdin(Stdio::null()), "a node with 64 descriptors".to_owned());
-    place.check_ready();
-    let address = place.address("A");
-    let held: Vec<TcpStream> = (0..200).map(|_| idle(&address)).collect();
-    let all = csv_text::select(&place.data_set(), |_| true);
-    let begun = Instant::now();
-    csv_text::assert_same(&csv_text::answer(&place.check(&["query"], 0, &[])), &all, "beside 200 idle connections");
-    // They are let go after 30 s in any case.
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
-    drop(held);
-    assert!(!node.has_ended());
+    sandbox.wait_until_ready();
+    let address = sandbox.address("A");
+    let connections: Vec<TcpStream> = (0..200).map(|_| idle(&address)).collect();
+    let all = csv_text::select(&sandbox.dataset_dir(), |_| true);
+    let start = Instant::now();
+    csv_text::assert_same(
+        &csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[])),
+        &all,
+        "with 200 idle connections",
+    );
+    // Idle connections are closed after 30 s anyway.
+    assert!(start.elapsed() < Duration::from_secs(15), "{:?}", start.elapsed());
+    drop(connections);
+    assert!(!node.has_exited());
 }
 
-/// Statements that keep as much as they can, several at once, on a node with little memory: its limits add up to 600
-/// MiB and the rows, and where control groups can be made it has 500 MiB.
+/// Runs several memory-hungry statements concurrently on a node with little memory. Its limits add up to 600 MiB plus
+/// the table data; where control groups are available, it gets 500 MiB.
 #[cfg(target_os = "linux")]
 #[test]
-fn statements_that_want_all_memory_end_and_the_node_does_not() {
+fn node_survives_memory_hungry_statements() {
     const MIB: u64 = 1 << 20;
     let group = MemoryGroup::new(500 * MIB);
     println!("in a control group: {}", group.is_some());
-    let place = Place::with_data_and("embedded.json", |config| {
+    let sandbox = TestSandbox::with_data_and_config("embedded.json", |config| {
         config["limits"]["memory_bytes_max"] = json!("64MiB");
         config["limits"]["result_bytes_max"] = json!("32MiB");
         config["limits"]["result_disk_bytes_max"] = json!(0);
         config["teams"]["others"] = json!({ "weight": 1 });
     });
     let enter = group.as_ref().map_or("true".to_owned(), MemoryGroup::enter);
-    let mut limited = place.command_after(&enter, &["node", "--id", "A"]);
+    let mut limited = sandbox.command_after(&enter, &["node", "--id", "A"]);
     let node = Process::start(limited.stdin(Stdio::null()), "a node with little memory".to_owned());
-    place.check_ready();
+    sandbox.wait_until_ready();
     let pairs = "observations a JOIN observations b ON a.parameter = b.parameter";
     let greedy = [
         format!(
@@ -66,61 +70,63 @@ fn statements_that_want_all_memory_end_and_the_node_does_not() {
         format!("SELECT max(length(replace(a.site_name, 'a', b.agency) || b.site_name)) FROM {pairs}"),
         format!("SELECT count(DISTINCT a.site_name || b.agency || a.utc::text || b.utc::text) FROM {pairs}"),
     ];
-    let asked: Vec<Process> = greedy
+    let queries: Vec<Process> = greedy
         .iter()
         .cycle()
         .take(10)
-        .map(|sql| place.start(&["sql", "--as", "all", "--timeout", "20", sql]))
+        .map(|sql| sandbox.start(&["sql", "--as", "all", "--timeout", "20", sql]))
         .collect();
-    let pid = place.pid("A");
-    let pm = csv_text::select(&place.data_set(), |row| row[csv_text::PARAMETER] == "PM2.5");
-    while asked.iter().any(|one| !one.has_ended()) {
-        let answer = place.check(&["query", "PM2.5", "--as", "others"], 0, &[]);
-        csv_text::assert_same(&csv_text::answer(&answer), &pm, "beside them");
+    let pid = sandbox.pid("A");
+    let pm = csv_text::select(&sandbox.dataset_dir(), |row| row[csv_text::PARAMETER] == "PM2.5");
+    while queries.iter().any(|query| !query.has_exited()) {
+        let result = sandbox.run_expecting(&["query", "PM2.5", "--as", "others"], 0, &[]);
+        csv_text::assert_same(&csv_text::parse_result(&result), &pm, "during the memory-hungry statements");
     }
-    for one in asked {
-        let ended = one.end();
-        assert!(matches!(ended.code, Some(0 | 1 | 2 | 5 | 124)), "{ended}");
+    for query in queries {
+        let output = query.wait();
+        assert!(matches!(output.code, Some(0 | 1 | 2 | 5 | 124)), "{output}");
     }
-    assert!(!node.has_ended() && place.pid("A") == pid, "the same node");
-    // What the limits add up to, with the head-room and the rows.
-    let most = memory(pid, "VmHWM");
-    assert!(most < (64 + 32 + 512 + 64) * MIB, "{} MiB", most / MIB);
+    assert!(!node.has_exited() && sandbox.pid("A") == pid, "the node was not restarted");
+    // The sum of the limits, the headroom and the table data.
+    let peak = memory(pid, "VmHWM");
+    assert!(peak < (64 + 32 + 512 + 64) * MIB, "{} MiB", peak / MIB);
     eventually("the memory is free again", || (memory(pid, "RssAnon") < 300 * MIB).then_some(()));
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_refused_is_told_why_and_leaves_nothing_in_memory() {
-    let place = Place::with_data_and("embedded.json", |config| config["limits"]["memory_bytes_max"] = json!("16MiB"));
-    let up = place.up(&[]);
-    let (client, pid) = (Client::new(&place.address("A")), place.pid("A"));
-    let refusal = async |text: &str| read(&client, sql(text)).await.err().expect(text);
+async fn rejected_statements_report_reason_and_free_memory() {
+    let sandbox = TestSandbox::with_data_and_config("embedded.json", |config| {
+        config["limits"]["memory_bytes_max"] = json!("16MiB")
+    });
+    let up = sandbox.up(&[]);
+    let (client, pid) = (Client::new(&sandbox.address("A")), sandbox.pid("A"));
+    let expect_failure = async |text: &str| collect_result(&client, sql(text)).await.err().expect(text);
     let pairs =
         "(SELECT a.utc, a.aqi, b.utc AS other, b.site_name FROM observations a JOIN observations b USING (parameter))";
     let too_large = [
         (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput wants "),
         (format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {pairs})"), "ExternalSorter"),
         (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec wants "),
-        // Whichever of its operators it is would spill, and by itself says only that it cannot.
+        // Any of several operators may fail here. It would spill, and its own error only reports that it cannot.
         (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {pairs})"), ""),
     ];
     let (rejected, mut resident) = (rejected_statements(), Vec::new());
     for _ in 0..6 {
         for (text, operator) in &too_large {
-            let failure = refusal(text).await;
+            let failure = expect_failure(text).await;
             let is_named = failure.message.starts_with(operator) && failure.message.contains("of 16.0 MB (limits.");
             assert!(failure.reason == Some(Reason::Memory) && is_named, "{text}: {failure}");
         }
         for text in &rejected {
-            refusal(text).await;
+            expect_failure(text).await;
         }
         resident.push(memory(pid, "RssAnon") >> 20);
     }
-    // What 20 statements had kept would be 320 MiB. Up to 128 that were freed stay with the allocator.
-    eventually(&format!("no more than after the first of {resident:?} MiB"), || {
+    // A leak in 20 statements would retain 320 MiB. The allocator may keep up to 128 MiB of freed memory.
+    eventually(&format!("resident memory returns to about the first of {resident:?} MiB"), || {
         (memory(pid, "RssAnon") >> 20 <= resident[0] + 128).then_some(())
     });
-    assert_eq!(read(&client, sql("SELECT 1")).await.expect("the node is well").rows, ["1"]);
-    up.terminate().check(0, &[]);
+    assert_eq!(collect_result(&client, sql("SELECT 1")).await.expect("the node is healthy").rows, ["1"]);
+    up.terminate().assert_exit(0, &[]);
 }

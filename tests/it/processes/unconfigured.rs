@@ -1,5 +1,5 @@
-//! Nodes without a configuration file: one begins an overlay in an empty folder, others join it, and all are again what
-//! they were when they are started again.
+//! Tests nodes without a configuration file: one creates a cluster in an empty directory, others join it, and all keep
+//! their identity and data across restarts.
 
 use std::process::{Command, Stdio};
 
@@ -8,9 +8,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::program::{Ended, Process, eventually, free_port};
+use crate::support::program::{Process, ProcessOutput, eventually, free_port};
 
-/// A machine with nothing but the program.
+/// An empty directory that simulates a machine with only the binary installed.
 struct Host(TempDir);
 
 impl Host {
@@ -24,26 +24,28 @@ impl Host {
         command
     }
 
-    /// Starts a node, and waits until it serves; gives where.
+    /// Starts a node, waits until it is serving, and returns its process and address.
     #[track_caller]
     fn node(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (Process, String) {
         let mut command = self.command(&[&["node"], arguments].concat());
         let node = Process::start(command.envs(variables.iter().copied()), format!("node {arguments:?}"));
-        let serves_at = || node.errors().lines().find_map(|line| Some(line.split_once(" serves at ")?.1.to_owned()));
-        let address = eventually("it serves", || if node.has_ended() { Some(None) } else { serves_at().map(Some) });
-        let Some(address) = address else { panic!("{}", node.end()) };
+        let serves_at =
+            || node.stderr_text().lines().find_map(|line| Some(line.split_once(" serves at ")?.1.to_owned()));
+        let address =
+            eventually("the node is serving", || if node.has_exited() { Some(None) } else { serves_at().map(Some) });
+        let Some(address) = address else { panic!("{}", node.wait()) };
         (node, address)
     }
 
-    fn run(&self, arguments: &[&str]) -> Ended {
-        Process::start(&mut self.command(arguments), arguments.join(" ")).end()
+    fn run(&self, arguments: &[&str]) -> ProcessOutput {
+        Process::start(&mut self.command(arguments), arguments.join(" ")).wait()
     }
 
     #[track_caller]
-    fn check(&self, arguments: &[&str], code: i32, words: &[&str]) -> String {
-        let ended = self.run(arguments);
-        ended.check(code, words);
-        ended.text()
+    fn check(&self, arguments: &[&str], code: i32, pattern: &[&str]) -> String {
+        let output = self.run(arguments);
+        output.assert_exit(code, pattern);
+        output.stdout_text()
     }
 
     /// Starts a node that has the cluster key, at a new address.
@@ -75,9 +77,9 @@ impl Host {
 
     /// Waits until `status` lists exactly these ids, each at its address.
     #[track_caller]
-    fn until_listed(&self, expected: &[(&str, &str)]) {
+    fn wait_until_listed(&self, expected: &[(&str, &str)]) {
         eventually(&format!("the members are {expected:?}"), || {
-            let status: Value = serde_json::from_str(&self.run(&["status", "--format", "json"]).text()).ok()?;
+            let status: Value = serde_json::from_str(&self.run(&["status", "--format", "json"]).stdout_text()).ok()?;
             let members = status["members"].as_array()?;
             let is_listed = |(id, address): &(&str, &str)| {
                 members.iter().any(|member| member["process_id"] == *id && member["address"] == *address)
@@ -86,16 +88,17 @@ impl Host {
         });
     }
 
-    /// Waits until all of so many are ready, and each day is on two of them.
+    /// Waits until `members` nodes are ready and each partition has two replicas.
     #[track_caller]
-    fn until_whole(&self, members: usize) {
-        eventually("all are ready and hold what they should", || {
+    fn wait_until_replicated(&self, members: usize) {
+        eventually("all nodes are ready and all partitions are replicated", || {
             let status = self.run(&["status", "--format", "json"]);
-            let status: Value = serde_json::from_str(&status.text()).ok()?;
+            let status: Value = serde_json::from_str(&status.stdout_text()).ok()?;
             let (nodes, days) = (status["members"].as_array()?, status["partitions"].as_array()?);
             let is_ready = nodes.iter().filter(|node| node["state"] == "ready").count() == members;
-            let is_held = days.iter().all(|day| day["holders"].as_array().is_some_and(|holders| holders.len() == 2));
-            (is_ready && is_held).then_some(())
+            let is_replicated =
+                days.iter().all(|day| day["holders"].as_array().is_some_and(|replica_nodes| replica_nodes.len() == 2));
+            (is_ready && is_replicated).then_some(())
         });
     }
 }
@@ -107,7 +110,7 @@ const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccdde
 
 fn kill(node: Process) {
     node.signal(Signal::KILL);
-    node.end();
+    node.wait();
 }
 
 #[test]
@@ -116,7 +119,7 @@ fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
     let (first, address) = hosts[0].member(&[]);
     let mut nodes: Vec<Process> = hosts[1..].iter().map(|host| host.member(&["--join", &address]).0).collect();
     let sum = hosts[0].add(6, 1);
-    hosts[0].until_whole(4);
+    hosts[0].wait_until_replicated(4);
     kill(first);
     for host in &hosts {
         assert_eq!(host.check(&["sql", SUM], 0, &[]), sum);
@@ -129,19 +132,19 @@ fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
     let (_second, second) = hosts[1].node(&[], &[]);
     let (first, moved) = hosts[0].member(&[]);
     for host in &hosts {
-        host.until_listed(&[("N1", &moved), ("N2", &second), ("N3", &third), ("N4", &fourth)]);
+        host.wait_until_listed(&[("N1", &moved), ("N2", &second), ("N3", &third), ("N4", &fourth)]);
     }
-    hosts[3].until_whole(4);
+    hosts[3].wait_until_replicated(4);
     // This directory has only the Leader's previous address.
     assert_eq!(stopped.check(&["sql", SUM], 0, &[]), sum);
 
-    // The Leader itself can leave, although it began the cluster.
+    // The Leader can leave too, although it created the cluster.
     hosts[3].check(&["leave", "N1"], 0, &[]);
-    first.end().check(0, &["N1 has left"]);
-    hosts[3].until_listed(&[("N2", &second), ("N3", &third), ("N4", &fourth)]);
+    first.wait().assert_exit(0, &["N1 has left"]);
+    hosts[3].wait_until_listed(&[("N2", &second), ("N3", &third), ("N4", &fourth)]);
     let newcomer = Host::new();
     let (_fifth, _) = newcomer.member(&["--join", &third]);
-    newcomer.until_whole(4);
+    newcomer.wait_until_replicated(4);
     assert_eq!(newcomer.check(&["sql", SUM], 0, &[]), sum);
 }
 
@@ -150,7 +153,7 @@ fn a_cloned_state_directory_is_rejected() {
     let (first, second) = (Host::new(), Host::new());
     let (_first, address) = first.member(&[]);
     let (joined, _) = second.member(&["--join", &address]);
-    first.until_whole(2);
+    first.wait_until_replicated(2);
     let elsewhere = format!("127.0.0.1:{}", free_port());
     for host in [&first, &second] {
         host.cloned().check(&["node"], 1, &["ID_IN_USE"]);
@@ -161,7 +164,7 @@ fn a_cloned_state_directory_is_rejected() {
     kill(joined);
     let (_joined, moved) = second.member(&[]);
     backup.check(&["node"], 1, &["ID_IN_USE", &moved]);
-    first.until_listed(&[("N1", &address), ("N2", &moved)]);
+    first.wait_until_listed(&[("N1", &address), ("N2", &moved)]);
 }
 
 #[test]
@@ -199,11 +202,11 @@ fn removing_a_member_never_destroys_a_last_replica() {
     kill(joined);
     first.check(&["leave", "N2"], 1, &["no live member has", "--force"]);
     first.check(&["leave", "N2", "--force"], 0, &["abandoned"]);
-    first.until_listed(&[("N1", &address)]);
+    first.wait_until_listed(&[("N1", &address)]);
 
     // It learns of its removal, and joins as a new node with the replicas that it kept.
     let (joined, _) = second.member(&["--join", &address]);
-    assert!(joined.errors().contains("are kept in .overlay/removed/N2"), "{}", joined.errors());
+    assert!(joined.stderr_text().contains("are kept in .overlay/removed/N2"), "{}", joined.stderr_text());
     first.check(&["status", "--wait", "60"], 0, &[]);
     check_versions();
 
@@ -211,42 +214,46 @@ fn removing_a_member_never_destroys_a_last_replica() {
     kill(joined);
     let (joined, _) = second.member(&[]);
     first.check(&["leave", "N3"], 0, &[]);
-    joined.end().check(0, &["N3 has left"]);
+    joined.wait().assert_exit(0, &["N3 has left"]);
     assert_eq!(std::fs::read_dir(second.0.path().join(".overlay/nodes")).unwrap().count(), 0);
     check_versions();
 }
 
 #[test]
-fn one_node_is_an_overlay_that_others_join() {
+fn single_node_forms_cluster_that_others_join() {
     let (first, second) = (Host::new(), Host::new());
     let files = first.0.path().join("files");
-    let made = generate(&files, &GenerateOptions { days: 3, sites: 10, ..GenerateOptions::default() }).unwrap();
+    let generated = generate(&files, &GenerateOptions { days: 3, sites: 10, ..GenerateOptions::default() }).unwrap();
     let (founder, address) = first.node(&[], &[("GOSSIP_FANOUT", "3")]);
-    assert!(founder.errors().contains("GOSSIP_FANOUT is set: membership.gossip_fanout is 3"), "{}", founder.errors());
+    assert!(
+        founder.stderr_text().contains("GOSSIP_FANOUT is set: membership.gossip_fanout is 3"),
+        "{}",
+        founder.stderr_text()
+    );
     first.check(&["node"], 1, &["N1 runs here already", &format!("overlay node --join {address}")]);
-    // Commands in its folder find it.
+    // Commands run in the node's directory find it.
     first.check(&["dataset", "add", "fire", "files"], 0, &[]);
-    let rows = format!("rows\n{}\n", made.rows);
+    let rows = format!("rows\n{}\n", generated.rows);
     assert_eq!(first.check(&["sql", COUNT], 0, &[]), rows);
 
     let port = address.rsplit_once(':').unwrap().1;
     let (joined, _) = second.node(&["--join", &format!("localhost:{port}")], &[("NODE_ID", "west")]);
-    assert!(joined.errors().contains("NODE_ID is set: this node is west"), "{}", joined.errors());
-    first.until_whole(2);
+    assert!(joined.stderr_text().contains("NODE_ID is set: this node is west"), "{}", joined.stderr_text());
+    first.wait_until_replicated(2);
     let taken = Host::new();
     taken.check(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
     taken.check(&["node", "--join", &address, "--id", "west"], 2, &["west is here already"]);
 
-    // The power is gone everywhere. Who is back first knows whom to wait for, and what there was.
+    // Simulate a power failure on all hosts. The first node to restart remembers the members and the datasets.
     for node in [founder, joined] {
         node.signal(Signal::KILL);
-        node.end();
+        node.wait();
     }
     let (joined, _) = second.node(&[], &[]);
-    assert!(joined.errors().contains("nobody whom west knows can be reached"), "{}", joined.errors());
+    assert!(joined.stderr_text().contains("nobody whom west knows can be reached"), "{}", joined.stderr_text());
     let (_founder, again) = first.node(&[], &[]);
     assert_eq!(again, address);
-    first.until_whole(2);
+    first.wait_until_replicated(2);
     assert_eq!(second.check(&["sql", COUNT], 0, &[]), rows);
 
     first.check(&["dataset", "export", "fire", "-o", "out", "--csv"], 0, &[]);
@@ -256,14 +263,14 @@ fn one_node_is_an_overlay_that_others_join() {
     drop(joined);
 }
 
-/// Where others than this machine can reach a node, tokens and the key decide who takes part.
+/// If other machines can reach a node, joining requires a token or the cluster key.
 #[test]
-fn who_may_take_part_is_decided_by_tokens_and_the_key() {
+fn joining_requires_token_or_cluster_key() {
     let (first, second) = (Host::new(), Host::new());
     let advertised = || format!("127.0.0.1:{}", free_port());
     let (address, other) = (advertised(), advertised());
-    let (_founder, said) = first.node(&["--advertise", &address], &[]);
-    assert_eq!(said, address);
+    let (_founder, bound_address) = first.node(&["--advertise", &address], &[]);
+    assert_eq!(bound_address, address);
     second.check(&["node", "--join", &address], 2, &["joining needs a token"]);
     let token = |revoked: bool| {
         let line = first.check(&["join-token"], 0, &["lets one node in"]).trim().to_owned();
@@ -274,16 +281,16 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
     };
     second.check(&["node", "--join", &token(true)], 2, &["expired or revoked"]);
     let (joined, _) = second.node(&["--join", &token(false), "--advertise", &other], &[]);
-    first.until_whole(2);
+    first.wait_until_replicated(2);
 
-    // A host that has the key lets itself in, until there is another one.
+    // A host that has the key can join without a token, until the key is rotated.
     let key_of = |host: &Host| host.0.path().join(".overlay/cluster.key");
     let before = std::fs::read_to_string(key_of(&first)).unwrap();
     let third = Host::new();
     let (left, _) = third.node(&["--join", &address], &[("OVERLAY_KEY", before.trim())]);
     third.check(&["join-token"], 0, &[]);
     first.check(&["leave", "N3"], 0, &[]);
-    left.end().check(0, &["N3 has left the overlay"]);
+    left.wait().assert_exit(0, &["N3 has left the overlay"]);
     let rotated = second.check(&["key", "rotate"], 0, &[]);
     assert!(rotated.starts_with("2 nodes have another key"), "{rotated}");
     let now = std::fs::read_to_string(key_of(&first)).unwrap();
@@ -292,17 +299,17 @@ fn who_may_take_part_is_decided_by_tokens_and_the_key() {
     let shut_out = ["--leader", &address, "join-token"];
     third.check(&shut_out, 2, &["the call has the key of another cluster"]);
     third.check(&["node", "--join", &address], 2, &["joining needs a token"]);
-    // The others go on, and are members with it when they are started again.
-    joined.terminate().check(0, &[]);
+    // The other nodes keep running, and rejoin with the new key after a restart.
+    joined.terminate().assert_exit(0, &[]);
     let (_joined, _) = second.node(&[], &[]);
-    first.until_whole(2);
+    first.wait_until_replicated(2);
     second.check(&["join-token"], 0, &[]);
 }
 
 #[test]
-fn a_bad_variable_is_refused_before_anything_starts() {
+fn invalid_environment_variable_is_rejected_before_start() {
     let host = Host::new();
-    for (name, value, words) in [
+    for (name, value, pattern) in [
         ("HEARTBEAT_TIMEOUT", "soon", "must be a time (is \"soon\")"),
         ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
         ("ADVERTISE_ADDR", "here", "write HOST:PORT"),
@@ -310,6 +317,6 @@ fn a_bad_variable_is_refused_before_anything_starts() {
         ("OVERLAY_KEY", "secret", "is no key"),
     ] {
         let mut command = host.command(&["node"]);
-        Process::start(command.env(name, value), format!("{name}={value} node")).end().check(2, &[words]);
+        Process::start(command.env(name, value), format!("{name}={value} node")).wait().assert_exit(2, &[pattern]);
     }
 }

@@ -12,13 +12,13 @@ use overlay_transport::connector::Tcp;
 use parquet::file::metadata::ParquetMetaDataReader;
 use serde_json::json;
 
-use crate::frontend::http::{Reply, ask, get, with_headers};
+use crate::frontend::http::{Reply, get, send_request, with_headers};
 use crate::support::client::sql;
-use crate::support::program::Place;
+use crate::support::program::TestSandbox;
 
 /// Writes a directory with one hourly file and returns its name. Hours count from 2020-08-18, and each row has its
 /// hour as the concentration.
-pub fn write_hour(place: &Place, hour: usize, sites: usize) -> String {
+pub fn write_hour(sandbox: &TestSandbox, hour: usize, sites: usize) -> String {
     let days = (18..=31).map(|day| (8, day)).chain((1..=24).map(|day| (9, day)));
     let (month, day) = days.into_iter().nth(hour / 24).expect("an hour within the dates of the teams");
     let (date, clock) = (Date::new(2020, month, day).expect("a date"), hour % 24);
@@ -26,18 +26,18 @@ pub fn write_hour(place: &Place, hour: usize, sites: usize) -> String {
     for site in 0..sites {
         let (utc, id) = (format!("2020-{month:02}-{day:02}T{clock:02}:00"), format!("06{site:07}"));
         let row = format!("41.5,-124.2,{utc},PM2.5,{hour}.0,UG/M3,18.0,62,2,Harbor,District,{id},840{id}");
-        writeln!(rows, "\"{}\"", row.replace(',', "\",\"")).expect("written");
+        writeln!(rows, "\"{}\"", row.replace(',', "\",\"")).expect("the write succeeds");
     }
     let name = format!("hour-{hour}");
-    let directory = place.path(&name).join(format!("data/{date}"));
+    let directory = sandbox.path(&name).join(format!("data/{date}"));
     fs::create_dir_all(&directory).expect("a directory");
-    fs::write(directory.join(format!("{date}-{clock:02}.csv")), rows).expect("written");
+    fs::write(directory.join(format!("{date}-{clock:02}.csv")), rows).expect("the write succeeds");
     name
 }
 
 /// Adds one hour of a day to a table.
-fn add_day(place: &Place, table: &str, day: usize, sites: usize) {
-    place.check(&["dataset", "add", table, &write_hour(place, day * 24, sites)], 0, &[]);
+fn add_day(sandbox: &TestSandbox, table: &str, day: usize, sites: usize) {
+    sandbox.run_expecting(&["dataset", "add", table, &write_hour(sandbox, day * 24, sites)], 0, &[]);
 }
 
 /// One HTTP client and one URL.
@@ -47,13 +47,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(place: &Place, node: &str, agent: &str, format: &str) -> Reader {
+    fn new(sandbox: &TestSandbox, node: &str, agent: &str, format: &str) -> Reader {
         let request = get(&format!("/api/v1/query.{format}?table=live&columns=concentration,full_aqs_id"));
-        Reader { address: place.address(node), request: with_headers(&request, &format!("User-Agent: {agent}")) }
+        Reader { address: sandbox.address(node), request: with_headers(&request, &format!("User-Agent: {agent}")) }
     }
 
     async fn head(&self) -> Reply {
-        ask(&self.address, &self.request.replacen("GET", "HEAD", 1)).await
+        send_request(&self.address, &self.request.replacen("GET", "HEAD", 1)).await
     }
 
     async fn length(&self) -> usize {
@@ -61,7 +61,7 @@ impl Reader {
     }
 
     async fn get(&self, headers: &str) -> Reply {
-        ask(&self.address, &with_headers(&self.request, headers)).await
+        send_request(&self.address, &with_headers(&self.request, headers)).await
     }
 
     /// Reads CSV as Polars does, with HEAD and ranges that have no validator, and returns the number of rows.
@@ -83,21 +83,22 @@ impl Reader {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn byte_ranges_never_mix_or_outlive_table_versions() {
-    let place = Place::with_data("one_host.json");
-    let _up = place.up(&[]);
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let _up = sandbox.up(&[]);
     // F forwards to the Leader, and keeps its own cache.
     for node in ["A", "F"] {
-        add_day(&place, "live", 0, 10);
-        let [first, second, third] = ["first", "second", "third"].map(|agent| Reader::new(&place, node, agent, "csv"));
+        add_day(&sandbox, "live", 0, 10);
+        let [first, second, third] =
+            ["first", "second", "third"].map(|agent| Reader::new(&sandbox, node, agent, "csv"));
         assert_eq!(first.rows().await, 10);
         let (length, tag) = (first.length().await, first.head().await.header("etag"));
         let rest = format!("Range: bytes=10-{}", length - 1);
-        add_day(&place, "other", usize::from(node == "F"), 10);
+        add_day(&sandbox, "other", usize::from(node == "F"), 10);
         assert_eq!(first.get(&rest).await.status, 206, "another table has changed");
-        let parquet = Reader::new(&place, node, "first", "parquet");
+        let parquet = Reader::new(&sandbox, node, "first", "parquet");
         let old_chunk = parquet.first_column_chunk().await;
 
-        add_day(&place, "live", 1, 10);
+        add_day(&sandbox, "live", 1, 10);
         for range in [rest.as_str(), "Range: bytes=0-9", "Range: bytes=-9", "Range: bytes=10-19"] {
             first.get(range).await.assert_rejected(412, "RESULT_CHANGED");
         }
@@ -118,13 +119,13 @@ async fn byte_ranges_never_mix_or_outlive_table_versions() {
 
         // The new table has the same name, version number and result length.
         let tag = first.head().await.header("etag");
-        place.check(&["dataset", "remove", "live"], 0, &[]);
-        add_day(&place, "live", 0, 10);
-        add_day(&place, "live", 2, 10);
+        sandbox.run_expecting(&["dataset", "remove", "live"], 0, &[]);
+        add_day(&sandbox, "live", 0, 10);
+        add_day(&sandbox, "live", 2, 10);
         first.get("Range: bytes=10-19").await.assert_rejected(412, "RESULT_CHANGED");
         assert_ne!(first.head().await.header("etag"), tag);
 
-        place.check(&["dataset", "remove", "live"], 0, &[]);
+        sandbox.run_expecting(&["dataset", "remove", "live"], 0, &[]);
         first.get("Range: bytes=10-19").await.assert_rejected(400, "QUERY");
         assert_eq!(first.head().await.status, 400);
     }
@@ -133,42 +134,42 @@ async fn byte_ranges_never_mix_or_outlive_table_versions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     const SITES: usize = 3_000;
-    let place = Place::with_data_and("one_host.json", |config| config["replicas"] = json!(2));
-    let _up = place.up(&[]);
+    let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));
+    let _up = sandbox.up(&[]);
     for table in ["unchanged", "appended", "recreated"] {
-        add_day(&place, table, 0, SITES);
+        add_day(&sandbox, table, 0, SITES);
     }
-    let client = Client::among(Arc::new(Tcp), ["A", "B", "E"].map(|id| place.address(id)).into());
+    let client = Client::with_candidates(Arc::new(Tcp), ["A", "B", "E"].map(|id| sandbox.address(id)).into());
     let mut reads = Vec::new();
     for (table, order, expected) in [
         ("unchanged", "utc DESC", Ok(SITES)),
         ("appended", "utc DESC", Err(Some(Reason::AnswerChanged))),
         ("recreated", "utc DESC", Err(Some(Reason::AnswerChanged))),
-        // The client reports the lost connection, and does not ask again.
+        // The client reports the lost connection and does not retry.
         ("unchanged", "random()", Err(None)),
     ] {
         // 12 MB, which is more than the Leader can send ahead to a client that does not read.
         let padding = "x".repeat(4_000);
         let statement = format!("SELECT utc, full_aqs_id, '{padding}' AS padding FROM {table} ORDER BY {order}");
-        let mut answer = client.open(QuerySpec { encoding: "json", ..sql(&statement) }).await.expect("opened");
-        let rows = answer.next().await.expect("a chunk").expect("rows").num_rows();
-        reads.push((format!("{table} by {order}"), answer, rows, expected));
+        let mut result = client.open(QuerySpec { encoding: "json", ..sql(&statement) }).await.expect("the query opens");
+        let rows = result.next().await.expect("a chunk").expect("rows").num_rows();
+        reads.push((format!("{table} by {order}"), result, rows, expected));
     }
-    add_day(&place, "appended", 1, 10);
+    add_day(&sandbox, "appended", 1, 10);
     // Version 1 again, with all the old rows and some that sort before them.
-    place.check(&["dataset", "remove", "recreated"], 0, &[]);
-    let (old, new) = (write_hour(&place, 0, SITES), write_hour(&place, 24, 10));
-    fs::rename(place.path(&new).join("data/20200819"), place.path(&old).join("data/20200819")).expect("moved");
-    place.check(&["dataset", "add", "recreated", &old], 0, &[]);
-    place.kill("A");
+    sandbox.run_expecting(&["dataset", "remove", "recreated"], 0, &[]);
+    let (old, new) = (write_hour(&sandbox, 0, SITES), write_hour(&sandbox, 24, 10));
+    fs::rename(sandbox.path(&new).join("data/20200819"), sandbox.path(&old).join("data/20200819")).expect("moved");
+    sandbox.run_expecting(&["dataset", "add", "recreated", &old], 0, &[]);
+    sandbox.kill("A");
 
-    for (what, mut answer, rows, expected) in reads {
+    for (label, mut result, rows, expected) in reads {
         let mut outcome = Ok(rows);
-        while let Some(batch) = answer.next().await {
+        while let Some(batch) = result.next().await {
             let so_far = outcome.expect("nothing follows an error");
             outcome = batch.map(|batch| so_far + batch.num_rows()).map_err(|failure| failure.reason);
         }
-        assert_eq!(outcome, expected, "{what}");
-        assert!(outcome.is_err() || answer.times_resumed() == 1, "{what} was not interrupted");
+        assert_eq!(outcome, expected, "{label}");
+        assert!(outcome.is_err() || result.times_resumed() == 1, "{label} was not interrupted");
     }
 }

@@ -7,15 +7,15 @@ use std::net::TcpStream;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::program::{Place, eventually};
+use crate::support::program::{TestSandbox, eventually};
 
-fn place(shipped: &str) -> Place {
-    Place::with_data_and(shipped, |config| config["replicas"] = json!(2))
+fn new_sandbox(shipped: &str) -> TestSandbox {
+    TestSandbox::with_data_and_config(shipped, |config| config["replicas"] = json!(2))
 }
 
 /// Writes an hourly file of 1 September 2020 with one row for each (site, AQI).
-fn write_hour(place: &Place, directory: &str, hour: u8, rows: &[(u8, u8)]) {
-    let day = place.path(directory).join("data/20200901");
+fn write_hour(sandbox: &TestSandbox, directory: &str, hour: u8, rows: &[(u8, u8)]) {
+    let day = sandbox.path(directory).join("data/20200901");
     fs::create_dir_all(&day).unwrap();
     let row = |(site, aqi): &(u8, u8)| {
         format!("41.5,-124.2,2020-09-01T{hour:02}:00,PM2.5,17.3,UG/M3,18,{aqi},2,Site,Agency,6,84{site}\n")
@@ -24,84 +24,84 @@ fn write_hour(place: &Place, directory: &str, hour: u8, rows: &[(u8, u8)]) {
 }
 
 /// Returns the AQI values of a table, ordered by time and site.
-fn values(place: &Place, table: &str) -> String {
+fn values(sandbox: &TestSandbox, table: &str) -> String {
     let text = format!("SELECT aqi FROM \"{table}\" ORDER BY utc, full_aqs_id, parameter");
-    place.run(&["sql", &text, "--format", "csv"]).text().lines().skip(1).collect::<Vec<_>>().join(" ")
+    sandbox.run(&["sql", &text, "--format", "csv"]).stdout_text().lines().skip(1).collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
-fn add(place: &Place, arguments: &[&str], code: i32, rows: &str) {
-    let output = place.check(&[&["dataset", "add", "live"], arguments].concat(), code, &[]);
+fn add(sandbox: &TestSandbox, arguments: &[&str], code: i32, rows: &str) {
+    let output = sandbox.run_expecting(&[&["dataset", "add", "live"], arguments].concat(), code, &[]);
     assert_eq!(output.lines().next(), Some(format!("rows: {rows}").as_str()));
 }
 
 #[test]
 fn add_merges_by_key_and_removes_rows_only_with_replace() {
-    let place = place("one_host.json");
-    let _up = place.up(&[]);
-    write_hour(&place, "first", 1, &[(1, 10), (2, 20)]);
-    add(&place, &["first"], 0, "2 inserted, 0 updated, 0 unchanged");
-    write_hour(&place, "second", 2, &[(1, 30)]);
-    add(&place, &["second"], 0, "1 inserted, 0 updated, 0 unchanged");
-    add(&place, &["first"], 0, "0 inserted, 0 updated, 2 unchanged");
-    assert_eq!([values(&place, "live"), values(&place, "live@1")], ["10 20 30", "10 20"]);
+    let sandbox = new_sandbox("one_host.json");
+    let _up = sandbox.up(&[]);
+    write_hour(&sandbox, "first", 1, &[(1, 10), (2, 20)]);
+    add(&sandbox, &["first"], 0, "2 inserted, 0 updated, 0 unchanged");
+    write_hour(&sandbox, "second", 2, &[(1, 30)]);
+    add(&sandbox, &["second"], 0, "1 inserted, 0 updated, 0 unchanged");
+    add(&sandbox, &["first"], 0, "0 inserted, 0 updated, 2 unchanged");
+    assert_eq!([values(&sandbox, "live"), values(&sandbox, "live@1")], ["10 20 30", "10 20"]);
 
-    write_hour(&place, "third", 1, &[(2, 21), (3, 25)]);
-    write_hour(&place, "third", 2, &[]);
-    add(&place, &["third"], 3, "1 inserted, 1 updated, 0 unchanged");
-    place.check(&["dataset", "add", "live", "third", "--replace"], 1, &["20200901-02.csv: empty"]);
-    assert_eq!(values(&place, "live"), "10 21 25 30");
-    add(&place, &["first", "--replace"], 0, "0 inserted, 1 updated, 1 unchanged, 2 removed");
-    assert_eq!(values(&place, "live"), "10 20");
+    write_hour(&sandbox, "third", 1, &[(2, 21), (3, 25)]);
+    write_hour(&sandbox, "third", 2, &[]);
+    add(&sandbox, &["third"], 3, "1 inserted, 1 updated, 0 unchanged");
+    sandbox.run_expecting(&["dataset", "add", "live", "third", "--replace"], 1, &["20200901-02.csv: empty"]);
+    assert_eq!(values(&sandbox, "live"), "10 21 25 30");
+    add(&sandbox, &["first", "--replace"], 0, "0 inserted, 1 updated, 1 unchanged, 2 removed");
+    assert_eq!(values(&sandbox, "live"), "10 20");
 
     // The file of hour 4 changes on every poll.
-    write_hour(&place, "watched", 3, &[(1, 40)]);
-    let watcher = place.start(&["dataset", "add", "live", "watched", "--watch", "--replace"]);
+    write_hour(&sandbox, "watched", 3, &[(1, 40)]);
+    let watcher = sandbox.start(&["dataset", "add", "live", "watched", "--watch", "--replace"]);
     eventually("the finished file is added", || {
-        write_hour(&place, "watched", 4, &[(1, 50)]);
-        (values(&place, "live") == "10 20 40").then_some(())
+        write_hour(&sandbox, "watched", 4, &[(1, 50)]);
+        (values(&sandbox, "live") == "10 20 40").then_some(())
     });
-    eventually("the directory replaces the dataset", || (values(&place, "live") == "40 50").then_some(()));
+    eventually("the directory replaces the dataset", || (values(&sandbox, "live") == "40 50").then_some(()));
     watcher.terminate();
 }
 
 #[test]
 fn paused_or_wiped_leader_serves_the_current_data() {
-    let place = place("one_host.json");
-    place.check(&["up", "--detach"], 0, &[]);
-    write_hour(&place, "in", 1, &[(1, 10)]);
-    add(&place, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
-    let observations = values(&place, "observations");
+    let sandbox = new_sandbox("one_host.json");
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    write_hour(&sandbox, "in", 1, &[(1, 10)]);
+    add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
+    let observations = values(&sandbox, "observations");
 
-    place.signal("A", Signal::STOP);
-    write_hour(&place, "in", 2, &[(1, 20)]);
-    add(&place, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
+    sandbox.signal("A", Signal::STOP);
+    write_hour(&sandbox, "in", 2, &[(1, 20)]);
+    add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
     // This request is the first thing that A sees when it resumes.
-    let mut connection = TcpStream::connect(place.address("A")).unwrap();
+    let mut connection = TcpStream::connect(sandbox.address("A")).unwrap();
     let path = "/api/v1/query.csv?sql=SELECT+sum(aqi)*1001+FROM+live";
     write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-    place.signal("A", Signal::CONT);
+    sandbox.signal("A", Signal::CONT);
     let mut response = String::new();
     connection.read_to_string(&mut response).unwrap();
     assert!(response.lines().any(|line| line == "30030"), "{response}");
 
-    // Only the other nodes still know F's partition list.
-    place.check(&["down", "--only", "F", "--only", "A"], 0, &[]);
-    fs::remove_dir_all(place.path("state/nodes/A")).unwrap();
-    place.run(&["up", "--only", "A", "--detach"]);
-    write_hour(&place, "later", 3, &[(1, 30)]);
-    add(&place, &["later"], 0, "1 inserted, 0 updated, 0 unchanged");
-    assert_eq!([values(&place, "live"), values(&place, "observations")], ["10 20 30", &observations]);
+    // Only the other nodes still have F's partition list.
+    sandbox.run_expecting(&["down", "--only", "F", "--only", "A"], 0, &[]);
+    fs::remove_dir_all(sandbox.path("state/nodes/A")).unwrap();
+    sandbox.run(&["up", "--only", "A", "--detach"]);
+    write_hour(&sandbox, "later", 3, &[(1, 30)]);
+    add(&sandbox, &["later"], 0, "1 inserted, 0 updated, 0 unchanged");
+    assert_eq!([values(&sandbox, "live"), values(&sandbox, "observations")], ["10 20 30", &observations]);
 }
 
 #[test]
 fn reads_the_catalog_of_release_0_1_0() {
-    let place = place("one_host.json");
-    place.check(&["up", "--detach"], 0, &[]);
-    write_hour(&place, "in", 1, &[(1, 10)]);
-    add(&place, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
-    place.check(&["down"], 0, &[]);
-    for node in fs::read_dir(place.path("state/nodes")).unwrap() {
+    let sandbox = new_sandbox("one_host.json");
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    write_hour(&sandbox, "in", 1, &[(1, 10)]);
+    add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
+    sandbox.run_expecting(&["down"], 0, &[]);
+    for node in fs::read_dir(sandbox.path("state/nodes")).unwrap() {
         let path = node.unwrap().path().join("datasets.json");
         let snapshot: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         let partitions = json!([{ "known": snapshot[0]["versions"][0]["written"][0]["known"] }]);
@@ -110,11 +110,11 @@ fn reads_the_catalog_of_release_0_1_0() {
             "versions": [{ "number": 7, "made_at": 1_766_000_000_000_u64, "partitions": partitions }] }] });
         fs::write(path, legacy.to_string()).unwrap();
     }
-    place.check(&["up", "--detach"], 0, &[]);
-    write_hour(&place, "in", 2, &[(1, 20)]);
-    add(&place, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
-    place.check(&["down"], 0, &[]);
-    place.check(&["up", "--detach"], 0, &[]);
-    assert_eq!([values(&place, "live"), values(&place, "live@7")], ["10 20", "10"]);
-    assert!(place.check(&["dataset", "list", "--tag", "old"], 0, &[]).contains("live"));
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    write_hour(&sandbox, "in", 2, &[(1, 20)]);
+    add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
+    sandbox.run_expecting(&["down"], 0, &[]);
+    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    assert_eq!([values(&sandbox, "live"), values(&sandbox, "live@7")], ["10 20", "10"]);
+    assert!(sandbox.run_expecting(&["dataset", "list", "--tag", "old"], 0, &[]).contains("live"));
 }

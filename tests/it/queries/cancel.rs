@@ -1,5 +1,5 @@
-//! The end of a query is one path: queries that end at random moments in every way there is, and then nothing of them
-//! is left on any node. What is counted is what each node says of itself.
+//! All queries end through one cleanup path. These tests end queries in every possible way at random moments, then
+//! check each node's metrics for leaked resources.
 
 use std::time::Duration;
 
@@ -12,75 +12,75 @@ use overlay_core::api::request::QuerySpec;
 use overlay_scheduler::share::{Flow, Share};
 use serde_json::json;
 
-use crate::support::client::{range, read, sql};
-use crate::support::cluster::{Cluster, Graph, PATIENCE, Setup, until};
-use crate::support::oracle::Question;
+use crate::support::client::{collect_result, range, sql};
+use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT, wait_until};
+use crate::support::oracle::OracleQuery;
 
-/// So many of them are cancelled, more or less five of eight; the others end in other ways.
+/// The minimum number of cancelled queries. About five in eight are cancelled; the rest end in other ways.
 const CANCELS: usize = 500;
 const QUERIES: usize = 900;
-/// So many clients ask at the same time: more than may run, so that some end in the queue.
+/// The number of concurrent clients. It exceeds `RUNNING`, so some queries end while queued.
 const CLIENTS: usize = 10;
 const RUNNING: u32 = 6;
 
-/// Six nodes with little room, so that results wait for it and go to disk.
+/// Starts six nodes with little result memory, so that results wait for memory and spill.
 async fn cluster() -> Cluster {
     let limits = json!({ "threads": 1, "concurrent_max": RUNNING, "team_concurrent_max": RUNNING, "idle_s": 1,
         "result_ttl_s": 1, "result_bytes_max": "1MiB" });
-    Cluster::start(Setup { graph: Graph::Six, limits, sites: 10, ..Setup::default() }).await
+    Cluster::start(Setup { graph: TestTopology::Six, limits, sites: 10, ..Setup::default() }).await
 }
 
-/// Something that takes a while, and something that does not.
-fn draw_question(random: &mut Rng) -> QuerySpec {
+/// Returns a random query; some are slow and some are fast.
+fn random_query(rng: &mut Rng) -> QuerySpec {
     let texts = [
         "SELECT parameter, site_name, avg(concentration) FROM observations GROUP BY parameter, site_name",
         "SELECT a.* FROM observations a JOIN observations b ON a.site_name = b.site_name LIMIT 20000",
         "SELECT * FROM observations ORDER BY concentration DESC",
         "SELECT * FROM observations LIMIT 1000",
     ];
-    match random.usize(0..6) {
-        0 => range(&Question::default()),
-        1 => range(&Question { parameter: Some("OZONE"), min: Some(20.0), ..Question::default() }),
+    match rng.usize(0..6) {
+        0 => range(&OracleQuery::default()),
+        1 => range(&OracleQuery { parameter: Some("OZONE"), min: Some(20.0), ..OracleQuery::default() }),
         text => sql(texts[text - 2]),
     }
 }
 
-/// Asks one query and ends it in one of the ways, at a random moment.
-async fn ask_and_end(client: Client, seed: u64) -> &'static str {
-    let mut random = Rng::with_seed(seed);
-    let latest = if random.bool() { 3_000 } else { 60_000 };
-    let moment = Duration::from_micros(random.u64(0..latest));
+/// Runs one query and ends it at a random moment. Returns how it ended.
+async fn run_and_end_query(client: Client, seed: u64) -> &'static str {
+    let mut rng = Rng::with_seed(seed);
+    let latest = if rng.bool() { 3_000 } else { 60_000 };
+    let moment = Duration::from_micros(rng.u64(0..latest));
     let others = ["gone", "deadline", "left", "read"];
-    let way = if random.usize(0..8) < 5 { "cancelled" } else { others[random.usize(..others.len())] };
+    let end_mode = if rng.usize(0..8) < 5 { "cancelled" } else { others[rng.usize(..others.len())] };
     let spec = QuerySpec {
-        cancel_on_disconnect: way == "gone",
-        allow_partial: random.bool(),
-        encoding: if random.bool() { "json" } else { "arrow_ipc" },
-        time_left: Some(if way == "deadline" { moment + Duration::from_millis(1) } else { PATIENCE }),
-        ..draw_question(&mut random)
+        cancel_on_disconnect: end_mode == "gone",
+        allow_partial: rng.bool(),
+        encoding: if rng.bool() { "json" } else { "arrow_ipc" },
+        time_left: Some(if end_mode == "deadline" { moment + Duration::from_millis(1) } else { WAIT_TIMEOUT }),
+        ..random_query(&mut rng)
     };
-    if way == "read" {
-        // Some fail: there is little room.
-        let _ = read(&client, spec).await;
-        return way;
+    if end_mode == "read" {
+        // Some fail, because memory is scarce.
+        let _ = collect_result(&client, spec).await;
+        return end_mode;
     }
-    let Ok(mut answer) = client.open(spec).await else { return way };
-    let is_reading = random.bool();
+    let Ok(mut result) = client.open(spec).await else { return end_mode };
+    let is_reading = rng.bool();
     let reading = async {
-        while is_reading && answer.next().await.is_some_and(|batch| batch.is_ok()) {}
+        while is_reading && result.next().await.is_some_and(|batch| batch.is_ok()) {}
         std::future::pending::<()>().await;
     };
-    let over = if way == "deadline" { moment + Duration::from_millis(20) } else { moment };
+    let over = if end_mode == "deadline" { moment + Duration::from_millis(20) } else { moment };
     let _ = tokio::time::timeout(over, reading).await;
-    if way == "cancelled" || answer.footer().is_some() {
-        answer.cancel().await;
+    if end_mode == "cancelled" || result.footer().is_some() {
+        result.cancel().await;
     }
-    // Whoever is still there goes, with the connection: what was promised for that case follows.
-    drop((answer, client));
-    way
+    // Disconnect, so that any remaining query is cleaned up by `cancel_on_disconnect` or the idle timeout.
+    drop((result, client));
+    end_mode
 }
 
-fn left(metrics: &Metrics) -> [(&'static str, u64); 11] {
+fn resources_in_use(metrics: &Metrics) -> [(&'static str, u64); 11] {
     [
         ("permits", u64::from(metrics.active_requests)),
         ("queue", u64::from(metrics.queue_size)),
@@ -89,20 +89,20 @@ fn left(metrics: &Metrics) -> [(&'static str, u64); 11] {
         ("bytes on disk", metrics.result_disk_bytes),
         ("bytes reserved", metrics.result_bytes_reserved),
         ("tasks", metrics.plan_tasks),
-        ("turns given", metrics.turns_given),
-        ("turns waiting", metrics.turns_waiting),
+        ("time slices granted", metrics.turns_given),
+        ("time slices waiting", metrics.turns_waiting),
         ("scans", metrics.scans_running),
-        ("of flows", metrics.flows.iter().map(|flow| u64::from(flow.active + flow.queued)).sum()),
+        ("queries in flows", metrics.flows.iter().map(|flow| u64::from(flow.active + flow.queued)).sum()),
     ]
 }
 
-/// Waits until every node says that nothing is left.
-async fn until_nothing_is_left(cluster: &Cluster, nodes: &[&str]) {
+/// Waits until the given nodes report no resources in use.
+async fn wait_until_idle(cluster: &Cluster, nodes: &[&str]) {
     for node in nodes {
         let client = cluster.client_of(node);
-        until(&format!("nothing is left on {node}"), async || {
-            let metrics = client.metrics(PATIENCE).await.map_err(|failure| failure.to_string())?;
-            let left: Vec<_> = left(&metrics).into_iter().filter(|(_, count)| *count > 0).collect();
+        wait_until(&format!("nothing is left on {node}"), async || {
+            let metrics = client.metrics(WAIT_TIMEOUT).await.map_err(|failure| failure.to_string())?;
+            let left: Vec<_> = resources_in_use(&metrics).into_iter().filter(|(_, count)| *count > 0).collect();
             if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
         })
         .await;
@@ -110,48 +110,48 @@ async fn until_nothing_is_left(cluster: &Cluster, nodes: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_500_cancels_at_random_moments_nothing_is_left_on_any_node() {
+async fn random_cancellations_leak_no_resources() {
     let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(5);
     println!("OVERLAY_SEED={seed}");
     let cluster = cluster().await;
-    let mut ways: Vec<&str> = Vec::new();
+    let mut end_modes: Vec<&str> = Vec::new();
     for round in 0..QUERIES / CLIENTS {
         let seed_of = |n| seed * 1_000_003 + (round * CLIENTS + n) as u64;
-        let ending = (0..CLIENTS).map(|n| ask_and_end(cluster.client(), seed_of(n)));
-        ways.extend(join_all(ending).await);
+        let ending = (0..CLIENTS).map(|n| run_and_end_query(cluster.client(), seed_of(n)));
+        end_modes.extend(join_all(ending).await);
     }
-    for (way, least) in [
+    for (end_mode, min) in [
         ("cancelled", CANCELS),
         ("gone", QUERIES / 20),
         ("deadline", QUERIES / 20),
         ("left", QUERIES / 20),
         ("read", 1),
     ] {
-        let count = ways.iter().filter(|other| **other == way).count();
-        assert!(count >= least, "{count} of {QUERIES} queries were {way}");
+        let count = end_modes.iter().filter(|other| **other == end_mode).count();
+        assert!(count >= min, "{count} of {QUERIES} queries were {end_mode}");
     }
-    until_nothing_is_left(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
-    // All permits are there: as many as may run do, and everything is answered.
-    let asked: Vec<_> = (0..RUNNING).map(|_| cluster.ask_later(sql("SELECT count(*) FROM observations"))).collect();
-    for answer in asked {
-        let answer = answer.await.expect("no panic").expect("answered");
-        assert_eq!(answer.rows, [cluster.oracle.rows.len().to_string()]);
+    wait_until_idle(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
+    // No permit has leaked: the maximum number of concurrent queries all succeed.
+    let queries: Vec<_> = (0..RUNNING).map(|_| cluster.spawn_query(sql("SELECT count(*) FROM observations"))).collect();
+    for result in queries {
+        let result = result.await.expect("the task does not panic").expect("the query succeeds");
+        assert_eq!(result.rows, [cluster.oracle.rows.len().to_string()]);
     }
 }
 
-/// A cancel reaches every node on the route, also one where the query's scan waits for its turn and would wait for
-/// ever.
+/// A cancellation reaches every node on the route, including one where the scan would wait forever for a time slice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancel_reaches_scans_that_wait_far_away() {
+async fn cancel_reaches_waiting_remote_scans() {
     let limits = json!({ "threads": 1 });
-    let cluster = Cluster::start(Setup { graph: Graph::Six, limits, ..Setup::default() }).await;
-    // Who has F's only turn keeps its scans from beginning, not F from listening.
+    let cluster = Cluster::start(Setup { graph: TestTopology::Six, limits, ..Setup::default() }).await;
+    // Holding F's only time slice blocks its scans, but F still accepts requests.
     let share = Share { flow: Flow(None), client: 0, query: QueryId(0), weight: 1 };
-    let held = cluster.node("F").pool().turn(&share).await;
-    let scans = async |node: &str| cluster.client_of(node).metrics(PATIENCE).await.map(|metrics| metrics.scans_running);
+    let time_slice = cluster.node("F").pool().time_slice(&share).await;
+    let scans =
+        async |node: &str| cluster.client_of(node).metrics(WAIT_TIMEOUT).await.map(|metrics| metrics.scans_running);
     let scanning = async |expected: bool| {
         for node in ["E", "F"] {
-            until(&format!("{node} scans: {expected}"), async || match scans(node).await {
+            wait_until(&format!("{node} scans: {expected}"), async || match scans(node).await {
                 Ok(count) if (count > 0) == expected => Ok(()),
                 other => Err(format!("{other:?}")),
             })
@@ -159,43 +159,43 @@ async fn a_cancel_reaches_scans_that_wait_far_away() {
         }
     };
     for by_call in [true, false] {
-        let spec = QuerySpec { cancel_on_disconnect: !by_call, ..range(&Question::default()) };
+        let spec = QuerySpec { cancel_on_disconnect: !by_call, ..range(&OracleQuery::default()) };
         let client = cluster.client();
-        let mut answer = client.open(spec).await.expect("it is let in");
+        let mut result = client.open(spec).await.expect("the query is admitted");
         scanning(true).await;
         if by_call {
-            answer.cancel().await;
+            result.cancel().await;
         }
-        drop((answer, client));
+        drop((result, client));
         scanning(false).await;
     }
-    drop(held);
-    until_nothing_is_left(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
+    drop(time_slice);
+    wait_until_idle(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_node_and_a_draining_one_leave_nothing_behind() {
+async fn killed_and_draining_nodes_leak_no_resources() {
     let limits = json!({ "threads": 1, "idle_s": 1, "result_ttl_s": 1 });
-    let mut cluster = Cluster::start(Setup { graph: Graph::Five, limits, ..Setup::default() }).await;
+    let mut cluster = Cluster::start(Setup { graph: TestTopology::Five, limits, ..Setup::default() }).await;
     let spec = || QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql("SELECT * FROM observations") };
     let frozen = cluster.freeze("D");
-    let asked: Vec<_> = (0..20).map(|_| cluster.ask_later(spec())).collect();
-    until("they run", async || match cluster.metrics().await.active_requests {
+    let queries: Vec<_> = (0..20).map(|_| cluster.spawn_query(spec())).collect();
+    wait_until("the queries are running", async || match cluster.metrics().await.active_requests {
         20 => Ok(()),
         running => Err(format!("{running}")),
     })
     .await;
     drop(frozen);
     cluster.kill("D");
-    for answer in asked {
-        // Those whose rows had come in time are answered.
-        let _ = answer.await.expect("no panic");
+    for result in queries {
+        // Queries whose rows arrived before the kill succeed; the others fail.
+        let _ = result.await.expect("the task does not panic");
     }
-    until_nothing_is_left(&cluster, &["A", "B", "C", "E"]).await;
-    let asked: Vec<_> = (0..20).map(|_| cluster.ask_later(QuerySpec { allow_partial: true, ..spec() })).collect();
+    wait_until_idle(&cluster, &["A", "B", "C", "E"]).await;
+    let queries: Vec<_> = (0..20).map(|_| cluster.spawn_query(QuerySpec { allow_partial: true, ..spec() })).collect();
     cluster.drain("C").await;
-    for answer in asked {
-        let _ = answer.await.expect("no panic");
+    for result in queries {
+        let _ = result.await.expect("the task does not panic");
     }
-    until_nothing_is_left(&cluster, &["A", "B", "E"]).await;
+    wait_until_idle(&cluster, &["A", "B", "E"]).await;
 }

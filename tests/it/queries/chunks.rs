@@ -1,5 +1,5 @@
-//! Results as a client reads them: chunk by chunk in any order, until they are acknowledged, cancelled, evicted or
-//! expired; and who is let in.
+//! Tests reading results by chunk, in any order, until they are acknowledged, cancelled, evicted or expired. Also tests
+//! admission and deadlines.
 
 use std::time::Duration;
 
@@ -16,21 +16,21 @@ use overlay_transport::chunk_message::ChunkMessage;
 use serde_json::{Value, json};
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Graph, Setup, until};
-use crate::support::oracle::Question;
-use crate::support::rows::{assert_same, texts};
+use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
+use crate::support::oracle::OracleQuery;
+use crate::support::rows::{assert_same, row_strings};
 
-/// One process with these limits, in chunks of 150 rows.
+/// Starts one node with the given limits and chunks of 150 rows.
 async fn embedded(limits: Value) -> Cluster {
-    start(Graph::Embedded, limits).await
+    start(TestTopology::Embedded, limits).await
 }
 
-/// A Leader with these limits and a worker. While the worker is frozen, a query that reads runs and gets nowhere.
+/// Starts a Leader with the given limits, and a worker. While the worker is frozen, scans start but make no progress.
 async fn pair(limits: Value) -> Cluster {
-    start(Graph::Pair, limits).await
+    start(TestTopology::Pair, limits).await
 }
 
-async fn start(graph: Graph, limits: Value) -> Cluster {
+async fn start(graph: TestTopology, limits: Value) -> Cluster {
     let strategies = json!({ "chunking_strategy": "fixed", "chunk_size": 150 });
     let mut all = json!({ "threads": 1 });
     for (key, value) in limits.as_object().expect("limits") {
@@ -43,52 +43,57 @@ async fn submit(cluster: &Cluster, spec: QuerySpec) -> Result<QueryId, Failure> 
     Ok(cluster.client().node().submit(spec, "test", None).await?.id)
 }
 
-/// A query for everything.
+/// Returns a query for all rows.
 fn all() -> QuerySpec {
-    range(&Question::default())
+    range(&OracleQuery::default())
 }
 
-/// A whole result, and how many chunks it has.
-async fn finished(cluster: &Cluster, spec: QuerySpec) -> (QueryId, u64) {
+/// Runs a query to completion without reading it. Returns its id and chunk count.
+async fn run_to_completion(cluster: &Cluster, spec: QuerySpec) -> (QueryId, u64) {
     let reply =
         cluster.client().node().submit(QuerySpec { wait: true, ..spec }, "test", None).await.expect("submitted");
     assert_eq!(reply.state, QueryState::Ready);
     assert!(reply.total_records.is_some());
-    (reply.id, reply.total_chunks.expect("totals are what was waited for"))
+    (reply.id, reply.total_chunks.expect("a finished query reports its totals"))
 }
 
 async fn chunk(cluster: &Cluster, id: QueryId, index: u64) -> Result<ChunkMessage, Failure> {
     cluster.client().node().chunk(id, index, None, None).await
 }
 
-/// The rows of one message that stands alone.
-pub fn rows(message: &ChunkMessage, encoding: &str) -> Vec<String> {
+/// Verifies and decodes a self-contained chunk message.
+pub fn decode_rows(message: &ChunkMessage, encoding: &str) -> Vec<String> {
     assert_eq!(message.data.checksum(), message.checksum);
     let schema = decode_schema(&message.schema).expect("a schema with each chunk");
     let encoding = encoding::by_name(encoding).expect("an encoding");
-    encoding.decode(&message.data.joined(), &message.chunks, &schema).expect("decoded").iter().flat_map(texts).collect()
+    encoding
+        .decode(&message.data.joined(), &message.chunks, &schema)
+        .expect("decoded")
+        .iter()
+        .flat_map(row_strings)
+        .collect()
 }
 
 #[track_caller]
 fn assert_failure<T: std::fmt::Debug>(result: Result<T, Failure>, kind: FailureKind, reason: &str) {
     let failure = result.expect_err("a failure");
-    assert_eq!((failure.kind, failure.word()), (kind, reason), "{failure:?}");
+    assert_eq!((failure.kind, failure.reason_code()), (kind, reason), "{failure:?}");
 }
 
 #[tokio::test]
 async fn chunks_are_read_in_any_order_and_twice() {
     let cluster = embedded(json!({})).await;
-    let question = Question { parameter: Some("OZONE"), ..Question::default() };
+    let query = OracleQuery { parameter: Some("OZONE"), ..OracleQuery::default() };
     for encoding in ["arrow_ipc", "packed", "json"] {
-        let (id, total) = finished(&cluster, QuerySpec { encoding, ..range(&question) }).await;
+        let (id, total) = run_to_completion(&cluster, QuerySpec { encoding, ..range(&query) }).await;
         assert!(total > 4, "{total} chunks");
         let mut found: Vec<(u64, Vec<String>)> = Vec::new();
         for index in [2, 0, total - 1, 2].into_iter().chain((0..total).rev()) {
             let message = chunk(&cluster, id, index).await.expect("a chunk");
-            let [meta] = message.chunks.as_slice() else { panic!("one chunk was asked for") };
+            let [meta] = message.chunks.as_slice() else { panic!("expected exactly one chunk") };
             assert_eq!((meta.index, meta.is_last), (index, index == total - 1));
             assert_eq!((message.total_chunks, message.footer.is_some()), (Some(total), meta.is_last));
-            let rows = rows(&message, encoding);
+            let rows = decode_rows(&message, encoding);
             assert_eq!((rows.len() as u64, rows.len() == 150 || meta.is_last), (meta.rows, true));
             match found.iter().find(|(known, _)| *known == index) {
                 Some((_, before)) => assert_eq!(*before, rows, "chunk {index} is the same at every read"),
@@ -97,7 +102,7 @@ async fn chunks_are_read_in_any_order_and_twice() {
         }
         let mut all: Vec<String> = found.into_iter().flat_map(|(_, rows)| rows).collect();
         all.sort();
-        assert_same(&all, &cluster.oracle.answer(&question), encoding);
+        assert_same(&all, &cluster.oracle.expected_rows(&query), encoding);
         assert_failure(chunk(&cluster, id, total).await, FailureKind::OutOfRange, "PAST_THE_END");
         assert_failure(chunk(&cluster, id, u64::MAX).await, FailureKind::OutOfRange, "PAST_THE_END");
     }
@@ -107,23 +112,23 @@ async fn chunks_are_read_in_any_order_and_twice() {
 }
 
 #[tokio::test]
-async fn an_empty_answer_has_one_chunk_with_the_schema() {
+async fn empty_result_has_one_chunk_with_schema() {
     let cluster = embedded(json!({})).await;
     for encoding in ["arrow_ipc", "packed", "json"] {
-        let question = Question { parameter: Some("RADON"), columns: &["utc", "aqi"], ..Question::default() };
-        let (id, total) = finished(&cluster, QuerySpec { encoding, ..range(&question) }).await;
+        let query = OracleQuery { parameter: Some("RADON"), columns: &["utc", "aqi"], ..OracleQuery::default() };
+        let (id, total) = run_to_completion(&cluster, QuerySpec { encoding, ..range(&query) }).await;
         let message = chunk(&cluster, id, 0).await.expect("a chunk");
         assert_eq!((total, message.chunks[0].is_last, message.chunks[0].rows), (1, true, 0));
         assert_eq!(decode_schema(&message.schema).expect("a schema").fields().len(), 2);
-        assert!(rows(&message, encoding).is_empty());
+        assert!(decode_rows(&message, encoding).is_empty());
     }
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_or_cancelled_is_gone_and_its_memory_free() {
+async fn acknowledged_and_cancelled_chunks_free_their_memory() {
     let cluster = embedded(json!({})).await;
     let client = cluster.client();
-    let (id, total) = finished(&cluster, all()).await;
+    let (id, total) = run_to_completion(&cluster, all()).await;
     let full = cluster.metrics().await;
     assert!(full.results == 1 && full.result_bytes > 0, "{full:?}");
     client.node().chunk(id, 3, Some(2), None).await.expect("a chunk");
@@ -139,10 +144,10 @@ async fn what_is_acknowledged_or_cancelled_is_gone_and_its_memory_free() {
 }
 
 #[tokio::test]
-async fn a_stream_can_begin_in_the_middle_and_again() {
+async fn stream_can_start_at_any_chunk() {
     let cluster = embedded(json!({})).await;
     let client = cluster.client();
-    let (id, total) = finished(&cluster, all()).await;
+    let (id, total) = run_to_completion(&cluster, all()).await;
     for from in [0, 3, total - 1, 5] {
         let mut stream = client.node().stream(id, from, None).await.expect("a stream");
         let (mut next, mut footer) = (from, None);
@@ -156,7 +161,7 @@ async fn a_stream_can_begin_in_the_middle_and_again() {
         }
         assert_eq!((next, footer.expect("a footer").rows), (total, cluster.oracle.rows.len() as u64));
     }
-    // With everything acknowledged, only the footer is left to be told.
+    // With all chunks acknowledged, only the footer remains.
     let mut stream = client.node().stream(id, total, Some(total - 1)).await.expect("a stream");
     let message = stream.next().await.expect("a message").expect("a footer");
     assert!(message.chunks.is_empty() && message.footer.is_some() && stream.next().await.is_none());
@@ -165,17 +170,17 @@ async fn a_stream_can_begin_in_the_middle_and_again() {
 }
 
 #[tokio::test]
-async fn totals_are_told_when_they_are_known() {
+async fn reports_totals_once_known() {
     let cluster = pair(json!({})).await;
     let client = cluster.client();
-    let question = Question { parameter: Some("CO"), ..Question::default() };
-    let expected = cluster.oracle.answer(&question).len() as u64;
-    let reply = client.node().submit(QuerySpec { wait: true, ..range(&question) }, "test", None).await.expect("ready");
+    let query = OracleQuery { parameter: Some("CO"), ..OracleQuery::default() };
+    let expected = cluster.oracle.expected_rows(&query).len() as u64;
+    let reply = client.node().submit(QuerySpec { wait: true, ..range(&query) }, "test", None).await.expect("ready");
     assert_eq!((reply.total_records, reply.total_chunks), (Some(expected), Some(expected.div_ceil(150).max(1))));
     assert_eq!(reply.hops, ["A".into(), "B".into()]);
     let status = client.node().query_status(reply.id).await.expect("a status");
     assert_eq!((status.state, status.total_records, status.partial), (QueryState::Ready, Some(expected), false));
-    // A failure is the answer of the call that waits.
+    // With `wait`, the submit call returns the query's failure.
     let failed =
         client.node().submit(QuerySpec { wait: true, ..sql("SELECT x FROM observations") }, "test", None).await;
     assert_failure(failed, FailureKind::InvalidArgument, "QUERY");
@@ -184,36 +189,36 @@ async fn totals_are_told_when_they_are_known() {
     let running = client.node().query_status(id).await.expect("a status");
     assert_eq!((running.total_chunks, running.total_records), (None, None));
     drop(frozen);
-    until_state(&cluster, id, QueryState::Ready).await;
+    wait_for_state(&cluster, id, QueryState::Ready).await;
 }
 
 #[tokio::test]
-async fn a_full_store_evicts_finished_results_and_then_refuses() {
+async fn full_store_evicts_finished_results_then_rejects() {
     const BYTES: u64 = 400 << 10;
     let cluster = embedded(json!({ "result_bytes_max": BYTES, "result_disk_bytes_max": 0 })).await;
-    // As Arrow, rows take more room than packed, so that few results fill the store.
-    let question = Question { parameter: Some("PM2.5"), ..Question::default() };
-    let question = || QuerySpec { encoding: "arrow_ipc", ..range(&question) };
+    // Arrow rows are larger than packed ones, so a few results fill the store.
+    let query = OracleQuery { parameter: Some("PM2.5"), ..OracleQuery::default() };
+    let query = || QuerySpec { encoding: "arrow_ipc", ..range(&query) };
     let mut ids = Vec::new();
     for _ in 0..12 {
-        ids.push(finished(&cluster, question()).await.0);
+        ids.push(run_to_completion(&cluster, query()).await.0);
         let metrics = cluster.metrics().await;
         assert!(metrics.result_bytes_peak <= BYTES, "{metrics:?}");
     }
-    // The longest unread went first, and the newest is there.
+    // The least recently read result was evicted first, and the newest remains.
     assert_failure(chunk(&cluster, ids[0], 0).await, FailureKind::NotFound, "evicted");
     chunk(&cluster, ids[11], 0).await.expect("the newest");
     let text = "SELECT a.*, b.utc AS other FROM observations a, (SELECT utc FROM observations LIMIT 20) b";
-    let failed = cluster.ask(sql(text)).await.map(|answer| answer.rows.len());
+    let failed = cluster.query(sql(text)).await.map(|result| result.rows.len());
     assert_failure(failed, FailureKind::ResourceExhausted, "RESULT_BYTES");
-    finished(&cluster, question()).await;
+    run_to_completion(&cluster, query()).await;
     assert!(cluster.metrics().await.result_bytes_peak <= BYTES);
 }
 
-/// Reads answers to their end, for ever, without a word that they were read.
-async fn read_and_forget(cluster: &Cluster, spec: &QuerySpec) {
+/// Reads complete results in an endless loop, without acknowledging them.
+async fn read_without_acknowledging(cluster: &Cluster, spec: &QuerySpec) {
     loop {
-        // It may be refused: it is above its share.
+        // The query may be rejected, because the team is above its share.
         let spec = QuerySpec { wait: true, ..spec.clone() };
         if let Ok(reply) = cluster.client().node().submit(spec, "test", None).await {
             let mut index = 0;
@@ -224,37 +229,41 @@ async fn read_and_forget(cluster: &Cluster, spec: &QuerySpec) {
     }
 }
 
-/// One team reads large answers to their end and acknowledges none, so that results always fill all room; clients of
-/// another get every small answer.
+/// One team keeps the result store full by never acknowledging its large results. Another team still receives all of
+/// its small results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_that_nobody_acknowledges_take_none_from_another_team() {
+async fn unacknowledged_results_do_not_starve_another_team() {
     const BYTES: u64 = 400 << 10;
-    const ASKED: usize = 200;
+    const QUERIES: usize = 200;
     let limits = json!({ "threads": 1, "result_bytes_max": BYTES, "result_disk_bytes_max": BYTES });
     let cluster = Cluster::start(Setup { limits, ..Setup::default() }).await;
-    let of = |team: &str, question: &Question| QuerySpec { team: Some(Team::from(team)), ..range(question) };
-    let large = QuerySpec { encoding: "arrow_ipc", ..of("green", &Question::default()) };
-    let small = Question { parameter: Some("PM2.5"), dates: Some(("20200815", "20200815")), ..Question::default() };
-    let expected = cluster.oracle.answer(&small);
-    let mut asked = 0;
-    let asking = async {
-        while asked < ASKED {
-            let answer = cluster.ask(of("pink", &small)).await.unwrap_or_else(|failure| panic!("{asked}: {failure}"));
-            assert_same(&answer.rows, &expected, "a small answer");
-            asked += 1;
+    let for_team = |team: &str, query: &OracleQuery| QuerySpec { team: Some(Team::from(team)), ..range(query) };
+    let large = QuerySpec { encoding: "arrow_ipc", ..for_team("green", &OracleQuery::default()) };
+    let small =
+        OracleQuery { parameter: Some("PM2.5"), dates: Some(("20200815", "20200815")), ..OracleQuery::default() };
+    let expected = cluster.oracle.expected_rows(&small);
+    let mut completed = 0;
+    let small_queries = async {
+        while completed < QUERIES {
+            let result = cluster
+                .query(for_team("pink", &small))
+                .await
+                .unwrap_or_else(|failure| panic!("{completed}: {failure}"));
+            assert_same(&result.rows, &expected, "a small result");
+            completed += 1;
         }
     };
     tokio::select! {
-        () = asking => {}
-        _ = futures::future::join_all((0..4).map(|_| read_and_forget(&cluster, &large))) => {}
+        () = small_queries => {}
+        _ = futures::future::join_all((0..4).map(|_| read_without_acknowledging(&cluster, &large))) => {}
     }
     let metrics = cluster.metrics().await;
-    assert!(metrics.result_bytes_peak > BYTES / 2, "there was room for all: {metrics:?}");
+    assert!(metrics.result_bytes_peak > BYTES / 2, "the store was never under pressure: {metrics:?}");
 }
 
-/// Waits until the store is empty, without touching the result.
-async fn until_empty(cluster: &Cluster) {
-    until("no result is left", async || {
+/// Waits until the result store is empty, without accessing any result.
+async fn wait_until_empty(cluster: &Cluster) {
+    wait_until("no result is left", async || {
         let metrics = cluster.metrics().await;
         if metrics.results == 0 { Ok(()) } else { Err(format!("{metrics:?}")) }
     })
@@ -263,18 +272,18 @@ async fn until_empty(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_result_that_was_read_expires_and_one_that_nobody_reads_is_abandoned() {
+async fn read_result_expires_and_unread_result_is_abandoned() {
     let cluster = pair(json!({ "result_ttl_s": 3, "idle_s": 1 })).await;
-    let (id, _) = finished(&cluster, all()).await;
+    let (id, _) = run_to_completion(&cluster, all()).await;
     chunk(&cluster, id, 0).await.expect("a chunk");
-    until_empty(&cluster).await;
+    wait_until_empty(&cluster).await;
     assert_failure(chunk(&cluster, id, 0).await, FailureKind::NotFound, "expired");
-    let (unread, _) = finished(&cluster, all()).await;
-    until_empty(&cluster).await;
+    let (unread, _) = run_to_completion(&cluster, all()).await;
+    wait_until_empty(&cluster).await;
     assert_failure(chunk(&cluster, unread, 0).await, FailureKind::NotFound, "abandoned");
     let _frozen = cluster.freeze("B");
     let running = submit(&cluster, all()).await.expect("submitted");
-    until("the query is abandoned", async || {
+    wait_until("the query is abandoned", async || {
         let metrics = cluster.metrics().await;
         if metrics.active_requests == 0 { Ok(()) } else { Err(format!("{metrics:?}")) }
     })
@@ -282,8 +291,8 @@ async fn a_result_that_was_read_expires_and_one_that_nobody_reads_is_abandoned()
     assert_failure(chunk(&cluster, running, 0).await, FailureKind::NotFound, "abandoned");
 }
 
-async fn until_state(cluster: &Cluster, id: QueryId, state: QueryState) {
-    until(&format!("the query is {state}"), async || match cluster.client().node().query_status(id).await {
+async fn wait_for_state(cluster: &Cluster, id: QueryId, state: QueryState) {
+    wait_until(&format!("the query is {state}"), async || match cluster.client().node().query_status(id).await {
         Ok(status) if status.state == state => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -291,30 +300,30 @@ async fn until_state(cluster: &Cluster, id: QueryId, state: QueryState) {
 }
 
 #[tokio::test]
-async fn a_full_queue_refuses_and_a_cancel_lets_the_next_one_start() {
+async fn full_queue_rejects_and_cancel_starts_next_query() {
     let cluster = pair(json!({ "concurrent_max": 1, "team_concurrent_max": 1, "queue_capacity": 1 })).await;
     let frozen = cluster.freeze("B");
     let first = submit(&cluster, all()).await.expect("submitted");
-    until_state(&cluster, first, QueryState::Running).await;
+    wait_for_state(&cluster, first, QueryState::Running).await;
     let second = submit(&cluster, all()).await.expect("queued");
-    until_state(&cluster, second, QueryState::Accepted).await;
-    let refused = submit(&cluster, all()).await.expect_err("the queue is full");
-    assert_eq!((refused.kind, refused.word()), (FailureKind::ResourceExhausted, "QUEUE_FULL"));
-    assert!(refused.retry_after.is_some_and(|after| after > Duration::ZERO), "{refused:?}");
+    wait_for_state(&cluster, second, QueryState::Accepted).await;
+    let rejected = submit(&cluster, all()).await.expect_err("the queue is full");
+    assert_eq!((rejected.kind, rejected.reason_code()), (FailureKind::ResourceExhausted, "QUEUE_FULL"));
+    assert!(rejected.retry_after.is_some_and(|after| after > Duration::ZERO), "{rejected:?}");
     let metrics = cluster.metrics().await;
     assert_eq!((metrics.queue_size, metrics.queue_peak, metrics.queries_refused), (1, 1, 1));
     assert_eq!(cluster.client().node().cancel(first).await, Ok(QueryState::Running));
     assert_failure(chunk(&cluster, first, 0).await, FailureKind::Cancelled, "CANCELLED");
-    until_state(&cluster, second, QueryState::Running).await;
+    wait_for_state(&cluster, second, QueryState::Running).await;
     drop(frozen);
-    until_state(&cluster, second, QueryState::Ready).await;
-    let answer = cluster.ask(sql("SELECT count(*) FROM observations")).await.expect("it goes on");
-    assert_eq!(answer.rows, [cluster.oracle.rows.len().to_string()]);
+    wait_for_state(&cluster, second, QueryState::Ready).await;
+    let result = cluster.query(sql("SELECT count(*) FROM observations")).await.expect("the node still serves queries");
+    assert_eq!(result.rows, [cluster.oracle.rows.len().to_string()]);
     assert_eq!(cluster.metrics().await.active_peak, 1);
 }
 
 #[tokio::test]
-async fn a_deadline_ends_a_query_in_the_queue_and_while_it_runs() {
+async fn deadline_ends_queued_and_running_queries() {
     let cluster = pair(json!({ "concurrent_max": 1, "team_concurrent_max": 1 })).await;
     let frozen = cluster.freeze("B");
     let within = |seconds| QuerySpec { time_left: Some(Duration::from_secs(seconds)), ..all() };
@@ -322,33 +331,33 @@ async fn a_deadline_ends_a_query_in_the_queue_and_while_it_runs() {
     let queued = submit(&cluster, within(1)).await.expect("submitted");
     for id in [queued, running] {
         assert_failure(chunk(&cluster, id, 0).await, FailureKind::DeadlineExceeded, "DEADLINE");
-        until_state(&cluster, id, QueryState::Expired).await;
+        wait_for_state(&cluster, id, QueryState::Expired).await;
     }
     let partial = submit(&cluster, QuerySpec { allow_partial: true, ..within(1) }).await.expect("submitted");
-    until_state(&cluster, partial, QueryState::Partial).await;
+    wait_for_state(&cluster, partial, QueryState::Partial).await;
     let message = chunk(&cluster, partial, 0).await.expect("a chunk without rows");
-    let footer = message.footer.expect("it is the last");
+    let footer = message.footer.expect("the last chunk has a footer");
     assert_eq!((footer.rows, footer.coverage.gaps.len(), message.partial), (0, 12, true));
     drop(frozen);
-    cluster.until_complete().await;
-    let answer = cluster.ask(sql("SELECT count(*) FROM observations")).await.expect("the permit is free again");
-    assert_eq!(answer.rows, [cluster.oracle.rows.len().to_string()]);
+    cluster.wait_until_complete().await;
+    let result = cluster.query(sql("SELECT count(*) FROM observations")).await.expect("the permit is free again");
+    assert_eq!(result.rows, [cluster.oracle.rows.len().to_string()]);
 }
 
 #[tokio::test]
-async fn a_lost_stream_is_a_pause_or_the_end_as_the_client_said() {
+async fn disconnect_cancels_query_only_if_requested() {
     let cluster = pair(json!({})).await;
     let _frozen = cluster.freeze("B");
     for (cancel_on_disconnect, state) in [(true, QueryState::Cancelled), (false, QueryState::Running)] {
         let client = cluster.client();
         let id = submit(&cluster, QuerySpec { cancel_on_disconnect, ..all() }).await.expect("submitted");
-        until_state(&cluster, id, QueryState::Running).await;
+        wait_for_state(&cluster, id, QueryState::Running).await;
         let mut stream = client.node().stream(id, 0, None).await.expect("a stream");
         let not_yet = tokio::time::timeout(Duration::from_millis(50), stream.next()).await;
-        assert!(not_yet.is_err(), "no chunk is there yet");
+        assert!(not_yet.is_err(), "no chunk is available yet");
         drop(stream);
         drop(client);
-        until_state(&cluster, id, state).await;
+        wait_for_state(&cluster, id, state).await;
         if state == QueryState::Running {
             cluster.client().node().cancel(id).await.expect("cancelled");
         }
@@ -356,22 +365,22 @@ async fn a_lost_stream_is_a_pause_or_the_end_as_the_client_said() {
     assert_eq!(cluster.metrics().await.active_requests, 0);
 }
 
-/// Many times everything, more than is on its way to a reader at once.
+/// Returns the table 60 times, which is more than can be in flight to a client.
 const MANY_TIMES: &str = "SELECT observations.* FROM observations \
     CROSS JOIN (VALUES (1), (2), (3), (4), (5), (6)) AS some (n) \
     CROSS JOIN (VALUES (1), (2), (3), (4), (5), (6), (7), (8), (9), (10)) AS times (n)";
 
-/// How long a slow reader takes for a message. It only has to be long: slower makes chunks no larger.
+/// The time a slow reader takes per message. Any long delay works, because a slower reader never gets larger chunks.
 const SLOW: Duration = Duration::from_millis(300);
 
 #[tokio::test]
-async fn adaptive_chunks_grow_with_a_quick_reader_and_shrink_when_it_becomes_slow() {
-    // As Arrow, so that what is on its way when the reader slows down is a part of all.
+async fn adaptive_chunks_grow_for_fast_reader_and_shrink_for_slow_one() {
+    // Use Arrow, so that only part of the result is in flight when the reader slows down.
     let limits = json!({ "threads": 1, "chunk_rows_max": 8_192 });
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, limits, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, limits, ..Setup::default() }).await;
     let everything = QuerySpec { encoding: "arrow_ipc", ..sql(MANY_TIMES) };
     let id = submit(&cluster, everything).await.expect("submitted");
-    until_state(&cluster, id, QueryState::Ready).await;
+    wait_for_state(&cluster, id, QueryState::Ready).await;
     let client = cluster.client();
     let mut stream = client.node().stream(id, 0, None).await.expect("a stream");
     let (mut largest, mut rows, mut has_shrunk) = (0, 0, false);
@@ -380,12 +389,12 @@ async fn adaptive_chunks_grow_with_a_quick_reader_and_shrink_when_it_becomes_slo
         let sizes: Vec<u64> = message.chunks.iter().map(|chunk| chunk.rows).collect();
         rows += sizes.iter().sum::<u64>();
         largest = sizes.iter().copied().max().unwrap_or(0).max(largest);
-        // The last chunk of all may have fewer.
+        // The final chunk may have fewer rows.
         has_shrunk |= largest > 1_000 && message.footer.is_none() && sizes.iter().all(|rows| *rows == 1_000);
         if largest > 1_000 && !has_shrunk {
             tokio::time::sleep(SLOW).await;
         }
     }
     assert_eq!(rows, 60 * cluster.oracle.rows.len() as u64);
-    assert!(largest > 1_000 && has_shrunk, "at most {largest} rows a chunk; small again: {has_shrunk}");
+    assert!(largest > 1_000 && has_shrunk, "largest chunk: {largest} rows; shrank again: {has_shrunk}");
 }

@@ -1,4 +1,5 @@
-//! Damage to what a node holds: whatever a query asks, it fails by name, and never gives a wrong answer.
+//! Corrupts a node's in-memory partitions. Every affected query must fail with a coverage violation, and never return a
+//! wrong result.
 
 use std::fs;
 use std::path::Path;
@@ -7,37 +8,37 @@ use overlay_core::PartitionId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
 use overlay_engine::storage::statistics::ZoneMap;
-use overlay_engine::storage::store::{HeldPartition, Store};
+use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_engine::storage::zone::Zone;
 use overlay_engine::storage::zone_index::ZoneIndex;
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Graph, Setup};
-use crate::support::oracle::Question;
+use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::oracle::OracleQuery;
 use crate::support::rows::assert_same;
 
-/// Rows of every day: four zones, the last with 8 rows.
+/// Rows per partition: four zones, the last with 8 rows.
 const DAY_ROWS: usize = 200;
 
-/// Leaves the same number of rows to every day, all in its first file, so that days can be mistaken for each other.
-fn level_days(root: &Path) {
+/// Truncates every day to the same row count, all in its first file, so that row counts cannot distinguish partitions.
+fn equalize_days(root: &Path) {
     for day in fs::read_dir(root.join("data")).expect("days") {
         let day = day.expect("a day").path();
         let mut files: Vec<_> = fs::read_dir(&day).expect("files").map(|file| file.expect("a file").path()).collect();
         files.sort();
-        let text: String = files.iter().map(|file| fs::read_to_string(file).expect("text")).collect();
+        let text: String = files.iter().map(|file| fs::read_to_string(file).expect("valid UTF-8")).collect();
         let lines: Vec<&str> = text.lines().take(DAY_ROWS).collect();
         assert_eq!(lines.len(), DAY_ROWS, "a day has enough rows");
-        fs::write(&files[0], lines.join("\n") + "\n").expect("written");
+        fs::write(&files[0], lines.join("\n") + "\n").expect("the write succeeds");
         files[1..].iter().for_each(|file| fs::remove_file(file).expect("removed"));
     }
 }
 
-fn with_zones(partition: &HeldPartition, zones: Vec<Zone>) -> HeldPartition {
-    HeldPartition {
+fn with_zones(partition: &MemoryPartition, zones: Vec<Zone>) -> MemoryPartition {
+    MemoryPartition {
         id: partition.id,
-        map: ZoneMap::of(&zones, &ZoneIndex::of(&zones)),
-        typed: ZoneIndex::of(&zones),
+        map: ZoneMap::from_index(&zones, &ZoneIndex::build(&zones)),
+        index: ZoneIndex::build(&zones),
         zones,
         stats: partition.stats.clone(),
         csv_bytes: partition.csv_bytes,
@@ -45,25 +46,31 @@ fn with_zones(partition: &HeldPartition, zones: Vec<Zone>) -> HeldPartition {
     }
 }
 
-/// What is done to a store that holds at least two partitions.
-struct Damage {
+/// A way to corrupt a store that has at least two partitions.
+struct Corruption {
     name: &'static str,
     apply: fn(&Store, &[PartitionId]),
 }
 
 fn change_zones(store: &Store, ids: &[PartitionId], change: fn(&mut Vec<Zone>)) {
-    let held = store.get(&ids[0]).expect("it is held");
-    let mut zones = held.zones.clone();
+    let partition = store.get(&ids[0]).expect("the partition is stored");
+    let mut zones = partition.zones.clone();
     assert_eq!(zones.len(), 4);
     change(&mut zones);
-    store.insert(with_zones(&held, zones));
+    store.insert(with_zones(&partition, zones));
 }
 
-const DAMAGES: &[Damage] = &[
-    Damage { name: "the last zone is gone", apply: |store, ids| change_zones(store, ids, |zones| drop(zones.pop())) },
-    Damage { name: "a zone is gone", apply: |store, ids| change_zones(store, ids, |zones| drop(zones.remove(1))) },
-    Damage {
-        name: "a zone is gone, the others are numbered anew",
+const CORRUPTIONS: &[Corruption] = &[
+    Corruption {
+        name: "the last zone is missing",
+        apply: |store, ids| change_zones(store, ids, |zones| drop(zones.pop())),
+    },
+    Corruption {
+        name: "a zone is missing",
+        apply: |store, ids| change_zones(store, ids, |zones| drop(zones.remove(1))),
+    },
+    Corruption {
+        name: "a zone is missing and the others are renumbered",
         apply: |store, ids| {
             change_zones(store, ids, |zones| {
                 zones.remove(1);
@@ -71,106 +78,112 @@ const DAMAGES: &[Damage] = &[
             });
         },
     },
-    Damage {
-        name: "rows of a zone are gone",
+    Corruption {
+        name: "a zone lacks rows",
         apply: |store, ids| change_zones(store, ids, |zones| zones[2].rows = zones[2].rows.slice(0, 63)),
     },
-    Damage {
-        name: "a zone is there twice",
+    Corruption {
+        name: "a zone is duplicated",
         apply: |store, ids| change_zones(store, ids, |zones| zones.push(zones[1].clone())),
     },
-    Damage {
-        name: "a zone is there twice, the second as one more",
+    Corruption {
+        name: "a zone is duplicated with a new index",
         apply: |store, ids| {
             change_zones(store, ids, |zones| zones.push(Zone { index: 4, ..zones[1].clone() }));
         },
     },
-    Damage {
-        name: "a zone is in the place of another",
+    Corruption {
+        name: "a zone is replaced by another",
         apply: |store, ids| change_zones(store, ids, |zones| zones[2] = zones[1].clone()),
     },
-    Damage {
-        name: "a partition under the name of another",
+    Corruption {
+        name: "a partition has another's id",
         apply: |store, ids| {
-            let other = store.get(&ids[1]).expect("it is held");
+            let other = store.get(&ids[1]).expect("the partition is stored");
             store.insert_as(ids[0], with_zones(&other, other.zones.clone()));
         },
     },
 ];
 
-/// The query fails, and says why.
-async fn check_fails(cluster: &Cluster, spec: QuerySpec, what: &str) {
+/// Asserts that the query fails with a coverage violation, with and without `allow_partial`.
+async fn check_fails(cluster: &Cluster, spec: QuerySpec, label: &str) {
     for allow_partial in [false, true] {
-        let what = format!("{what}, allow_partial={allow_partial}: {:?}", spec.ask);
-        match cluster.ask(QuerySpec { allow_partial, ..spec.clone() }).await {
-            Ok(answer) => panic!("{what}: answered with {} rows, {:?}", answer.rows.len(), answer.footer.coverage),
-            Err(failure) => assert_eq!(failure.word(), "COVERAGE_VIOLATION", "{what}: {failure:?}"),
+        let label = format!("{label}, allow_partial={allow_partial}: {:?}", spec.kind);
+        match cluster.query(QuerySpec { allow_partial, ..spec.clone() }).await {
+            Ok(result) => {
+                panic!("{label}: the query succeeded with {} rows, {:?}", result.rows.len(), result.footer.coverage)
+            }
+            Err(failure) => assert_eq!(failure.reason_code(), "COVERAGE_VIOLATION", "{label}: {failure:?}"),
         }
     }
 }
 
-async fn check_right(cluster: &Cluster, question: &Question, what: &str) {
-    let answer = cluster.ask(range(question)).await.unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert_same(&answer.rows, &cluster.oracle.answer(question), what);
+async fn check_correct(cluster: &Cluster, query: &OracleQuery, label: &str) {
+    let result = cluster.query(range(query)).await.unwrap_or_else(|error| panic!("{label}: {error}"));
+    assert_same(&result.rows, &cluster.oracle.expected_rows(query), label);
 }
 
-async fn every_damage_is_caught(graph: Graph, at: &str) {
-    let cluster = Cluster::start(Setup { graph, edit: level_days, ..Setup::default() }).await;
-    let store = cluster.node(at).store();
+async fn check_all_corruptions(graph: TestTopology, node_id: &str) {
+    let cluster = Cluster::start(Setup { graph, edit: equalize_days, ..Setup::default() }).await;
+    let store = cluster.node(node_id).store();
     let ids = store.ids();
-    assert!(ids.len() >= 2, "{at} holds {ids:?}");
-    let whole: Vec<_> = ids.iter().map(|id| store.get(id).expect("it is held")).collect();
-    let all = Question::default();
-    for damage in DAMAGES {
-        check_right(&cluster, &all, "before").await;
-        (damage.apply)(store, &ids);
-        let some = Question { parameter: Some("PM2.5"), min: Some(0.0), ..all.clone() };
-        let nothing = Question { max: Some(-100.0), ..all.clone() };
-        let none_of_its_columns = Question { columns: &["utc"], ..all.clone() };
+    assert!(ids.len() >= 2, "{node_id} stores {ids:?}");
+    let originals: Vec<_> = ids.iter().map(|id| store.get(id).expect("the partition is stored")).collect();
+    let all = OracleQuery::default();
+    for corruption in CORRUPTIONS {
+        check_correct(&cluster, &all, "before").await;
+        (corruption.apply)(store, &ids);
+        let some = OracleQuery { parameter: Some("PM2.5"), min: Some(0.0), ..all.clone() };
+        let nothing = OracleQuery { max: Some(-100.0), ..all.clone() };
+        let none_of_its_columns = OracleQuery { columns: &["utc"], ..all.clone() };
         for question in [&all, &some, &none_of_its_columns] {
-            check_fails(&cluster, range(question), damage.name).await;
+            check_fails(&cluster, range(question), corruption.name).await;
         }
-        // All days are ruled out by their statistics, so nothing is read and nothing can be wrong.
-        check_right(&cluster, &nothing, damage.name).await;
+        // All partitions are pruned by their statistics, so no corrupt data is read.
+        check_correct(&cluster, &nothing, corruption.name).await;
         for text in [
             "SELECT count(*) FROM observations",
             "SELECT parameter, max(concentration) FROM observations GROUP BY parameter",
             "SELECT count(*) FROM observations WHERE site_name = 'nowhere'",
             "SELECT utc FROM observations ORDER BY concentration LIMIT 1",
         ] {
-            check_fails(&cluster, sql(text), damage.name).await;
+            check_fails(&cluster, sql(text), corruption.name).await;
         }
-        // Who said what cannot be is named.
-        if damage.name == "a partition under the name of another" {
-            let failure = cluster.ask(range(&all)).await.map(|answer| answer.rows.len()).expect_err(damage.name);
-            assert_eq!((failure.kind, failure.node.as_ref()), (FailureKind::DataLoss, Some(&at.into())), "{failure:?}");
-        }
-        // A limit that the whole partitions can fill may be answered, with real rows; never with rows twice.
-        let limited = QuerySpec { limit: Some(30), ..range(&all) };
-        if let Ok(answer) = cluster.ask(limited).await {
-            let rows = cluster.oracle.answer(&all);
-            assert!(answer.rows.iter().all(|row| rows.binary_search(row).is_ok()), "{}", damage.name);
-            assert!(
-                answer.rows.len() == 30 && answer.rows.windows(2).all(|pair| pair[0] != pair[1]),
-                "{}",
-                damage.name
+        // The error names the node that sent the inconsistent data.
+        if corruption.name == "a partition has another's id" {
+            let failure = cluster.query(range(&all)).await.map(|result| result.rows.len()).expect_err(corruption.name);
+            assert_eq!(
+                (failure.kind, failure.node.as_ref()),
+                (FailureKind::DataLoss, Some(&node_id.into())),
+                "{failure:?}"
             );
         }
-        // More than the others have.
-        let most = QuerySpec { limit: Some(cluster.oracle.rows.len() as u64 - 1), ..range(&all) };
-        check_fails(&cluster, most, damage.name).await;
-        for partition in &whole {
+        // A limit that the intact partitions can satisfy may succeed, but only with correct, distinct rows.
+        let limited = QuerySpec { limit: Some(30), ..range(&all) };
+        if let Ok(result) = cluster.query(limited).await {
+            let rows = cluster.oracle.expected_rows(&all);
+            assert!(result.rows.iter().all(|row| rows.binary_search(row).is_ok()), "{}", corruption.name);
+            assert!(
+                result.rows.len() == 30 && result.rows.windows(2).all(|pair| pair[0] != pair[1]),
+                "{}",
+                corruption.name
+            );
+        }
+        // This limit exceeds the rows of the intact partitions.
+        let nearly_all = QuerySpec { limit: Some(cluster.oracle.rows.len() as u64 - 1), ..range(&all) };
+        check_fails(&cluster, nearly_all, corruption.name).await;
+        for partition in &originals {
             store.insert(with_zones(partition, partition.zones.clone()));
         }
     }
-    check_right(&cluster, &all, "afterwards").await;
+    check_correct(&cluster, &all, "afterwards").await;
 
-    // Every zone carries the name of its own partition, and an answer also the one that was asked for: a query for one
-    // of two that were swapped finds the wrong name, and so does one that reads both.
-    let [one, other] = [0, 1].map(|n| store.get(&ids[n]).expect("it is held"));
-    assert_eq!(one.rows(), other.rows());
-    store.insert_as(ids[0], with_zones(&other, other.zones.clone()));
-    store.insert_as(ids[1], with_zones(&one, one.zones.clone()));
+    // Each zone carries the id of its own partition, and each zone result also carries the requested id. A swap is
+    // therefore detected whether a query reads one of the two partitions or both.
+    let [first, second] = [0, 1].map(|n| store.get(&ids[n]).expect("the partition is stored"));
+    assert_eq!(first.rows(), second.rows());
+    store.insert_as(ids[0], with_zones(&second, second.zones.clone()));
+    store.insert_as(ids[1], with_zones(&first, first.zones.clone()));
     for id in &ids[..2] {
         let date = id.date.to_string();
         let text = format!(
@@ -188,20 +201,20 @@ async fn every_damage_is_caught(graph: Graph, at: &str) {
 }
 
 #[tokio::test]
-async fn damage_at_a_worker_is_caught() {
-    every_damage_is_caught(Graph::Six, "F").await;
+async fn detects_corruption_on_worker() {
+    check_all_corruptions(TestTopology::Six, "F").await;
 }
 
 #[tokio::test]
-async fn damage_at_the_leader_itself_is_caught() {
-    every_damage_is_caught(Graph::Embedded, "A").await;
+async fn detects_corruption_on_leader() {
+    check_all_corruptions(TestTopology::Embedded, "A").await;
 }
 
 #[tokio::test]
-async fn a_replica_that_is_whole_does_not_hide_the_damage_of_another() {
-    let setup = Setup { replicas: serde_json::json!("all"), edit: level_days, ..Setup::default() };
+async fn detects_corruption_with_several_replicas() {
+    let setup = Setup { replicas: serde_json::json!("all"), edit: equalize_days, ..Setup::default() };
     let cluster = Cluster::start(setup).await;
-    let all = Question::default();
+    let all = OracleQuery::default();
     for node in ["D", "E", "F"] {
         let store = cluster.node(node).store();
         change_zones(store, &store.ids(), |zones| drop(zones.pop()));

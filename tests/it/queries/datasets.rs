@@ -1,21 +1,21 @@
-//! Several data sets of one schema in one cluster, with days in common: each is asked by its table, alone and together,
-//! and what happens to one leaves the others alone.
+//! Tests several datasets with the same schema and overlapping dates in one cluster. They can be queried separately or
+//! together, and changing one does not affect the others.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay::node::query::local::LocalOverlay;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay::node::query::local::LocalQueryEngine;
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::status::NodeStatus;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use serde_json::json;
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Setup, ZONES, ingest, parse, until};
-use crate::support::oracle::{Oracle, Question};
+use crate::support::cluster::{Cluster, Setup, ZONES, ingest, parse_config, wait_until};
+use crate::support::oracle::{Oracle, OracleQuery};
 
-const ALL: Question = Question {
+const ALL: OracleQuery = OracleQuery {
     parameter: Some("PM2.5"),
     min: None,
     max: None,
@@ -24,7 +24,7 @@ const ALL: Question = Question {
     columns: &["utc", "concentration"],
 };
 
-/// Six weeks from the first day of the cluster's own data set on; the last day is in no team's dates.
+/// Generates six weeks of data from the first day of the cluster's own dataset. The last day belongs to no team.
 fn write_other(root: &Path, seed: u64) {
     let options = GenerateOptions {
         days: 42,
@@ -33,21 +33,22 @@ fn write_other(root: &Path, seed: u64) {
         from: "20200815".parse().expect("a date"),
         ..GenerateOptions::default()
     };
-    let made = root.with_extension("made");
-    generate(&made, &options).expect("generated");
+    let staging = root.with_extension("made");
+    generate(&staging, &options).expect("generated");
     if root.exists() {
         fs::remove_dir_all(root.join("data")).expect("removed");
-        fs::rename(made.join("data"), root.join("data")).expect("renamed");
-        fs::remove_dir_all(made).expect("removed");
+        fs::rename(staging.join("data"), root.join("data")).expect("renamed");
+        fs::remove_dir_all(staging).expect("removed");
     } else {
-        fs::rename(made, root).expect("renamed");
+        fs::rename(staging, root).expect("renamed");
     }
     ingest(root, ZONES);
 }
 
-pub fn of_table(table: &str, question: &Question) -> QuerySpec {
-    let mut spec = range(question);
-    if let Ask::Range(filter) = &mut spec.ask {
+/// Builds a range query on the given table.
+pub fn range_on_table(table: &str, query: &OracleQuery) -> QuerySpec {
+    let mut spec = range(query);
+    if let QueryKind::Range(filter) = &mut spec.kind {
         filter.table = Some(table.to_owned());
     }
     spec
@@ -62,81 +63,84 @@ fn expected(oracle: &Oracle) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_data_set_is_asked_by_its_table() {
+async fn each_dataset_is_queried_by_its_table_name() {
     let mut cluster = Cluster::prepare(&Setup::default());
-    let root = cluster.folder().join("other");
+    let root = cluster.dir().join("other");
     write_other(&root, 8);
-    let mut text = cluster.text.clone();
-    let first = text["dataset"].take();
-    text.as_object_mut().expect("an object").remove("dataset");
-    text["datasets"] = json!([first, { "name": "other", "root": root, "table": "other" }]);
-    cluster.configure(text.clone());
+    let mut config_json = cluster.config_json.clone();
+    let first = config_json["dataset"].take();
+    config_json.as_object_mut().expect("an object").remove("dataset");
+    config_json["datasets"] = json!([first, { "name": "other", "root": root, "table": "other" }]);
+    cluster.configure(config_json.clone());
     for id in cluster.ids() {
         cluster.start_node(&id).await;
     }
-    cluster.until_complete().await;
+    cluster.wait_until_complete().await;
 
     let (ours, theirs) = (expected(&cluster.oracle), expected(&Oracle::read(&root)));
     assert_ne!(ours, theirs);
-    let answer = cluster.ask(range(&ALL)).await.expect("the first, where none is named");
-    assert_eq!((answer.rows, answer.footer.coverage.partitions), (ours.clone(), 12));
-    assert!(answer.footer.coverage.left_out.is_empty(), "the other's days are none of its own");
-    let answer = cluster.ask(of_table("other", &ALL)).await.expect("the other");
-    assert_eq!((answer.rows, answer.footer.coverage.partitions), (theirs.clone(), 41));
-    let left_out = &answer.footer.coverage.left_out;
-    assert_eq!((left_out.len(), left_out[0].table.as_deref()), (1, Some("other")), "{left_out:?}");
-    let failure = cluster.ask(of_table("third", &ALL)).await.err().expect("there is none");
+    let result = cluster.query(range(&ALL)).await.expect("the first dataset is the default");
+    assert_eq!((result.rows, result.footer.coverage.partitions), (ours.clone(), 12));
+    assert!(result.footer.coverage.left_out.is_empty(), "the other dataset's unassigned days are not reported");
+    let result = cluster.query(range_on_table("other", &ALL)).await.expect("the other");
+    assert_eq!((result.rows, result.footer.coverage.partitions), (theirs.clone(), 41));
+    let unassigned = &result.footer.coverage.left_out;
+    assert_eq!((unassigned.len(), unassigned[0].table.as_deref()), (1, Some("other")), "{unassigned:?}");
+    let failure = cluster.query(range_on_table("third", &ALL)).await.err().expect("the table does not exist");
     assert!(failure.message.contains("there are observations, other"), "{failure}");
 
-    let of_pm = "WHERE parameter = 'PM2.5'";
+    let pm_filter = "WHERE parameter = 'PM2.5'";
     let counts = [
-        (format!("SELECT count(*) FROM observations {of_pm}"), ours.len(), 12),
-        (format!("SELECT count(*) FROM other {of_pm}"), theirs.len(), 41),
-        (format!("SELECT count(utc) FROM other {of_pm}"), theirs.len(), 41),
+        (format!("SELECT count(*) FROM observations {pm_filter}"), ours.len(), 12),
+        (format!("SELECT count(*) FROM other {pm_filter}"), theirs.len(), 41),
+        (format!("SELECT count(utc) FROM other {pm_filter}"), theirs.len(), 41),
         (
             format!(
-                "SELECT count(*) FROM (SELECT utc FROM observations {of_pm} UNION ALL SELECT utc FROM other {of_pm})"
+                "SELECT count(*) FROM (SELECT utc FROM observations {pm_filter} UNION ALL SELECT utc FROM other {pm_filter})"
             ),
             ours.len() + theirs.len(),
             53,
         ),
     ];
-    let local = parse(&text);
-    let local =
-        tokio::task::spawn_blocking(move || LocalOverlay::open(&local)).await.expect("no panic").expect("opened");
-    // Twice, because plans are kept.
+    let local = parse_config(&config_json);
+    let local = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&local))
+        .await
+        .expect("the task does not panic")
+        .expect("the query opens");
+    // Run each statement twice to exercise the plan cache.
     for (statement, count, partitions) in counts.iter().chain(&counts) {
-        let answer = cluster.ask(sql(statement)).await.unwrap_or_else(|failure| panic!("{statement}: {failure}"));
+        let result = cluster.query(sql(statement)).await.unwrap_or_else(|failure| panic!("{statement}: {failure}"));
         assert_eq!(
-            (answer.rows, answer.footer.coverage.partitions),
+            (result.rows, result.footer.coverage.partitions),
             (vec![count.to_string()], *partitions),
             "{statement}"
         );
-        let ask = Ask::Sql(statement.clone());
-        let footer = local.answer(&ask, None, Duration::from_secs(30), |_, _| Ok(())).await.expect("answered");
+        let kind = QueryKind::Sql(statement.clone());
+        let footer =
+            local.query(&kind, None, Duration::from_secs(30), |_, _| Ok(())).await.expect("the query succeeds");
         assert_eq!(footer.coverage.partitions, *partitions, "{statement}");
     }
 
-    // The other is ingested again: its old partitions go, and none of the first.
+    // Reingesting the second dataset replaces its partitions and none of the first's.
     let before = tables(&cluster.status("A").await);
     write_other(&root, 9);
     let theirs = expected(&Oracle::read(&root));
-    until("the new one is answered", async || match cluster.ask(of_table("other", &ALL)).await {
-        Ok(answer) if answer.rows == theirs => Ok(()),
-        other => Err(format!("{:?}", other.map(|answer| answer.rows.len()))),
+    wait_until("queries return the new version", async || match cluster.query(range_on_table("other", &ALL)).await {
+        Ok(result) if result.rows == theirs => Ok(()),
+        other => Err(format!("{:?}", other.map(|result| result.rows.len()))),
     })
     .await;
-    until("the old one is given up", async || {
-        let held: usize = ["B", "C", "D", "E", "F"].iter().map(|id| cluster.held(id).len()).sum();
-        if held == 53 { Ok(()) } else { Err(format!("{held} partitions are held")) }
+    wait_until("the old partitions are released", async || {
+        let stored: usize = ["B", "C", "D", "E", "F"].iter().map(|id| cluster.stored_dates(id).len()).sum();
+        if stored == 53 { Ok(()) } else { Err(format!("{stored} partitions are stored")) }
     })
     .await;
-    assert_eq!(cluster.ask(range(&ALL)).await.expect("as before").rows, ours);
+    assert_eq!(cluster.query(range(&ALL)).await.expect("as before").rows, ours);
     let after = tables(&cluster.status("A").await);
     assert_eq!((&after.0, after.1 == before.1), (&before.0, false));
 }
 
-/// The partitions of the first data set, and of the other.
+/// Returns the partition ids of the first dataset and of the second.
 fn tables(status: &NodeStatus) -> (Vec<String>, Vec<String>) {
     let (first, other): (Vec<_>, Vec<_>) =
         status.partitions.iter().partition(|partition| partition.table == "observations");

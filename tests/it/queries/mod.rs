@@ -1,4 +1,8 @@
-//! TODO
+//! Tests of query execution and result delivery, with in-process nodes.
+//!
+//! - `range`, `datasets`, `coverage`: correctness of results.
+//! - `chunks`, `spill`, `message_sizes`, `partial_reads`, `host_cache`: storage and delivery of results.
+//! - `fairness`, `rejections`, `cancel`: admission, scheduling and cleanup.
 
 pub mod cancel;
 pub mod chunks;

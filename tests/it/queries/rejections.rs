@@ -1,48 +1,50 @@
-//! What is no query of rows is refused in words, and the node goes on.
+//! Invalid and oversized queries are rejected with an explanation, and the node keeps serving.
 
 use overlay_core::api::reason::FailureKind;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Graph, Setup};
-use crate::support::oracle::Question;
+use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::oracle::OracleQuery;
 
-/// Refused as the client's fault, in words; the node goes on.
-async fn check_refused(cluster: &Cluster, spec: QuerySpec, words: &str) {
-    let what = format!("{:?}", spec.ask);
-    let Err(failure) = cluster.ask(spec).await else { panic!("{what}: was answered") };
-    assert_eq!(failure.kind, FailureKind::InvalidArgument, "{what}: {failure:?}");
+/// Asserts that the query is rejected as a client error that contains `pattern`, and that the node still works.
+async fn check_rejected(cluster: &Cluster, spec: QuerySpec, pattern: &str) {
+    let label = format!("{:?}", spec.kind);
+    let Err(failure) = cluster.query(spec).await else { panic!("{label}: was not rejected") };
+    assert_eq!(failure.kind, FailureKind::InvalidArgument, "{label}: {failure:?}");
     let message = failure.message.to_lowercase();
-    assert!(message.contains(&words.to_lowercase()), "{what}: no {words:?} in {message}");
-    let healthy = cluster.ask(sql("SELECT count(*) FROM observations")).await.expect("the node answers");
-    assert_eq!(healthy.rows, [cluster.oracle.rows.len().to_string()], "after {what}");
+    assert!(message.contains(&pattern.to_lowercase()), "{label}: no {pattern:?} in {message}");
+    let healthy = cluster.query(sql("SELECT count(*) FROM observations")).await.expect("the node still serves queries");
+    assert_eq!(healthy.rows, [cluster.oracle.rows.len().to_string()], "after {label}");
 }
 
 #[tokio::test]
-async fn what_is_too_much_is_refused() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
-    for (text, words) in [
+async fn rejects_oversized_statements() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    for (text, pattern) in [
         ("SELECT * FROM observations WHERE lpad(site_name, 100000000, 'x') = ''", "lpad"),
         (&format!("SELECT {}1", "1 + ".repeat(3000)), "operators"),
         (&format!("SELECT '{}'", "x".repeat(70_000)), "bytes"),
     ] {
-        check_refused(&cluster, sql(text), words).await;
+        check_rejected(&cluster, sql(text), pattern).await;
     }
 }
 
 #[tokio::test]
-async fn a_range_query_that_makes_no_sense_is_refused() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
-    let all = Question::default();
-    check_refused(&cluster, range(&Question { columns: &["nothing"], ..all.clone() }), "no column \"nothing\"").await;
-    check_refused(&cluster, range(&Question { columns: &["aqi", "aqi"], ..all.clone() }), "named twice").await;
-    check_refused(&cluster, range(&Question { min: Some(f64::NAN), ..all.clone() }), "not a number").await;
-    check_refused(&cluster, range(&Question { dates: Some(("20200820", "20200819")), ..all.clone() }), "before").await;
-    let nobody = QuerySpec { team: Some("blue".into()), ..range(&all) };
-    check_refused(&cluster, nobody, "no team \"blue\"").await;
+async fn rejects_invalid_range_queries() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let all = OracleQuery::default();
+    check_rejected(&cluster, range(&OracleQuery { columns: &["nothing"], ..all.clone() }), "no column \"nothing\"")
+        .await;
+    check_rejected(&cluster, range(&OracleQuery { columns: &["aqi", "aqi"], ..all.clone() }), "named twice").await;
+    check_rejected(&cluster, range(&OracleQuery { min: Some(f64::NAN), ..all.clone() }), "not a number").await;
+    check_rejected(&cluster, range(&OracleQuery { dates: Some(("20200820", "20200819")), ..all.clone() }), "before")
+        .await;
+    let unknown_team = QuerySpec { team: Some("blue".into()), ..range(&all) };
+    check_rejected(&cluster, unknown_team, "no team \"blue\"").await;
     let mut long = range(&all);
-    if let Ask::Range(filter) = &mut long.ask {
+    if let QueryKind::Range(filter) = &mut long.kind {
         filter.parameter = Some("x".repeat(300));
     }
-    check_refused(&cluster, long, "longer than").await;
+    check_rejected(&cluster, long, "longer than").await;
 }

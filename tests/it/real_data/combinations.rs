@@ -1,21 +1,21 @@
-//! The classic query under the strategies, every two of them together, and all encodings: always the same rows.
+//! The classic query returns the same rows for every pair of strategies and every encoding.
 
-use super::{CLASSIC, classic, real};
-use crate::support::csv_text::{answer, assert_same};
+use super::{CLASSIC, classic, lock_real_data};
+use crate::support::csv_text::{assert_same, parse_result};
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn every_two_strategies_give_the_same_rows_together() {
-    let real = real();
-    let place = real.place("one_host.json");
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn all_strategy_pairs_return_same_rows() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
     for (f, forwarding) in ["round_robin", "parallel"].into_iter().enumerate() {
         for (a, asynchronous) in ["false", "true"].into_iter().enumerate() {
             for (c, chunking) in ["fixed", "adaptive", "query_based"].into_iter().enumerate() {
-                // Half of all combinations have every pair, and six processes take their time to start.
+                // Half of the combinations cover every pair, and starting six processes is slow.
                 if (f + a + c) % 2 == 1 {
                     continue;
                 }
-                let up = place.up(&[
+                let up = sandbox.up(&[
                     "--forwarding-strategy",
                     forwarding,
                     "--async-forwarding",
@@ -24,18 +24,18 @@ fn every_two_strategies_give_the_same_rows_together() {
                     chunking,
                 ]);
                 for encoding in ["arrow_ipc", "packed", "json"] {
-                    let what = format!("{forwarding}, async {asynchronous}, {chunking}, {encoding}");
+                    let label = format!("{forwarding}, async {asynchronous}, {chunking}, {encoding}");
                     let arguments = [&CLASSIC[..], &["--format", "csv", "--encoding", encoding]].concat();
-                    let ended = place.run(&arguments);
-                    ended.check(0, &["225,521 rows in"]);
-                    println!("{what}: {:?}", ended.took);
-                    assert_same(&answer(&ended.text()), classic(), &what);
+                    let output = sandbox.run(&arguments);
+                    output.assert_exit(0, &["225,521 rows in"]);
+                    println!("{label}: {:?}", output.elapsed);
+                    assert_same(&parse_result(&output.stdout_text()), classic(), &label);
                 }
-                let figures = place.check(&["metrics"], 0, &[]);
+                let metrics = sandbox.run_expecting(&["metrics"], 0, &[]);
                 for name in [forwarding, asynchronous, chunking] {
-                    assert!(figures.contains(name), "{name} was chosen: {figures}");
+                    assert!(metrics.contains(name), "{name} was chosen: {metrics}");
                 }
-                up.terminate().check(0, &[]);
+                up.terminate().assert_exit(0, &[]);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A worker is killed, or stopped, while queries run.
+//! Kills or pauses a worker while queries run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -6,125 +6,130 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{CLASSIC, classic, real};
-use crate::support::csv_text::{UTC, answer, assert_same, cells};
-use crate::support::program::{Ended, Place, eventually};
+use super::{CLASSIC, classic, lock_real_data};
+use crate::support::csv_text::{UTC, assert_same, cells, parse_result};
+use crate::support::program::{ProcessOutput, TestSandbox, eventually};
 
-/// The dates that F holds, as `overlay partitions` lists them.
-fn dates_of_f(place: &Place) -> Vec<String> {
-    let listed = place.check(&["partitions", "--format", "csv"], 0, &[]);
-    let held = listed.lines().skip(1).map(cells).filter(|row| row[5] == "F");
-    let dates: Vec<String> = held.map(|row| row[0].clone()).collect();
-    assert!(!dates.is_empty(), "F holds at least one date: {listed}");
+/// Returns the dates that F stores, according to `overlay partitions`.
+fn dates_of_f(sandbox: &TestSandbox) -> Vec<String> {
+    let listed = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
+    let stored = listed.lines().skip(1).map(cells).filter(|row| row[5] == "F");
+    let dates: Vec<String> = stored.map(|row| row[0].clone()).collect();
+    assert!(!dates.is_empty(), "F stores at least one date: {listed}");
     dates
 }
 
-/// The rows of the classic query on other dates.
-fn classic_but(dates: &[String]) -> Vec<String> {
+/// Returns the rows of the classic query, except those of `dates`.
+fn classic_rows_except(dates: &[String]) -> Vec<String> {
     let date = |row: &str| row.split('\u{1f}').nth(UTC).unwrap()[..10].replace('-', "");
     classic().iter().filter(|row| !dates.contains(&date(row))).cloned().collect()
 }
 
-/// Whether an error says where it happened and which dates of F are missing; gives how many are.
+/// Asserts that the error names F, its route and at least one of its dates. Returns how many dates it names.
 #[track_caller]
-fn check_named(ended: &Ended, dates: &[String]) -> usize {
-    ended.check(1, &["error: ", "F (route A → E → F)", "hint: start the missing nodes"]);
-    let named = dates.iter().filter(|date| ended.stderr.contains(*date)).count();
-    assert!(named > 0, "no date of F is named by {ended}");
+fn check_named(output: &ProcessOutput, dates: &[String]) -> usize {
+    output.assert_exit(1, &["error: ", "F (route A → E → F)", "hint: start the missing nodes"]);
+    let named = dates.iter().filter(|date| output.stderr.contains(*date)).count();
+    assert!(named > 0, "no date of F is named by {output}");
     named
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn a_worker_is_killed_while_queries_run_and_comes_back() {
-    let real = real();
-    let place = real.place("one_host.json");
-    let up = place.up(&[]);
-    let dates = dates_of_f(&place);
-    let (rest, pids) = (classic_but(&dates), ["A", "B", "C", "D", "E"].map(|id| place.pid(id)));
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn worker_killed_during_queries_is_reported_and_rejoins() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
+    let up = sandbox.up(&[]);
+    let dates = dates_of_f(&sandbox);
+    let (rest, pids) = (classic_rows_except(&dates), ["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)));
     assert!(rest.len() < classic().len());
 
-    // Two clients ask again and again. Every answer is whole, or it is an error with a name.
+    // Two clients query in a loop. Each result is either complete or an error that names F.
     let over = AtomicBool::new(false);
-    let (whole, failed) = std::thread::scope(|scope| {
-        let ask = || {
-            let (mut whole, mut failed) = (0, 0);
+    let (complete, failed) = std::thread::scope(|scope| {
+        let run_client = || {
+            let (mut complete, mut failed) = (0, 0);
             let start = Instant::now();
             let mut is_last = false;
-            // The limit ends the clients of a test that failed in between.
+            // The time limit stops the clients if the test fails elsewhere.
             while !is_last && start.elapsed() < Duration::from_secs(120) {
-                // Once more after the kill, which may come and go while an answer is compared.
+                // Run one more query after the kill, which may happen entirely while a result is being compared.
                 is_last = over.load(Ordering::Relaxed);
-                let ended = place.run(&CLASSIC);
-                match ended.code {
+                let output = sandbox.run(&CLASSIC);
+                match output.code {
                     Some(0) => {
-                        assert_same(&answer(&ended.text()), classic(), "an answer that says that it is whole");
-                        whole += 1;
+                        assert_same(&parse_result(&output.stdout_text()), classic(), "a result reported as complete");
+                        complete += 1;
                     }
                     _ => {
-                        // F may have answered for some dates before the kill.
-                        check_named(&ended, &dates);
+                        // F may have finished some partitions before the kill.
+                        check_named(&output, &dates);
                         failed += 1;
                     }
                 }
             }
-            (whole, failed)
+            (complete, failed)
         };
-        let clients = [scope.spawn(ask), scope.spawn(ask)];
+        let clients = [scope.spawn(run_client), scope.spawn(run_client)];
         eventually("some queries ended and others run", || {
-            let figures: Value = serde_json::from_str(&place.run(&["metrics", "--format", "json"]).text()).ok()?;
-            (figures["queries_admitted"].as_u64()? >= 6 && figures["active_requests"].as_u64()? > 0).then_some(())
+            let metrics: Value =
+                serde_json::from_str(&sandbox.run(&["metrics", "--format", "json"]).stdout_text()).ok()?;
+            (metrics["queries_admitted"].as_u64()? >= 6 && metrics["active_requests"].as_u64()? > 0).then_some(())
         });
-        place.kill("F");
-        eventually("F is seen as dead", || place.run(&["status"]).text().contains("hole: ").then_some(()));
+        sandbox.kill("F");
+        eventually("F is seen as dead", || sandbox.run(&["status"]).stdout_text().contains("hole: ").then_some(()));
         over.store(true, Ordering::Relaxed);
         let counts = clients.map(|client| client.join().unwrap());
         (counts[0].0 + counts[1].0, counts[0].1 + counts[1].1)
     });
-    println!("{whole} whole answers, {failed} errors around the kill");
-    assert!(whole > 0 && failed > 0, "there were queries before and after the kill");
+    println!("{complete} complete results, {failed} errors around the kill");
+    assert!(complete > 0 && failed > 0, "there were queries before and after the kill");
 
-    let refused = place.run(&CLASSIC);
-    assert_eq!(check_named(&refused, &dates), dates.len(), "all dates of F");
-    let partial = place.run(&[&CLASSIC[..], &["--allow-partial"]].concat());
-    partial.check(3, &["PARTIAL", "A → E → F"]);
-    partial.check(3, &dates.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_same(&answer(&partial.text()), &rest, "exactly the other rows");
+    let rejected = sandbox.run(&CLASSIC);
+    assert_eq!(check_named(&rejected, &dates), dates.len(), "all dates of F");
+    let partial = sandbox.run(&[&CLASSIC[..], &["--allow-partial"]].concat());
+    partial.assert_exit(3, &["PARTIAL", "A → E → F"]);
+    partial.assert_exit(3, &dates.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_same(&parse_result(&partial.stdout_text()), &rest, "exactly the other rows");
 
-    let node = place.start(&["node", "--id", "F"]);
-    place.check_ready();
-    assert_same(&answer(&place.check(&CLASSIC, 0, &[])), classic(), "F is back");
-    assert_eq!(["A", "B", "C", "D", "E"].map(|id| place.pid(id)), pids, "nobody else was started again");
-    up.terminate().check(1, &["F ended by itself"]);
-    node.end().check(0, &[]);
+    let node = sandbox.start(&["node", "--id", "F"]);
+    sandbox.wait_until_ready();
+    assert_same(&parse_result(&sandbox.run_expecting(&CLASSIC, 0, &[])), classic(), "F is back");
+    assert_eq!(["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)), pids, "no other node was restarted");
+    up.terminate().assert_exit(1, &["F ended by itself"]);
+    node.wait().assert_exit(0, &[]);
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn a_worker_that_stands_still_holds_up_neither_the_first_rows_nor_the_end() {
-    let real = real();
-    let place = real.place("one_host.json");
-    let up = place.up(&[]);
-    let dates = dates_of_f(&place);
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn paused_worker_delays_neither_first_rows_nor_failure() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
+    let up = sandbox.up(&[]);
+    let dates = dates_of_f(&sandbox);
     let timeout = Duration::from_secs(60);
-    place.signal("F", Signal::STOP);
-    let query = place.start(&[&CLASSIC[..], &["--timeout", "60"]].concat());
+    sandbox.signal("F", Signal::STOP);
+    let query = sandbox.start(&[&CLASSIC[..], &["--timeout", "60"]].concat());
     let start = Instant::now();
     // The header alone would be a few hundred bytes.
-    eventually("the first rows", || (query.text().lines().count() > 10).then_some(()));
-    assert!(!query.has_ended(), "the first rows come before the end");
+    eventually("the first rows", || (query.stdout_text().lines().count() > 10).then_some(()));
+    assert!(!query.has_exited(), "the first rows come before the end");
     println!("first rows after {:?}", start.elapsed());
     assert!(start.elapsed() < timeout, "{:?}", start.elapsed());
-    let ended = query.end();
-    println!("{}", ended.stderr);
-    ended.check(1, &["F (route A → E → F): the link has fallen silent", "incomplete: "]);
-    assert!(ended.took < timeout, "it does not wait for its deadline: {:?}", ended.took);
+    let output = query.wait();
+    println!("{}", output.stderr);
+    output.assert_exit(1, &["F (route A → E → F): the link has fallen silent", "incomplete: "]);
+    assert!(output.elapsed < timeout, "the query should fail before its deadline: {:?}", output.elapsed);
 
-    let partial = place.run(&[&CLASSIC[..], &["--timeout", "60", "--allow-partial"]].concat());
-    partial.check(3, &["PARTIAL", "F"]);
-    assert_same(&answer(&partial.text()), &classic_but(&dates), "what does not hang on F");
-    place.signal("F", Signal::CONT);
-    place.check_ready();
-    assert_same(&answer(&place.check(&CLASSIC, 0, &[])), classic(), "F goes on");
-    up.terminate().check(0, &[]);
+    let partial = sandbox.run(&[&CLASSIC[..], &["--timeout", "60", "--allow-partial"]].concat());
+    partial.assert_exit(3, &["PARTIAL", "F"]);
+    assert_same(
+        &parse_result(&partial.stdout_text()),
+        &classic_rows_except(&dates),
+        "the rows that do not depend on F",
+    );
+    sandbox.signal("F", Signal::CONT);
+    sandbox.wait_until_ready();
+    assert_same(&parse_result(&sandbox.run_expecting(&CLASSIC, 0, &[])), classic(), "after F resumed");
+    up.terminate().assert_exit(0, &[]);
 }

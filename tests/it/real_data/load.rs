@@ -1,125 +1,125 @@
-//! Ten classic and ninety point queries at once: all right, none refused, every limit held. And a hundred results that
-//! nobody fetches, before twenty that somebody does.
+//! Load tests: ten classic and ninety point queries run concurrently, all correct, none rejected and within every
+//! limit. Also, a hundred results that are never fetched do not block twenty that are.
 
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use overlay_client::Client;
-use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use serde_json::Value;
 
-use super::{CLASSIC, classic, data_set, real};
+use super::{CLASSIC, classic, lock_real_data, real_dataset_dir};
 use crate::support::client::spec;
-use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, answer, assert_same, joined};
-use crate::support::program::{Ended, eventually, memory};
+use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, assert_same, joined, parse_result};
+use crate::support::program::{ProcessOutput, eventually, memory};
 
 const CLASSIC_COUNT: usize = 10;
 const POINT_COUNT: usize = 90;
 
-/// Rows of the whole data set, drawn from the text of its files.
+/// Samples rows from the dataset's CSV files.
 fn points(seed: u64) -> Vec<Vec<String>> {
-    let mut random = Rng::with_seed(seed);
-    let days = csv_text::days(&data_set());
-    // A few days, so that not all 188 MB are read; each of the first and last of a team among them.
+    let mut rng = Rng::with_seed(seed);
+    let days = csv_text::days(&real_dataset_dir());
+    // Use only a few days, to avoid reading all 188 MB. Include the first and last day of each team.
     let mut chosen: Vec<&str> = vec!["20200810", "20200820", "20200821", "20200924"];
-    chosen.extend((0..5).map(|_| days[random.usize(..days.len())].as_str()));
-    let rows: Vec<_> = chosen.iter().map(|day| csv_text::rows_of_day(&data_set(), day)).collect();
+    chosen.extend((0..5).map(|_| days[rng.usize(..days.len())].as_str()));
+    let rows: Vec<_> = chosen.iter().map(|day| csv_text::rows_of_day(&real_dataset_dir(), day)).collect();
     (0..POINT_COUNT)
         .map(|_| {
-            let day = &rows[random.usize(..rows.len())];
-            day[random.usize(..day.len())].clone()
+            let day = &rows[rng.usize(..rows.len())];
+            day[rng.usize(..day.len())].clone()
         })
         .collect()
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn a_hundred_queries_at_once_are_all_right() {
-    let real = real();
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn hundred_concurrent_queries_are_correct() {
+    let real = lock_real_data();
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let points = points(seed);
-    let place = real.place("one_host.json");
-    let up = place.up(&[]);
+    let sandbox = real.sandbox("one_host.json");
+    let up = sandbox.up(&[]);
     let start = Instant::now();
-    let ask_point = |row: &Vec<String>| -> Ended {
+    let run_point = |row: &Vec<String>| -> ProcessOutput {
         let sql = format!(
             "SELECT * FROM observations WHERE full_aqs_id = '{}' AND parameter = '{}' AND utc = TIMESTAMP '{}'",
             row[FULL_AQS_ID],
             row[PARAMETER],
             row[UTC].trim_end_matches('Z').replace('T', " "),
         );
-        place.run(&["sql", &sql, "--timeout", "300", "--format", "csv"])
+        sandbox.run(&["sql", &sql, "--timeout", "300", "--format", "csv"])
     };
     std::thread::scope(|scope| {
-        let ask_classic = || place.run(&[&CLASSIC[..], &["--timeout", "300", "--format", "csv"]].concat());
-        let classics: Vec<_> = (0..CLASSIC_COUNT).map(|_| scope.spawn(ask_classic)).collect();
-        let asked: Vec<_> = points.iter().map(|row| (row, scope.spawn(move || ask_point(row)))).collect();
-        for (row, asked) in asked {
-            let ended = asked.join().unwrap();
-            ended.check(0, &["1 row in"]);
-            assert_same(&answer(&ended.text()), &[joined(row.clone())], "a point query");
+        let run_classic = || sandbox.run(&[&CLASSIC[..], &["--timeout", "300", "--format", "csv"]].concat());
+        let classics: Vec<_> = (0..CLASSIC_COUNT).map(|_| scope.spawn(run_classic)).collect();
+        let threads: Vec<_> = points.iter().map(|row| (row, scope.spawn(move || run_point(row)))).collect();
+        for (row, thread) in threads {
+            let output = thread.join().unwrap();
+            output.assert_exit(0, &["1 row in"]);
+            assert_same(&parse_result(&output.stdout_text()), &[joined(row.clone())], "a point query");
         }
-        for asked in classics {
-            let ended = asked.join().unwrap();
-            ended.check(0, &["225,521 rows in"]);
-            assert_same(&answer(&ended.text()), classic(), "a classic query");
+        for thread in classics {
+            let output = thread.join().unwrap();
+            output.assert_exit(0, &["225,521 rows in"]);
+            assert_same(&parse_result(&output.stdout_text()), classic(), "a classic query");
         }
     });
     println!("{CLASSIC_COUNT} classic and {POINT_COUNT} point queries in {:?}", start.elapsed());
 
-    let figures = eventually("the Leader is idle", || {
-        let said = place.check(&["metrics", "--format", "json"], 0, &[]);
-        let figures: Value = serde_json::from_str(&said).unwrap();
-        (figures["active_requests"] == 0 && figures["results"] == 0).then_some(figures)
+    let metrics = eventually("the Leader is idle", || {
+        let stdout = sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[]);
+        let metrics: Value = serde_json::from_str(&stdout).unwrap();
+        (metrics["active_requests"] == 0 && metrics["results"] == 0).then_some(metrics)
     });
-    let figure = |name: &str| figures[name].as_u64().unwrap_or_else(|| panic!("{name}: {figures}"));
-    assert!(figure("queue_peak") <= figure("queue_capacity"), "{figures}");
-    assert!((1..=figure("max_capacity")).contains(&figure("active_peak")), "{figures}");
-    assert!((1..=figure("result_bytes_max")).contains(&figure("result_bytes_peak")), "{figures}");
-    assert_eq!((figure("queries_refused"), figure("queue_size"), figure("result_bytes")), (0, 0, 0), "{figures}");
-    assert_eq!(figure("queries_admitted"), (CLASSIC_COUNT + POINT_COUNT) as u64, "{figures}");
-    up.terminate().check(0, &[]);
+    let metric = |name: &str| metrics[name].as_u64().unwrap_or_else(|| panic!("{name}: {metrics}"));
+    assert!(metric("queue_peak") <= metric("queue_capacity"), "{metrics}");
+    assert!((1..=metric("max_capacity")).contains(&metric("active_peak")), "{metrics}");
+    assert!((1..=metric("result_bytes_max")).contains(&metric("result_bytes_peak")), "{metrics}");
+    assert_eq!((metric("queries_refused"), metric("queue_size"), metric("result_bytes")), (0, 0, 0), "{metrics}");
+    assert_eq!(metric("queries_admitted"), (CLASSIC_COUNT + POINT_COUNT) as u64, "{metrics}");
+    up.terminate().assert_exit(0, &[]);
 }
 
 const UNREAD_COUNT: usize = 100;
 const READ_COUNT: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-async fn a_hundred_that_never_fetch_leave_room_for_twenty_that_do() {
-    let real = real();
-    let place = real.place("one_host.json");
-    let up = place.up(&[]);
-    let address = place.address("A");
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+async fn hundred_unread_results_do_not_block_twenty_readers() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
+    let up = sandbox.up(&[]);
+    let address = sandbox.address("A");
     let time_left = Some(Duration::from_secs(300));
     let filter = RangeFilter { parameter: Some("PM2.5".into()), min: Some(5.0), max: Some(35.0), ..Default::default() };
-    let before = memory(place.pid("A"), "VmHWM");
+    let before = memory(sandbox.pid("A"), "VmHWM");
     let start = Instant::now();
     let mut unread = Vec::new();
     for _ in 0..UNREAD_COUNT {
         let client = Client::new(&address);
-        let spec = QuerySpec { time_left, ..spec(Ask::Range(filter.clone())) };
-        client.node().submit(spec, "never fetches", None).await.expect("there is room to wait");
+        let spec = QuerySpec { time_left, ..spec(QueryKind::Range(filter.clone())) };
+        client.node().submit(spec, "never fetches", None).await.expect("the queue has capacity");
         unread.push(client);
     }
     std::thread::scope(|scope| {
-        let ask = || place.run(&[&CLASSIC[..], &["--timeout", "300", "--format", "csv"]].concat());
-        let asked: Vec<_> = (0..READ_COUNT).map(|_| scope.spawn(ask)).collect();
-        for ended in asked.into_iter().map(|asked| asked.join().unwrap()) {
-            ended.check(0, &["225,521 rows in"]);
-            assert_same(&answer(&ended.text()), classic(), "one that is read");
+        let run_query = || sandbox.run(&[&CLASSIC[..], &["--timeout", "300", "--format", "csv"]].concat());
+        let threads: Vec<_> = (0..READ_COUNT).map(|_| scope.spawn(run_query)).collect();
+        for output in threads.into_iter().map(|thread| thread.join().unwrap()) {
+            output.assert_exit(0, &["225,521 rows in"]);
+            assert_same(&parse_result(&output.stdout_text()), classic(), "a fetched result");
         }
     });
-    let figures = Client::new(&address).metrics(Duration::from_secs(60)).await.expect("metrics");
-    let after = memory(place.pid("A"), "VmHWM");
+    let metrics = Client::new(&address).metrics(Duration::from_secs(60)).await.expect("metrics");
+    let after = memory(sandbox.pid("A"), "VmHWM");
     println!(
         "{UNREAD_COUNT} unread and {READ_COUNT} read in {:?}; result bytes peak {} of {}; the Leader's memory {before} → {after}",
         start.elapsed(),
-        figures.result_bytes_peak,
-        figures.result_bytes_max,
+        metrics.result_bytes_peak,
+        metrics.result_bytes_max,
     );
-    assert!(figures.result_bytes_peak <= figures.result_bytes_max, "{figures:?}");
-    assert!(after < before + figures.result_bytes_max + (512 << 20), "{before} → {after}");
-    up.terminate().check(0, &[]);
+    assert!(metrics.result_bytes_peak <= metrics.result_bytes_max, "{metrics:?}");
+    assert!(after < before + metrics.result_bytes_max + (512 << 20), "{before} → {after}");
+    up.terminate().assert_exit(0, &[]);
 }

@@ -1,7 +1,7 @@
-//! The real data set, ingested once, asked through every kind of overlay, and compared with known answers.
+//! Tests on the real dataset, which is ingested once, queried in every cluster layout and compared with known results.
 //!
-//! Every test here is ignored by default and fails, rather than skips, where the data set or the oracle is missing. One
-//! test at a time has the machine: six processes that hold a million rows are enough for it.
+//! These tests are ignored by default. If the dataset or the oracle is missing, they fail instead of being skipped.
+//! They run one at a time, because six processes with a million rows saturate the machine.
 
 mod combinations;
 mod faults;
@@ -19,77 +19,82 @@ use overlay_ingest::{Dataset, Layout, Manifest};
 use serde_json::{Value, json};
 
 use crate::support::csv_text::{self, CONCENTRATION, PARAMETER, concentration};
-use crate::support::program::{Place, project};
+use crate::support::program::{TestSandbox, project_dir};
 
-/// What every test asks: the classic query, and how many rows it has.
+/// The classic query (PM2.5 from 5 to 35) and its row count.
 pub const CLASSIC: [&str; 4] = ["query", "PM2.5", "5", "35"];
 pub const CLASSIC_ROWS: usize = 225_521;
 
-/// The machine, for one test; and the data set, ingested.
-pub struct Real {
-    _alone: MutexGuard<'static, ()>,
+/// The ingested dataset, and a lock that gives one test exclusive use of the machine.
+pub struct RealData {
+    _guard: MutexGuard<'static, ()>,
     pub manifest: &'static Manifest,
 }
 
-/// Waits for the other tests. Ingests when the first one comes.
-pub fn real() -> Real {
-    static ALONE: Mutex<()> = Mutex::new(());
+/// Waits for exclusive use of the machine. The first call ingests the dataset.
+pub fn lock_real_data() -> RealData {
+    static EXCLUSIVE: Mutex<()> = Mutex::new(());
     static MANIFEST: OnceLock<Manifest> = OnceLock::new();
-    // A test that failed has ended its processes all the same.
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    // Ignore poisoning: a failed test has still stopped its processes.
+    let guard = EXCLUSIVE.lock().unwrap_or_else(PoisonError::into_inner);
     let manifest = MANIFEST.get_or_init(|| {
-        let dataset = Dataset::open(data_set()).unwrap_or_else(|error| panic!("the real data set is needed: {error}"));
+        let dataset =
+            Dataset::open(real_dataset_dir()).unwrap_or_else(|error| panic!("cannot open the real dataset: {error}"));
         let options = RunOptions { cache: cache(), range: DateRange::ALL, layout: Layout::default(), force: false };
         run(&dataset, &options, &Silent).unwrap().manifest
     });
-    Real { _alone: alone, manifest }
+    RealData { _guard: guard, manifest }
 }
 
-impl Real {
-    /// A place with a shipped configuration, free ports and the real data.
-    pub fn place(&self, shipped: &str) -> Place {
-        self.place_and(shipped, |_| ())
+impl RealData {
+    /// Creates a sandbox with a shipped configuration, ephemeral ports and the real dataset.
+    pub fn sandbox(&self, shipped: &str) -> TestSandbox {
+        self.sandbox_with_config(shipped, |_| ())
     }
 
-    /// The same, changed.
-    pub fn place_and(&self, shipped: &str, change: impl FnOnce(&mut Value)) -> Place {
-        Place::with(shipped, |config| {
-            config["dataset"]["root"] = json!(data_set());
+    /// Like [`RealData::sandbox`], but applies `change` to the configuration.
+    pub fn sandbox_with_config(&self, shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        TestSandbox::with_config(shipped, |config| {
+            config["dataset"]["root"] = json!(real_dataset_dir());
             config["dataset"]["cache"] = json!(cache());
             change(config);
         })
     }
 }
 
-pub fn data_set() -> PathBuf {
-    project().join("datasets/2020-fire")
+pub fn real_dataset_dir() -> PathBuf {
+    project_dir().join("datasets/2020-fire")
 }
 
 fn cache() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("2020-fire-cache")
 }
 
-/// A file of the oracle, beside the project or where OVERLAY_SHARED says.
+/// Returns the path of an oracle file, below `OVERLAY_SHARED` or else `../shared`.
 pub fn oracle(name: &str) -> PathBuf {
-    let shared = std::env::var_os("OVERLAY_SHARED").map_or_else(|| project().join("../shared"), PathBuf::from);
+    let shared = std::env::var_os("OVERLAY_SHARED").map_or_else(|| project_dir().join("../shared"), PathBuf::from);
     let path = shared.join("oracle").join(name);
-    assert!(path.exists(), "the oracle is needed: {} does not exist; OVERLAY_SHARED names its folder", path.display());
+    assert!(
+        path.exists(),
+        "oracle file {} does not exist; set OVERLAY_SHARED to the directory that contains `oracle`",
+        path.display()
+    );
     path
 }
 
-/// The rows of the classic query, from the text of the files.
+/// Returns the rows of the classic query, computed from the CSV files.
 pub fn classic() -> &'static [String] {
     static ROWS: OnceLock<Vec<String>> = OnceLock::new();
     ROWS.get_or_init(|| {
-        let rows = csv_text::select(&data_set(), is_classic);
-        assert_eq!(rows.len(), CLASSIC_ROWS, "the oracle of this test");
+        let rows = csv_text::select(&real_dataset_dir(), is_classic);
+        assert_eq!(rows.len(), CLASSIC_ROWS, "the CSV oracle has an unexpected row count");
         rows
     })
 }
 
-/// Whether a row in normal form is of the classic query.
+/// Returns whether a row in normal form matches the classic query.
 pub fn is_classic(row: &[String]) -> bool {
-    // Most rows are of other parameters, and not every cell is worth a number.
+    // Check the parameter first, to avoid parsing numbers for most rows.
     row[PARAMETER] == "PM2.5"
         && !row[CONCENTRATION].is_empty()
         && concentration(row).is_some_and(|value| (5.0..=35.0).contains(&value))

@@ -1,4 +1,4 @@
-//! Known answers: what was ingested, ranges and SQL of the oracle, through the overlay and with `--local`.
+//! Compares ingestion totals, range queries and SQL with the oracle's known results, on a cluster and with `--local`.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,18 +6,18 @@ use std::process::Command;
 use overlay_core::DateRange;
 use serde_json::Value;
 
-use super::{CLASSIC, CLASSIC_ROWS, classic, oracle, real};
-use crate::support::csv_text::{answer, assert_same, cells, tenths};
-use crate::support::program::Place;
+use super::{CLASSIC, CLASSIC_ROWS, classic, lock_real_data, oracle};
+use crate::support::csv_text::{assert_same, cells, parse_result, tenths};
+use crate::support::program::TestSandbox;
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn the_data_set_is_ingested_whole() {
-    let real = real();
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn ingests_complete_dataset() {
+    let real = lock_real_data();
     let manifest = real.manifest;
     assert_eq!(manifest.partitions.len(), 43);
     assert_eq!(manifest.partitions.iter().map(|entry| entry.sources.len()).sum::<usize>(), 516);
-    assert!(!manifest.holds_rejects());
+    assert!(!manifest.has_rejects());
     let rows = |from: &str, to: &str| -> u64 {
         let range = DateRange { from: from.parse().unwrap(), to: to.parse().unwrap() };
         manifest.partitions(range).map(|entry| entry.rows).sum()
@@ -28,65 +28,65 @@ fn the_data_set_is_ingested_whole() {
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn six_processes_know_every_answer_of_the_oracle() {
-    let real = real();
-    let place = real.place("one_host.json");
-    let up = place.up(&[]);
-    check_ranges(&place, &[]);
-    check_sql(&place, &[]);
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn six_nodes_match_oracle() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
+    let up = sandbox.up(&[]);
+    check_ranges(&sandbox, &[]);
+    check_sql(&sandbox, &[]);
     let day = ["query", "--from", "20200910", "--to", "20200910", "-o", "day.csv"];
-    place.check(&day, 0, &["coverage: 43 partitions: 1 answered, 42 pruned"]);
-    up.terminate().check(0, &[]);
+    sandbox.run_expecting(&day, 0, &["coverage: 43 partitions: 1 answered, 42 pruned"]);
+    up.terminate().assert_exit(0, &[]);
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn local_answers_are_those_of_the_oracle() {
-    let real = real();
-    let place = real.place("one_host.json");
-    check_ranges(&place, &["--local"]);
-    check_sql(&place, &["--local"]);
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn local_results_match_oracle() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox("one_host.json");
+    check_ranges(&sandbox, &["--local"]);
+    check_sql(&sandbox, &["--local"]);
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
+#[ignore = "needs the real dataset in datasets/2020-fire"]
 fn five_processes_and_one_process_have_the_same_totals() {
-    let real = real();
+    let real = lock_real_data();
     for shipped in ["five_process.json", "embedded.json"] {
-        let place = real.place(shipped);
-        let up = place.up(&[]);
-        let ended = place.run(&CLASSIC);
-        ended.check(0, &["225,521 rows in", "coverage: 43 partitions"]);
-        assert_same(&answer(&ended.text()), classic(), shipped);
+        let sandbox = real.sandbox(shipped);
+        let up = sandbox.up(&[]);
+        let output = sandbox.run(&CLASSIC);
+        output.assert_exit(0, &["225,521 rows in", "coverage: 43 partitions"]);
+        assert_same(&parse_result(&output.stdout_text()), classic(), shipped);
         let counted = "SELECT count(*), count(DISTINCT parameter), min(utc), max(utc) FROM observations";
-        let counted = place.check(&["sql", counted], 0, &[]);
+        let counted = sandbox.run_expecting(&["sql", counted], 0, &[]);
         assert_eq!(counted.lines().nth(1), Some("1167525,6,2020-08-10T01:00:00Z,2020-09-24T23:00:00Z"), "{shipped}");
         let teams =
             "SELECT utc < TIMESTAMP '2020-08-21 00:00:00' AS green, count(*) FROM observations GROUP BY 1 ORDER BY 1";
-        let teams = place.check(&["sql", teams], 0, &[]);
+        let teams = sandbox.run_expecting(&["sql", teams], 0, &[]);
         assert_eq!(teams.lines().skip(1).collect::<Vec<_>>(), ["false,952889", "true,214636"], "{shipped}");
-        up.terminate().check(0, &[]);
+        up.terminate().assert_exit(0, &[]);
     }
 }
 
-/// AirNow's own index of every row, of which CO has none.
+/// Compares the computed AQI of every row with the one that AirNow published. CO has none.
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn every_index_is_the_one_that_was_published() {
-    let place = real().place("one_host.json");
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn computed_aqi_matches_published_aqi() {
+    let sandbox = lock_real_data().sandbox("one_host.json");
     let sql =
         "SELECT count(*), count(aqi), count(*) FILTER (WHERE aqi(parameter, concentration, utc) IS DISTINCT FROM aqi),
                  count(*) FILTER (WHERE aqi_category(aqi) IS DISTINCT FROM category),
                  count(DISTINCT full_aqs_id) FILTER (WHERE is_mobile(full_aqs_id))
                FROM observations WHERE parameter <> 'CO'";
-    let counted = place.check(&["sql", sql, "--local"], 0, &[]);
+    let counted = sandbox.run_expecting(&["sql", sql, "--local"], 0, &[]);
     assert_eq!(counted.lines().nth(1), Some("1107859,1098520,0,0,126"));
 }
 
-/// Every case of `ranges.json`: rows, rows of each team, and the exact sum, from the CSV output.
+/// Checks the row count, rows per team and exact sum of every case in `ranges.json`, using the CSV output.
 #[track_caller]
-fn check_ranges(place: &Place, how: &[&str]) {
+fn check_ranges(sandbox: &TestSandbox, options: &[&str]) {
     let known: Value = serde_json::from_str(&std::fs::read_to_string(oracle("ranges.json")).unwrap()).unwrap();
     let cases = known["cases"].as_array().unwrap();
     assert_eq!(cases.len(), 8);
@@ -101,26 +101,26 @@ fn check_ranges(place: &Place, how: &[&str]) {
         }
         let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         arguments.extend(["--format", "csv"]);
-        arguments.extend(how);
+        arguments.extend(options);
         let name = text("name");
-        let said = place.check(&arguments, 0, &[]);
-        let rows: Vec<Vec<String>> = said.lines().skip(1).map(cells).collect();
+        let stdout = sandbox.run_expecting(&arguments, 0, &[]);
+        let rows: Vec<Vec<String>> = stdout.lines().skip(1).map(cells).collect();
         let green = rows.iter().filter(|row| row[2].as_str() < "2020-08-21").count();
         let counted = [rows.len(), green, rows.len() - green].map(|rows| rows as i64);
         let sum: i64 = rows.iter().map(|row| tenths(row)).sum();
         let expected = ["rows", "green_rows", "pink_rows"].map(|name| case[name].as_i64().unwrap());
-        assert_eq!((counted, sum), (expected, case["sum_tenths"].as_i64().unwrap()), "{name} {how:?}");
+        assert_eq!((counted, sum), (expected, case["sum_tenths"].as_i64().unwrap()), "{name} {options:?}");
         if arguments[..4] == CLASSIC {
             assert_eq!(rows.len(), CLASSIC_ROWS);
         }
     }
 }
 
-/// Every statement of `sql/`, compared by the oracle's own program.
+/// Runs every statement in `sql/` and compares the results with the oracle's `compare.py`.
 #[track_caller]
-fn check_sql(place: &Place, how: &[&str]) {
-    let folder = oracle("sql");
-    let mut statements: Vec<_> = std::fs::read_dir(&folder)
+fn check_sql(sandbox: &TestSandbox, options: &[&str]) {
+    let dir = oracle("sql");
+    let mut statements: Vec<_> = std::fs::read_dir(&dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "sql"))
@@ -129,18 +129,18 @@ fn check_sql(place: &Place, how: &[&str]) {
     assert_eq!(statements.len(), 20);
     for statement in statements {
         let path = |path: &Path| path.to_str().unwrap().to_owned();
-        let answer = place.path("answer.csv");
-        let (from, into) = (path(&statement), path(&answer));
-        let ended = place.run(&[&["sql", "-f", &from, "-o", &into][..], how].concat());
-        ended.check(0, &["coverage: 43 partitions"]);
+        let output_path = sandbox.path("answer.csv");
+        let (from, into) = (path(&statement), path(&output_path));
+        let output = sandbox.run(&[&["sql", "-f", &from, "-o", &into][..], options].concat());
+        output.assert_exit(0, &["coverage: 43 partitions"]);
         let mut compare = Command::new("python3");
-        compare.arg(oracle("compare.py")).arg(statement.with_extension("csv")).arg(&answer);
+        compare.arg(oracle("compare.py")).arg(statement.with_extension("csv")).arg(&output_path);
         if std::fs::read_to_string(&statement).unwrap().starts_with("-- unordered") {
             compare.arg("--unordered");
         }
         let compared = compare.output().unwrap();
-        let said = String::from_utf8_lossy(&compared.stdout);
-        assert!(compared.status.success(), "{from} {how:?}: {said}{}", String::from_utf8_lossy(&compared.stderr));
-        std::fs::remove_file(answer).unwrap();
+        let stdout = String::from_utf8_lossy(&compared.stdout);
+        assert!(compared.status.success(), "{from} {options:?}: {stdout}{}", String::from_utf8_lossy(&compared.stderr));
+        std::fs::remove_file(output_path).unwrap();
     }
 }

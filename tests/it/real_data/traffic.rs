@@ -1,4 +1,4 @@
-//! What a grouping costs the links of the Leader, counted at its sockets: it goes by the groups, and not by the rows.
+//! Measures the bytes that the Leader receives for an aggregation. They must scale with the groups, not with the rows.
 
 use std::io;
 use std::pin::Pin;
@@ -15,27 +15,27 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 
-use super::real;
-use crate::support::client::{read, sql};
+use super::lock_real_data;
+use crate::support::client::{collect_result, sql};
 
 const LINKS: usize = 2;
 const PARTITIONS: usize = 43;
 
-/// Connections of which it is counted what they read.
-struct Counting(Arc<AtomicUsize>);
-struct Counted(OwnedReadHalf, Arc<AtomicUsize>);
+/// A connector that counts the bytes read from its connections.
+struct CountingConnector(Arc<AtomicUsize>);
+struct CountingReader(OwnedReadHalf, Arc<AtomicUsize>);
 
-impl Connector for Counting {
+impl Connector for CountingConnector {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         let bytes = Arc::clone(&self.0);
         Box::pin(async move {
             let (from, to) = TcpStream::connect(address).await?.into_split();
-            Ok(Connection::new(tokio::io::join(Counted(from, bytes), to)))
+            Ok(Connection::new(tokio::io::join(CountingReader(from, bytes), to)))
         })
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingReader {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.0).poll_read(cx, buffer))?;
@@ -45,16 +45,17 @@ impl AsyncRead for Counted {
 }
 
 #[test]
-#[ignore = "needs the real data set in datasets/2020-fire"]
-fn bytes_into_the_leader_go_by_the_groups() {
-    let real = real();
-    let place = real.place_and("one_host.json", |config| config["unix_sockets"] = false.into());
+#[ignore = "needs the real dataset in datasets/2020-fire"]
+fn leader_traffic_scales_with_groups() {
+    let real = lock_real_data();
+    let sandbox = real.sandbox_with_config("one_host.json", |config| config["unix_sockets"] = false.into());
     let (runtime, bytes) = (tokio::runtime::Runtime::new().expect("a runtime"), Arc::<AtomicUsize>::default());
-    let environment = Environment { connector: Arc::new(Counting(Arc::clone(&bytes))), ..Environment::system() };
-    let leader = runtime.block_on(Node::start(Arc::new(place.config()), &"A".into(), environment)).expect("started");
-    let _others = ["B", "C", "D", "E", "F"].map(|id| place.start(&["node", "--id", id]));
-    place.check_ready();
-    let mut beyond = Vec::new();
+    let environment =
+        Environment { connector: Arc::new(CountingConnector(Arc::clone(&bytes))), ..Environment::system() };
+    let leader = runtime.block_on(Node::start(Arc::new(sandbox.config()), &"A".into(), environment)).expect("started");
+    let _others = ["B", "C", "D", "E", "F"].map(|id| sandbox.start(&["node", "--id", id]));
+    sandbox.wait_until_ready();
+    let mut over_bound = Vec::new();
     for (keys, totals, parameter) in [
         ("parameter", &["count(*)", "avg(concentration)"][..], "parameter"),
         ("full_aqs_id", &["max(concentration)"], "'PM2.5'"),
@@ -66,14 +67,15 @@ fn bytes_into_the_leader_go_by_the_groups() {
         let condition = format!("parameter = {parameter} AND concentration >= 0.5");
         let text = format!("SELECT {keys}, {} FROM observations WHERE {condition} GROUP BY {keys}", totals.join(", "));
         let before = bytes.load(Ordering::Relaxed);
-        let answer = runtime.block_on(async { read(&Client::new(leader.address()), sql(&text)).await });
-        let (came, groups) = (bytes.load(Ordering::Relaxed) - before, answer.expect("answered").rows.len());
+        let result = runtime.block_on(async { collect_result(&Client::new(leader.address()), sql(&text)).await });
+        let (received, groups) =
+            (bytes.load(Ordering::Relaxed) - before, result.expect("the query succeeds").rows.len());
         let bound = 32 * groups * totals.len() * LINKS + (4 << 10) * PARTITIONS;
-        println!("by {keys}: {groups} groups, {came} bytes, to reach {bound}");
-        // Values that are counted once have to travel: three bytes for each site and day, and from each holder their names.
+        println!("by {keys}: {groups} groups, {received} bytes, target {bound}");
+        // Distinct values must be transferred: three bytes per site and day, plus the site ids from each node.
         let bound = if text.contains("DISTINCT") { 3 * bound } else { bound };
-        assert!(came > groups, "they come over these connections");
-        beyond.extend((came > bound).then_some(text));
+        assert!(received > groups, "the traffic uses the counted connections");
+        over_bound.extend((received > bound).then_some(text));
     }
-    assert!(beyond.is_empty(), "{beyond:?}");
+    assert!(over_bound.is_empty(), "{over_bound:?}");
 }

@@ -1,38 +1,38 @@
-//! Air quality in SQL: indices, NowCasts, hours, and what the tables say of themselves.
+//! Tests the air-quality SQL functions (AQI, NowCast, `hours`) and the statements that describe tables.
 
 use std::collections::BTreeMap;
 
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 
-use crate::engine::scan_paths::Alone;
+use crate::engine::scan_paths::SingleNodeFixture;
 use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC};
 
-/// Each statement with its rows, sorted and with blanks between them, or with words of its error.
+/// Checks each statement against its sorted rows joined by spaces, or against a fragment of its error.
 async fn check(statements: &[(&str, &str)]) {
-    let alone = Alone::new(4);
+    let node = SingleNodeFixture::new(4);
     let mut wrong = Vec::new();
-    for (sql, right) in statements {
-        let found = match alone.ask(sql, ScanPath::Any).await {
+    for (sql, expected) in statements {
+        let found = match node.query(sql, ScanPath::Any).await {
             Ok(rows) => rows.join(" "),
             Err(error) => format!("refused: {error}"),
         };
-        let is_right = match right.strip_prefix("refused: ") {
-            Some(words) => found.starts_with("refused: ") && found.contains(words),
-            None => found == *right,
+        let is_correct = match expected.strip_prefix("refused: ") {
+            Some(pattern) => found.starts_with("refused: ") && found.contains(pattern),
+            None => found == *expected,
         };
-        if !is_right {
-            wrong.push(format!("{sql}\n  found {found}\n  right {right}"));
+        if !is_correct {
+            wrong.push(format!("{sql}\n  found    {found}\n  expected {expected}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The bands themselves have their vectors beside them, in `overlay_ingest::air_quality`.
+/// The breakpoint tables have their own test vectors in `overlay_ingest`.
 #[tokio::test]
-async fn an_index_is_one_of_a_standard() {
-    let of_a_time = |time: &str| format!("SELECT aqi('PM2.5', 12.1, TIMESTAMP '{time}')");
-    let times = ["2024-05-05 23:59:59", "2024-05-06 00:00:00", "2013-03-17 23:00:00"].map(of_a_time);
+async fn aqi_follows_selected_standard() {
+    let aqi_at = |time: &str| format!("SELECT aqi('PM2.5', 12.1, TIMESTAMP '{time}')");
+    let times = ["2024-05-05 23:59:59", "2024-05-06 00:00:00", "2013-03-17 23:00:00"].map(aqi_at);
     check(&[
         ("SELECT aqi('PM2.5', 9.1, '2012'), aqi('pm2.5', 9.1, '2024')", "38|51"),
         (&times[0], "51"),
@@ -44,13 +44,13 @@ async fn an_index_is_one_of_a_standard() {
         ("SELECT aqi('PM2.5', 20, '2020')", "refused: there is no standard \"2020\"; write '2012', '2024', or a time"),
         ("SELECT aqi('PM2.5', 20)", "refused: write aqi(parameter, concentration, '2012' | '2024' | utc)"),
         ("SELECT aqi('PM2.5', '20', '2012')", "refused: write aqi(parameter, concentration, "),
-        // Without a cap.
+        // The index is not capped.
         ("SELECT aqi('PM2.5', 5643.8, '2012'), aqi('PM2.5', -0.1, '2012')", "3897|null"),
         ("SELECT aqi_category(50), aqi_category(51), aqi_category(-1)", "1|2|null"),
         ("SELECT aqi_category_name(7190), aqi_color(100)", "Hazardous|#FFFF00"),
         ("SELECT aqi_category(100.4), aqi_category(100.5), aqi_category_name(avg(aqi)) FROM observations WHERE aqi < 9",
          "2|3|Good"),
-        // As an index, all categories would be good.
+        // Interpreted as an index, every category would be "Good".
         ("SELECT aqi_color(category) FROM observations", "refused: write aqi_color(aqi) of an index"),
         ("SELECT count(*) FROM observations WHERE aqi_category(aqi) <> category", "0"),
         ("SELECT is_mobile('840MMA000123'), is_mobile('840060010001'), is_mobile(NULL)", "true|false|null"),
@@ -59,12 +59,12 @@ async fn an_index_is_one_of_a_standard() {
     .await;
 }
 
-/// Hours, the newest first, `-` for one without a row, and their NowCast. Published with the method, or worked out in
-/// fractions.
+/// Each case lists hourly values, newest first (`-` for a missing row), and their NowCast. The cases are published with
+/// the method, or were computed exactly with fractions.
 #[tokio::test]
-async fn a_nowcast_counts_hours() {
-    let alone = Alone::new(4);
-    for (parameter, hours, right) in [
+async fn nowcast_matches_reference_values() {
+    let node = SingleNodeFixture::new(4);
+    for (parameter, hours, expected) in [
         ("PM2.5", "13 16 10 21 74 64 53 82 90 75 80 50", "17.4"),
         ("PM2.5", "10 10 10 10 10 10 10 10 10 10 10 10 900", "10.0"),
         ("PM2.5", "34.9 35.1 35 35 35 35 35 35 35 35 35 35", "34.9"),
@@ -91,8 +91,8 @@ async fn a_nowcast_counts_hours() {
              ORDER BY utc DESC LIMIT 1",
             rows.join(", ")
         );
-        let found = alone.ask(&sql, ScanPath::Any).await;
-        assert_eq!(found, Ok(vec![right.to_owned()]), "{parameter} {hours}");
+        let found = node.query(&sql, ScanPath::Any).await;
+        assert_eq!(found, Ok(vec![expected.to_owned()]), "{parameter} {hours}");
     }
     check(&[
         (
@@ -114,11 +114,11 @@ async fn a_nowcast_counts_hours() {
     .await;
 }
 
-/// Every hour of every site, beside the formula computed row by row.
+/// Compares every hour of every site with the formula computed row by row.
 #[tokio::test]
-async fn the_nowcasts_of_a_data_set() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("set");
+async fn nowcast_matches_formula_on_generated_dataset() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("set");
     let options = GenerateOptions { days: 3, sites: 40, every_hour: true, ..GenerateOptions::default() };
     generate(&root, &options).unwrap();
     let mut hours: BTreeMap<(String, String), Option<f64>> = BTreeMap::new();
@@ -135,22 +135,22 @@ async fn the_nowcasts_of_a_data_set() {
                 let then = format!("{}{:02}T{:02}", &hour[..8], then / 24, then % 24);
                 *hours.get(&(site.clone(), then))?
             };
-            (format!("{site}|{hour}:00:00Z"), mean_of((0..12).map(at).collect()))
+            (format!("{site}|{hour}:00:00Z"), reference_nowcast((0..12).map(at).collect()))
         })
         .collect();
     assert!(expected.iter().filter(|(_, mean)| mean.is_some()).count() > 1000, "{}", expected.len());
 
-    let alone = Alone::of(&root);
+    let node = SingleNodeFixture::from_directory(&root);
     let sql =
         "SELECT full_aqs_id, utc, nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)
                FROM observations WHERE parameter = 'PM2.5'";
-    let found = alone.ask(sql, ScanPath::Any).await.unwrap();
+    let found = node.query(sql, ScanPath::Any).await.unwrap();
     assert_eq!(found.len(), expected.len());
     for (found, (key, mean)) in found.iter().zip(&expected) {
         let (found_key, found) = found.rsplit_once('|').unwrap();
         assert_eq!(found_key, key);
         match (found.parse::<f64>().ok(), mean) {
-            // Cut: just below or above a tenth floating point does not know which.
+            // The result is truncated to tenths, and rounding error can put a value on either side of a boundary.
             (Some(found), Some(mean)) => {
                 assert!(found <= mean + 1e-6 && mean - found < 0.1 + 1e-6, "{key}: {found} {mean}")
             }
@@ -159,14 +159,14 @@ async fn the_nowcasts_of_a_data_set() {
     }
 }
 
-/// As it is published, uncut.
-fn mean_of(hours: Vec<Option<f64>>) -> Option<f64> {
+/// Computes the NowCast by the published formula, without truncation.
+fn reference_nowcast(hours: Vec<Option<f64>>) -> Option<f64> {
     if hours[..3].iter().flatten().count() < 2 {
         return None;
     }
-    let there = || hours.iter().flatten().copied();
-    let (least, greatest) = (there().fold(f64::MAX, f64::min), there().fold(f64::MIN, f64::max));
-    let weight = if greatest > 0.0 { (least / greatest).max(0.5) } else { 1.0 };
+    let present = || hours.iter().flatten().copied();
+    let (min, max) = (present().fold(f64::MAX, f64::min), present().fold(f64::MIN, f64::max));
+    let weight = if max > 0.0 { (min / max).max(0.5) } else { 1.0 };
     let weighted = hours.iter().enumerate().filter_map(|(ago, hour)| Some((weight.powi(ago as i32), (*hour)?)));
     let (sum, weights) =
         weighted.fold((0.0, 0.0), |(sum, weights), (weight, hour)| (sum + weight * hour, weights + weight));
@@ -174,13 +174,13 @@ fn mean_of(hours: Vec<Option<f64>>) -> Option<f64> {
 }
 
 #[tokio::test]
-async fn hours_are_a_table() {
+async fn hours_function_returns_table() {
     check(&[
         (
             "SELECT count(*), min(utc), max(utc) FROM hours('2020-08-10', '2020-08-11')",
             "25|2020-08-10T00:00:00Z|2020-08-11T00:00:00Z",
         ),
-        // The data have odd hours only.
+        // The generated data has only odd hours.
         (
             "SELECT count(*) FROM hours('2020-08-10', '2020-08-10T23:00') AS h
              LEFT JOIN (SELECT DISTINCT utc FROM observations) AS o ON o.utc = h.utc WHERE o.utc IS NULL",
@@ -224,17 +224,17 @@ async fn tables_describe_themselves() {
         ("SHOW ALL", "refused: "),
     ])
     .await;
-    let alone = Alone::new(4);
-    let described = alone.ask("DESCRIBE observations", ScanPath::Any).await.unwrap();
+    let node = SingleNodeFixture::new(4);
+    let described = node.query("DESCRIBE observations", ScanPath::Any).await.unwrap();
     assert_eq!(described.len(), 13);
     assert!(described.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|the key of a site")), "{described:?}");
-    // Asked again it comes by a plan that may have been kept.
-    for same in [
+    // Repeating the statement may use a cached plan.
+    for statement in [
         "DESCRIBE observations",
         "DESC observations",
         "SHOW COLUMNS FROM observations",
         "describe public.observations;",
     ] {
-        assert_eq!(alone.ask(same, ScanPath::Any).await.as_ref(), Ok(&described), "{same}");
+        assert_eq!(node.query(statement, ScanPath::Any).await.as_ref(), Ok(&described), "{statement}");
     }
 }

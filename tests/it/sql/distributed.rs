@@ -1,32 +1,32 @@
-//! SQL through a whole overlay, and the plan behind it: the rows are what the oracle computes from the text.
+//! Runs SQL on a full cluster and compares the rows with the oracle. Also checks `EXPLAIN` output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_core::api::response::QueryState;
 
 use crate::support::client::sql;
-use crate::support::cluster::{Cluster, Graph, Setup};
-use crate::support::oracle::{Oracle, Question, Row};
+use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::oracle::{Oracle, OracleQuery, Row};
 use crate::support::rows::assert_same;
 
-/// SQL, and what the oracle says the rows are; `ordered`: in this order.
+/// Compares the rows of a statement with `expected`, including their order if `ordered` is set.
 async fn check_sql(cluster: &Cluster, text: &str, ordered: bool, expected: impl FnOnce(&Oracle) -> Vec<String>) {
-    let answer = cluster.ask(sql(text)).await.unwrap_or_else(|error| panic!("{text}: {error}"));
+    let result = cluster.query(sql(text)).await.unwrap_or_else(|error| panic!("{text}: {error}"));
     let mut expected = expected(&cluster.oracle);
     if ordered {
-        assert_eq!(answer.in_order, expected, "{text}");
+        assert_eq!(result.in_order, expected, "{text}");
     } else {
         expected.sort();
-        assert_same(&answer.rows, &expected, text);
+        assert_same(&result.rows, &expected, text);
     }
-    assert_eq!(answer.footer.state, QueryState::Ready, "{text}");
+    assert_eq!(result.footer.state, QueryState::Ready, "{text}");
 }
 
 fn count(rows: usize) -> Vec<String> {
     vec![rows.to_string()]
 }
 
-fn highest(rows: &mut [&Row]) {
+fn sort_by_concentration_desc(rows: &mut [&Row]) {
     let tenths = |row: &Row| row.number("concentration").map(|value| (value * 10.0).round() as i64);
     rows.sort_by_key(|row| {
         let key = (row.text("full_aqs_id").to_owned(), row.text("utc").to_owned());
@@ -35,7 +35,7 @@ fn highest(rows: &mut [&Row]) {
 }
 
 #[tokio::test]
-async fn sql_gives_what_the_oracle_computes() {
+async fn sql_results_match_oracle() {
     let cluster = Cluster::start(Setup::default()).await;
     let pm = |oracle: &Oracle| -> Vec<Row> {
         oracle.rows.iter().filter(|row| row.text("parameter") == "PM2.5").cloned().collect()
@@ -63,11 +63,11 @@ async fn sql_gives_what_the_oracle_computes() {
     let text = "SELECT count(*) FROM observations a JOIN observations b ON a.full_aqs_id = b.full_aqs_id \
                 AND a.utc = b.utc WHERE a.parameter = 'OZONE' AND b.parameter = 'PM2.5'";
     check_sql(&cluster, text, false, |oracle| {
-        let of = |parameter: &str| -> BTreeSet<(String, String)> {
+        let keys_of = |parameter: &str| -> BTreeSet<(String, String)> {
             let rows = oracle.rows.iter().filter(|row| row.text("parameter") == parameter);
             rows.map(|row| (row.text("full_aqs_id").to_owned(), row.text("utc").to_owned())).collect()
         };
-        count(of("OZONE").intersection(&of("PM2.5")).count())
+        count(keys_of("OZONE").intersection(&keys_of("PM2.5")).count())
     })
     .await;
     let text = "SELECT full_aqs_id, utc, concentration FROM observations WHERE parameter = 'PM2.5' \
@@ -75,7 +75,7 @@ async fn sql_gives_what_the_oracle_computes() {
     check_sql(&cluster, text, true, |oracle| {
         let rows = pm(oracle);
         let mut rows: Vec<&Row> = rows.iter().collect();
-        highest(&mut rows);
+        sort_by_concentration_desc(&mut rows);
         rows.iter().take(7).map(|row| row.canonical(&["full_aqs_id", "utc", "concentration"])).collect()
     })
     .await;
@@ -84,7 +84,7 @@ async fn sql_gives_what_the_oracle_computes() {
     check_sql(&cluster, text, false, |oracle| {
         let groups = oracle.grouped("parameter", |rows| {
             let mut rows = rows.to_vec();
-            highest(&mut rows);
+            sort_by_concentration_desc(&mut rows);
             rows.iter().take(2).map(|row| row.canonical(&["parameter", "full_aqs_id", "utc"])).collect::<Vec<_>>()
         });
         groups.into_values().flatten().collect()
@@ -117,14 +117,14 @@ async fn sql_gives_what_the_oracle_computes() {
         days.into_iter().filter(|(_, rows)| *rows > 1).map(|(day, rows)| format!("{day}|{rows}")).collect()
     })
     .await;
-    // A limit below a union, a limit beside an aggregate, a limit of nothing.
+    // Limits in subqueries, with an offset, and of zero rows.
     let text = "SELECT count(*) FROM (SELECT utc FROM observations LIMIT 70)";
     check_sql(&cluster, text, false, |_| count(70)).await;
     let text = "SELECT count(*) FROM (SELECT 1 FROM observations LIMIT 9 OFFSET 5)";
     check_sql(&cluster, text, false, |_| count(9)).await;
     check_sql(&cluster, "SELECT utc FROM observations LIMIT 0", false, |_| Vec::new()).await;
     check_sql(&cluster, "SELECT * FROM observations WHERE parameter = 'CO'", false, |oracle| {
-        oracle.answer(&Question { parameter: Some("CO"), ..Question::default() })
+        oracle.expected_rows(&OracleQuery { parameter: Some("CO"), ..OracleQuery::default() })
     })
     .await;
     let text = "SELECT parameter FROM observations WHERE parameter = 'CO' UNION ALL SELECT agency FROM observations";
@@ -136,20 +136,20 @@ async fn sql_gives_what_the_oracle_computes() {
 }
 
 #[tokio::test]
-async fn explain_shows_the_scan_and_what_was_pushed_into_it() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
-    for (text, pieces) in [
+async fn explain_shows_scan_and_pushdown() {
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    for (text, fragments) in [
         ("SELECT site_name FROM observations WHERE parameter = 'CO' LIMIT 3", &["parameter@3 = CO", "limit=3"][..]),
         ("SELECT aqi FROM observations WHERE concentration >= 5", &["columns=[aqi]", "concentration@4 >= 5"]),
         ("SELECT aqi FROM observations WHERE utc >= '2020-08-25'", &["partitions=2 of 12"]),
         ("SELECT count(*) FROM observations", &["partitions=12 of 12", "columns=[]"]),
     ] {
-        let answer =
-            cluster.ask(sql(&format!("EXPLAIN {text}"))).await.unwrap_or_else(|error| panic!("{text}: {error}"));
-        let plan = answer.in_order.join("\n");
+        let result =
+            cluster.query(sql(&format!("EXPLAIN {text}"))).await.unwrap_or_else(|error| panic!("{text}: {error}"));
+        let plan = result.in_order.join("\n");
         let scan = plan.lines().find(|line| line.contains("OverlayScanExec")).unwrap_or_else(|| panic!("{plan}"));
-        for piece in pieces {
-            assert!(scan.contains(piece), "{text}: no {piece:?} in {scan}");
+        for fragment in fragments {
+            assert!(scan.contains(fragment), "{text}: no {fragment:?} in {scan}");
         }
         assert!(!plan.contains("FilterExec"), "{text}: the filter is evaluated in the scan: {plan}");
     }

@@ -1,4 +1,4 @@
-//! Short statements that would take a machine for themselves are refused in words, before they take it.
+//! Short statements that would exhaust the machine are rejected with an explanation before they can do so.
 
 use std::process::Command;
 
@@ -8,27 +8,27 @@ use overlay_engine::planning::sql_policy::parse;
 use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 use overlay_ingest::observations;
 
-use crate::engine::scan_paths::Alone;
+use crate::engine::scan_paths::SingleNodeFixture;
 
-/// Each names the one before it twice, `levels` times.
-fn chain(levels: usize, of_first: &str, each: &str) -> String {
+/// Builds a chain of `levels` CTEs, each of which refers to the previous one twice.
+fn chain(levels: usize, first: &str, each: &str) -> String {
     let next = |level: usize| each.replace("PREVIOUS", &format!("c{}", level - 1));
     let tables = (1..=levels).map(|level| format!(", c{level} AS ({})", next(level)));
-    format!("WITH c0 AS ({of_first}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
+    format!("WITH c0 AS ({first}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
 }
 
 #[tokio::test]
-async fn what_is_small_written_and_large_written_out_is_refused() {
-    let alone = Alone::new(1);
+async fn rejects_short_statements_that_expand_hugely() {
+    let node = SingleNodeFixture::new(1);
     let sums = "SELECT aqi AS x FROM observations";
     let texts = "SELECT site_name AS x FROM observations";
     let long = "x".repeat(60_000);
     let thousand = "(SELECT site_name AS x FROM observations ORDER BY utc LIMIT 1000)";
-    let sums_of_all = |count: usize| {
+    let cube = |count: usize| {
         let columns = ["aqi", "utc", "parameter", "unit", "category", "agency", "site_name"];
         format!("SELECT count(*) FROM observations GROUP BY CUBE ({})", columns[..count].join(", "))
     };
-    for (sql, words) in [
+    for (sql, pattern) in [
         (chain(5, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), ""),
         (chain(7, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "reads 128 tables"),
         (chain(6, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), ""),
@@ -57,8 +57,8 @@ async fn what_is_small_written_and_large_written_out_is_refused() {
             chain(30, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"),
             "too long when written out",
         ),
-        (sums_of_all(6), ""),
-        (sums_of_all(7), "groups its rows in 128 ways"),
+        (cube(6), ""),
+        (cube(7), "groups its rows in 128 ways"),
         (format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(30)), ""),
         (
             format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(60_000)),
@@ -66,7 +66,7 @@ async fn what_is_small_written_and_large_written_out_is_refused() {
         ),
         (format!("SELECT length(replace('{0}', 'x', '{0}'))", "x".repeat(20_000)), "replace may make 400040001 bytes"),
         (format!("SELECT length('{0}' || '{0}')", "x".repeat(30_000)), ""),
-        // Where conditions are evaluated a single row counts, however many are evaluated together.
+        // In a filter, the limit applies per row, regardless of the batch size.
         (
             format!(
                 "SELECT count(*) FROM observations WHERE length(replace(site_name, '', '{}')) > 5",
@@ -74,20 +74,20 @@ async fn what_is_small_written_and_large_written_out_is_refused() {
             ),
             "",
         ),
-        // Functions that the planner or the optimizer puts in the place of what was written.
+        // Functions that the planner or optimizer substitutes for the written ones.
         (format!("SELECT max(length(concat(x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
         (format!("SELECT max(length(concat_ws('', x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
         (format!("SELECT max(length(OVERLAY(x PLACING '{long}' FROM 1))) FROM {thousand}"), "overlay may make"),
     ] {
-        match (alone.ask(&sql, ScanPath::Any).await, words) {
+        match (node.query(&sql, ScanPath::Any).await, pattern) {
             (Ok(_), "") => {}
             (Err(refused), words) if !words.is_empty() && refused.contains(words) => {}
-            (answer, _) => panic!("{sql:.300}: {words:?} was expected, not {answer:?}"),
+            (answer, _) => panic!("{sql:.300}: expected {pattern:?}, got {answer:?}"),
         }
     }
 }
 
-/// The statement with a word in a place where it may nest, so many times.
+/// Builds a statement that repeats `word` `times` times in a position where it may nest.
 fn shape(shape: usize, word: &str, times: usize) -> String {
     let repeated = |each: &str| each.repeat(times);
     match shape {
@@ -100,32 +100,36 @@ fn shape(shape: usize, word: &str, times: usize) -> String {
     }
 }
 
-/// The gate counts what may nest, and the parser has the stack for as much: no word in any place ends the process.
+/// The SQL policy limits nesting, and the parser has enough stack for that limit, so no keyword in any position can
+/// crash the process.
 #[test]
-fn no_keyword_in_any_place_ends_the_parser() {
-    let child = ["expensive::every_keyword_in_every_place", "--exact", "--ignored", "--nocapture"];
-    let ended = Command::new(std::env::current_exe().expect("it runs")).args(child).output().expect("it starts");
-    let printed = String::from_utf8_lossy(&ended.stdout);
-    assert!(ended.status.success(), "{}: {printed}{}", ended.status, String::from_utf8_lossy(&ended.stderr));
+fn no_keyword_overflows_parser_stack() {
+    let child = ["sql::expensive::parse_every_keyword_in_every_position", "--exact", "--ignored", "--nocapture"];
+    let output = Command::new(std::env::current_exe().expect("the test binary's path"))
+        .args(child)
+        .output()
+        .expect("the child process starts");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}: {printed}{}", output.status, String::from_utf8_lossy(&output.stderr));
     assert!(printed.contains("1 passed"), "{printed}");
 }
 
 #[test]
-#[ignore = "runs in a process of its own, which it might end"]
-fn every_keyword_in_every_place() {
+#[ignore = "runs in a child process, which it might crash"]
+fn parse_every_keyword_in_every_position() {
     let is_counted =
-        |sql: &str| parse(sql, &observations()).is_err_and(|refused| refused.to_string().contains("operators"));
+        |sql: &str| parse(sql, &observations()).is_err_and(|error| error.to_string().contains("operators"));
     let (mut counted, mut plain) = (0, 0);
     for word in ALL_KEYWORDS {
-        for place in 0..6 {
-            // As often as the gate lets it in.
-            if is_counted(&shape(place, word, SQL_OPERATORS_MAX + 1)) {
+        for shape_index in 0..6 {
+            // Repeat the keyword as often as the policy allows.
+            if is_counted(&shape(shape_index, word, SQL_OPERATORS_MAX + 1)) {
                 counted += 1;
-                let _ = parse(&shape(place, word, SQL_OPERATORS_MAX), &observations());
+                let _ = parse(&shape(shape_index, word, SQL_OPERATORS_MAX), &observations());
             } else {
                 plain += 1;
-                let each = shape(place, word, 2).len() - shape(place, word, 1).len();
-                let _ = parse(&shape(place, word, (SQL_BYTES_MAX - 100) / each), &observations());
+                let each = shape(shape_index, word, 2).len() - shape(shape_index, word, 1).len();
+                let _ = parse(&shape(shape_index, word, (SQL_BYTES_MAX - 100) / each), &observations());
             }
         }
     }

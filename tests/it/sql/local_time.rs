@@ -3,16 +3,16 @@
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 
-use crate::engine::scan_paths::Alone;
+use crate::engine::scan_paths::SingleNodeFixture;
 
 /// Returns a node with every hour of five days, the third of which is `transition`.
-fn around(transition: &str) -> Alone {
+fn around(transition: &str) -> SingleNodeFixture {
     let (directory, transition) = (tempfile::tempdir().unwrap(), transition.parse::<overlay_core::Date>().unwrap());
-    let from = overlay_core::Date::of_unix_seconds(transition.unix_seconds() - 2 * 86_400).unwrap();
+    let from = overlay_core::Date::from_unix_seconds(transition.unix_seconds() - 2 * 86_400).unwrap();
     let root = directory.path().join("data");
     generate(&root, &GenerateOptions { from, days: 5, sites: 1, every_hour: true, ..GenerateOptions::default() })
         .unwrap();
-    Alone::of(&root)
+    SingleNodeFixture::from_directory(&root)
 }
 
 #[tokio::test]
@@ -29,8 +29,8 @@ async fn local_day_reads_two_partitions() {
             format!("utc::timestamp >= DATE '{day}' AND utc < DATE '{day}' + 1"),
         ] {
             let sql = format!("SELECT count(DISTINCT utc) FROM observations WHERE {filter}");
-            assert_eq!(node.ask(&sql, ScanPath::Any).await.unwrap(), [hours], "{sql}");
-            let plan = node.ask(&format!("EXPLAIN {sql}"), ScanPath::Any).await.unwrap().join("\n");
+            assert_eq!(node.query(&sql, ScanPath::Any).await.unwrap(), [hours], "{sql}");
+            let plan = node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.unwrap().join("\n");
             assert!(plan.contains("partitions=2 of 5"), "{plan}");
         }
     }
@@ -48,8 +48,8 @@ async fn ranges_select_the_same_rows_as_the_filter() {
             for (value, time) in values.iter().flat_map(|value| times.map(|time| (value, time))) {
                 for op in ["=", ">", ">="] {
                     let sql = format!("SELECT count(*) FROM observations WHERE {value} {op} TIMESTAMP '{day} {time}'");
-                    let expected = node.ask(&sql, ScanPath::Reference).await.unwrap();
-                    assert_eq!(node.ask(&sql, ScanPath::Any).await.unwrap(), expected, "{zone}: {sql}");
+                    let expected = node.query(&sql, ScanPath::Reference).await.unwrap();
+                    assert_eq!(node.query(&sql, ScanPath::Any).await.unwrap(), expected, "{zone}: {sql}");
                 }
             }
         }

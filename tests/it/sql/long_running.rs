@@ -1,4 +1,4 @@
-//! Statements that compute for ever take nothing from anybody but themselves.
+//! Endless statements do not take resources from other queries.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use overlay_core::api::request::QuerySpec;
 use serde_json::json;
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Graph, PATIENCE, Setup, until};
-use crate::support::oracle::Question;
+use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT, wait_until};
+use crate::support::oracle::OracleQuery;
 
-/// Each looks at pairs for minutes: one hands all of them on to be counted, two ask each pair something that takes a
-/// while and keep none.
+/// Each statement processes pairs of rows for minutes. The first counts them all; the other two evaluate an expensive
+/// predicate on each pair and keep none.
 const ENDLESS: [&str; 3] = [
     "SELECT count(*) FROM observations a, observations b, observations c, observations d",
     "SELECT a.aqi FROM observations a JOIN observations b ON levenshtein(a.site_name, b.site_name) > 999",
@@ -20,36 +20,36 @@ const ENDLESS: [&str; 3] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_for_ever_keeps_no_thread_from_others() {
+async fn endless_statements_do_not_block_other_queries() {
     let limits = json!({ "threads": 2 });
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, limits, sites: 40, ..Setup::default() }).await;
-    // More than there are threads for plans.
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, limits, sites: 40, ..Setup::default() }).await;
+    // Start more statements than there are planning threads.
     let time_left = Some(Duration::from_secs(3));
-    let endless = |text: &&str| cluster.ask_later(QuerySpec { time_left, ..sql(text) });
-    let asked: Vec<_> = ENDLESS.iter().cycle().take(9).map(endless).collect();
-    until("they run", async || match cluster.metrics().await.active_requests {
+    let endless = |text: &&str| cluster.spawn_query(QuerySpec { time_left, ..sql(text) });
+    let tasks: Vec<_> = ENDLESS.iter().cycle().take(9).map(endless).collect();
+    wait_until("the statements are running", async || match cluster.metrics().await.active_requests {
         running @ 0..4 => Err(format!("{running}")),
         _ => Ok(()),
     })
     .await;
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(1) {
-        let question = Question { parameter: Some("OZONE"), ..Question::default() };
-        for spec in [range(&question), sql("SELECT parameter, max(aqi) FROM observations GROUP BY parameter")] {
-            let answer = cluster.ask_later(QuerySpec { time_left: Some(PATIENCE), ..spec }).await;
-            assert!(!answer.expect("no panic").expect("answered beside them").rows.is_empty());
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(1) {
+        let query = OracleQuery { parameter: Some("OZONE"), ..OracleQuery::default() };
+        for spec in [range(&query), sql("SELECT parameter, max(aqi) FROM observations GROUP BY parameter")] {
+            let result = cluster.spawn_query(QuerySpec { time_left: Some(WAIT_TIMEOUT), ..spec }).await;
+            assert!(!result.expect("the task does not panic").expect("a concurrent query succeeds").rows.is_empty());
         }
     }
-    for answer in asked {
-        let failure = answer.await.expect("no panic").err().expect("they have no end");
-        // The Leader says so, and not the client for want of an answer.
+    for result in tasks {
+        let failure = result.await.expect("the task does not panic").err().expect("an endless statement times out");
+        // The deadline error comes from the Leader, not from the client's own timeout.
         assert_eq!((failure.kind, failure.node.is_some()), (FailureKind::DeadlineExceeded, true), "{failure}");
     }
-    let left = Instant::now();
-    until("their threads are free", async || match cluster.metrics().await {
+    let cleanup_start = Instant::now();
+    wait_until("their threads are free", async || match cluster.metrics().await {
         metrics if metrics.plan_tasks + metrics.turns_given == 0 => Ok(()),
-        metrics => Err(format!("{} tasks, {} turns", metrics.plan_tasks, metrics.turns_given)),
+        metrics => Err(format!("{} tasks, {} time slices", metrics.plan_tasks, metrics.turns_given)),
     })
     .await;
-    assert!(left.elapsed() < Duration::from_secs(10), "{:?}", left.elapsed());
+    assert!(cleanup_start.elapsed() < Duration::from_secs(10), "{:?}", cleanup_start.elapsed());
 }

@@ -1,4 +1,9 @@
-//! TODO
+//! Tests of SQL execution.
+//!
+//! - `slt`, `distributed`: results of general SQL.
+//! - `air_quality`, `local_time`: air-quality functions and time zones.
+//! - `planning`: the use of statistics by the planner.
+//! - `rejected`, `expensive`, `long_running`: statements that are invalid or too costly.
 
 pub mod air_quality;
 pub mod distributed;

@@ -7,7 +7,7 @@ use overlay_core::api::request::QuerySpec;
 use sqllogictest::{DefaultColumnType, Record};
 
 use crate::support::client::sql;
-use crate::support::cluster::{Cluster, Graph, PATIENCE, Setup};
+use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT};
 
 /// Requests without a statement, which an `.slt` file cannot express.
 const EMPTY: [&str; 3] = ["", " ; ", "-- nothing"];
@@ -25,21 +25,21 @@ pub fn rejected_statements() -> Vec<String> {
 
 #[tokio::test]
 async fn rejected_statements_are_client_errors_and_hold_no_resources() {
-    let cluster = Cluster::start(Setup { graph: Graph::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let (statements, mut unexpected) = (rejected_statements(), Vec::new());
     for statement in &statements {
-        match cluster.ask(QuerySpec { time_left: Some(PATIENCE), ..sql(statement) }).await {
+        match cluster.query(QuerySpec { time_left: Some(WAIT_TIMEOUT), ..sql(statement) }).await {
             Err(failure)
                 if failure.kind == FailureKind::InvalidArgument
                     && failure.message.contains("no statement") == EMPTY.contains(&statement.as_str())
                     && !failure.message.to_lowercase().contains("internal") => {}
             Err(failure) => unexpected.push(format!("{statement}: {} {failure}", failure.kind.name())),
-            Ok(answer) => unexpected.push(format!("{statement}: {} rows", answer.rows.len())),
+            Ok(result) => unexpected.push(format!("{statement}: {} rows", result.rows.len())),
         }
     }
     assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
     assert!(statements.len() >= 60, "only {} statements", statements.len());
     let metrics = cluster.metrics().await;
     assert_eq!((metrics.active_requests, metrics.results, metrics.turns_given), (0, 0, 0));
-    assert_eq!(cluster.ask(sql("SELECT 1")).await.expect("the node still answers").rows, ["1"]);
+    assert_eq!(cluster.query(sql("SELECT 1")).await.expect("the node still serves queries").rows, ["1"]);
 }

@@ -10,7 +10,7 @@ use datafusion::prelude::SessionContext;
 use overlay_engine::message::ScanPath;
 use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runner};
 
-use crate::engine::scan_paths::Alone;
+use crate::engine::scan_paths::SingleNodeFixture;
 
 /// The label of records that describe DataFusion without our rewrites.
 const UPSTREAM: &str = "datafusion";
@@ -21,8 +21,8 @@ type Output = DBOutput<DefaultColumnType>;
 #[error("{0}")]
 struct QueryError(String);
 
-/// Our engine on one node.
-struct OverlaySession(Alone);
+/// Overlay's engine on a single node.
+struct OverlaySession(SingleNodeFixture);
 
 #[async_trait]
 impl AsyncDB for OverlaySession {
@@ -47,7 +47,7 @@ impl AsyncDB for OverlaySession {
     async fn shutdown(&mut self) {}
 }
 
-/// DataFusion as published.
+/// Unmodified DataFusion.
 struct UpstreamSession(SessionContext);
 
 #[async_trait]
@@ -87,7 +87,7 @@ fn is_upstream(record: &Record<DefaultColumnType>) -> bool {
 }
 
 /// Returns the failures of one file.
-async fn run_file(path: &Path, data: &Alone) -> Vec<String> {
+async fn run_file(path: &Path, data: &SingleNodeFixture) -> Vec<String> {
     let mut ours = Runner::new(|| ready(Ok(OverlaySession(data.with_engine(crate::engine::scan_paths::engine())))));
     let mut upstream = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
     let mut failures = Vec::new();
@@ -111,7 +111,7 @@ async fn slt_files_pass() {
     files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&selected)));
     files.sort();
     assert!(!files.is_empty(), "no file matches {selected:?}");
-    let (data, mut failures) = (Alone::new(3), Vec::new());
+    let (data, mut failures) = (SingleNodeFixture::new(3), Vec::new());
     for path in files {
         failures.extend(run_file(&path, &data).await);
     }

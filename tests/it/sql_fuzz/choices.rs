@@ -1,15 +1,15 @@
-//! Random choices that are written down: the same list of choices makes the same statement again, and a shorter list
-//! makes a smaller one. So whoever generates need not know how to make things smaller; it only keeps to one rule, that
-//! 0 is the simplest choice.
+//! A recorded sequence of random choices. The same sequence generates the same statement, and a shorter sequence
+//! generates a smaller one. Generators therefore need no shrinking logic; their only rule is that 0 is the simplest
+//! choice.
 
 use fastrand::Rng;
 
-/// Where choices come from, and which were made.
+/// A source of random or replayed choices that records each one.
 pub struct Choices {
     replayed: Vec<u32>,
-    /// `None` once only a list is replayed: beyond its end everything is 0.
-    random: Option<Rng>,
-    made: Vec<u32>,
+    /// `None` during a replay, in which every choice beyond the end of the list is 0.
+    rng: Option<Rng>,
+    recorded: Vec<u32>,
     parts: Vec<(usize, usize)>,
     names: usize,
     /// Whether the grammar is PostgreSQL's, with time zones, instead of the part that DuckDB shares with us.
@@ -18,50 +18,51 @@ pub struct Choices {
 
 impl Choices {
     pub fn seeded(seed: u64) -> Choices {
-        Choices { random: Some(Rng::with_seed(seed)), ..Choices::replayed(Vec::new()) }
+        Choices { rng: Some(Rng::with_seed(seed)), ..Choices::replayed(Vec::new()) }
     }
 
     pub fn replayed(list: Vec<u32>) -> Choices {
-        Choices { replayed: list, random: None, made: Vec::new(), parts: Vec::new(), names: 0, is_postgresql: false }
+        Choices { replayed: list, rng: None, recorded: Vec::new(), parts: Vec::new(), names: 0, is_postgresql: false }
     }
 
-    /// A number below `count`, which is not 0.
+    /// Returns a number below `count`, which must not be 0.
     pub fn below(&mut self, count: usize) -> usize {
-        let bound = u32::try_from(count).expect("few alternatives");
-        let choice = match (&mut self.random, self.replayed.get(self.made.len())) {
+        let bound = u32::try_from(count).expect("the count fits in u32");
+        let choice = match (&mut self.rng, self.replayed.get(self.recorded.len())) {
             (Some(random), _) => random.u32(..bound),
             (None, Some(choice)) => choice % bound,
             (None, None) => 0,
         };
-        self.made.push(choice);
+        self.recorded.push(choice);
         choice as usize
     }
 
-    /// True once in `count` times, which are at least 2; false is the simpler choice.
+    /// Returns true with probability `1 / count`, where `count` is at least 2. False is the simpler choice.
     pub fn once_in(&mut self, count: usize) -> bool {
         self.below(count) + 1 == count
     }
 
-    /// One of them; the first is the simplest.
-    pub fn of<'a, T: ?Sized>(&mut self, alternatives: &[&'a T]) -> &'a T {
+    /// Picks one of the alternatives; the first is the simplest.
+    pub fn pick<'a, T: ?Sized>(&mut self, alternatives: &[&'a T]) -> &'a T {
         alternatives[self.below(alternatives.len())]
     }
 
-    /// Makes something whose choices can be left out, or put in the place of what it is a part of.
-    pub fn part<T>(&mut self, make: impl FnOnce(&mut Choices) -> T) -> T {
-        let start = self.made.len();
-        let made = make(self);
-        self.parts.push((start, self.made.len()));
-        made
+    /// Runs a generator and records its choices as one part, which the shrinker may remove or substitute for an
+    /// enclosing part.
+    pub fn part<T>(&mut self, generate: impl FnOnce(&mut Choices) -> T) -> T {
+        let start = self.recorded.len();
+        let value = generate(self);
+        self.parts.push((start, self.recorded.len()));
+        value
     }
 
-    /// At least `least` and at most `most` items.
-    pub fn list<T>(&mut self, least: usize, most: usize, mut item: impl FnMut(&mut Choices) -> T) -> Vec<T> {
+    /// Generates between `min` and `max` items, inclusive.
+    pub fn list<T>(&mut self, min: usize, max: usize, mut item: impl FnMut(&mut Choices) -> T) -> Vec<T> {
         let mut items = Vec::new();
-        while items.len() < most {
+        while items.len() < max {
             let next = self.part(|choices| {
                 let more = choices.below(5) > 1;
-                (more || items.len() < least).then(|| item(choices))
+                (more || items.len() < min).then(|| item(choices))
             });
             match next {
                 Some(next) => items.push(next),
@@ -71,14 +72,14 @@ impl Choices {
         items
     }
 
-    /// A name that this statement does not have yet.
-    pub fn name(&mut self, first: char) -> String {
+    /// Returns an alias that is unique within the statement.
+    pub fn name(&mut self, prefix: char) -> String {
         self.names += 1;
-        format!("{first}{}", self.names)
+        format!("{prefix}{}", self.names)
     }
 
-    /// All choices, and the first and last of each part.
-    pub fn into_made(self) -> (Vec<u32>, Vec<(usize, usize)>) {
-        (self.made, self.parts)
+    /// Returns all choices, and the start and end index of each part.
+    pub fn into_recorded(self) -> (Vec<u32>, Vec<(usize, usize)>) {
+        (self.recorded, self.parts)
     }
 }

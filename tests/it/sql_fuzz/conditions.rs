@@ -1,57 +1,57 @@
-//! Conditions of every form. They are written without parentheses of their own, so that it shows what binds tighter.
+//! Generates conditions. They have no enclosing parentheses, so that operator precedence is tested.
 
 use super::choices::Choices;
 use super::scope::{Column, KEYS, Kind, any_kind, key_kind};
-use super::values::{compared, literal, simple, value};
+use super::values::{comparand, literal, simple, value};
 use super::{subqueries, times};
 
-/// Conditions joined by AND or, so that something is left, more often by OR.
+/// Generates terms joined by AND or OR. OR is more frequent, so that some rows match.
 pub fn condition(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    let joined = choices.of(&[" AND ", " OR ", " OR "]);
+    let joined = choices.pick(&[" AND ", " OR ", " OR "]);
     choices.list(1, 3, |choices| term(choices, scope, depth)).join(joined)
 }
 
 fn term(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     if depth == 0 {
-        return test(choices, scope, 0);
+        return comparison(choices, scope, 0);
     }
     match choices.below(14) {
-        0..8 => test(choices, scope, depth - 1),
-        8 => format!("NOT {}", test(choices, scope, depth - 1)),
+        0..8 => comparison(choices, scope, depth - 1),
+        8 => format!("NOT {}", comparison(choices, scope, depth - 1)),
         9 => format!("({})", condition(choices, scope, depth - 1)),
         10 => format!("NOT ({})", condition(choices, scope, depth - 1)),
         11 => {
-            let known = choices.of(&["TRUE", "NOT TRUE", "FALSE", "NOT FALSE", "UNKNOWN", "NOT UNKNOWN"]);
-            format!("({}) IS {known}", condition(choices, scope, depth - 1))
+            let truth_value = choices.pick(&["TRUE", "NOT TRUE", "FALSE", "NOT FALSE", "UNKNOWN", "NOT UNKNOWN"]);
+            format!("({}) IS {truth_value}", condition(choices, scope, depth - 1))
         }
         12 => format!(
             "({}) {} ({})",
             condition(choices, scope, depth - 1),
-            choices.of(&["=", "<>", "IS DISTINCT FROM", "IS NOT DISTINCT FROM"]),
+            choices.pick(&["=", "<>", "IS DISTINCT FROM", "IS NOT DISTINCT FROM"]),
             condition(choices, scope, depth - 1)
         ),
         _ => subqueries::condition(choices, scope),
     }
 }
 
-/// A comparison of values.
-fn test(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    // What is there, so that there is something to say of it; else anything.
-    let there = scope[choices.below(scope.len())].kind;
+/// Generates a comparison of values.
+fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+    // Prefer the kind of a column in scope, so that the comparison depends on the data.
+    let column_kind = scope[choices.below(scope.len())].kind;
     let kind = match choices.below(8) {
-        0..6 => there,
+        0..6 => column_kind,
         6 => any_kind(choices),
-        _ => Kind::Span,
+        _ => Kind::Interval,
     };
-    let not = |choices: &mut Choices| choices.of(&["", "NOT "]);
+    let not = |choices: &mut Choices| choices.pick(&["", "NOT "]);
     if choices.is_postgresql && choices.once_in(8) {
         return if choices.once_in(2) { times::comparison(choices, scope, depth) } else { quantified(choices, scope) };
     }
     match choices.below(10) {
         0..4 => {
-            let operator = choices.of(&["=", "<", ">", "<=", ">=", "<>", "<>"]);
+            let operator = choices.pick(&["=", "<", ">", "<=", ">=", "<>", "<>"]);
             let first = value(choices, scope, kind, depth);
-            let other = if choices.once_in(3) { value(choices, scope, kind, depth) } else { compared(choices, kind) };
+            let other = if choices.once_in(3) { value(choices, scope, kind, depth) } else { comparand(choices, kind) };
             format!("{first} {operator} {other}")
         }
         4 => {
@@ -61,12 +61,12 @@ fn test(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         5 => format!("{} IS {}NULL", value(choices, scope, kind, depth), not(choices)),
         6 => {
             let first = value(choices, scope, kind, depth);
-            format!("{first} {}BETWEEN {} AND {}", not(choices), compared(choices, kind), compared(choices, kind))
+            format!("{first} {}BETWEEN {} AND {}", not(choices), comparand(choices, kind), comparand(choices, kind))
         }
         7 | 8 => {
             let kind = if KEYS.contains(&kind) { kind } else { key_kind(choices) };
             let first = value(choices, scope, kind, depth);
-            let mut list = choices.list(1, 5, |choices| compared(choices, kind));
+            let mut list = choices.list(1, 5, |choices| comparand(choices, kind));
             if choices.once_in(3) {
                 list.push("NULL".to_owned());
             }
@@ -85,7 +85,7 @@ fn test(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 fn quantified(choices: &mut Choices, scope: &[Column]) -> String {
     let kind = key_kind(choices);
     let (first, operator) =
-        (simple(choices, scope, kind), choices.of(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
+        (simple(choices, scope, kind), choices.pick(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
     let mut list = choices.list(1, 4, |choices| literal(choices, kind));
     if choices.once_in(5) {
         list.push("NULL".to_owned());
@@ -95,11 +95,11 @@ fn quantified(choices: &mut Choices, scope: &[Column]) -> String {
 
 fn pattern(choices: &mut Choices) -> (&'static str, &'static str) {
     match choices.below(3) {
-        0 => ("LIKE", choices.of(&["'PM%'", "'%O%'", "'_O%'", "'CO'", "'%'", "''", "'%.5'", "'reno_'"])),
-        1 => ("ILIKE", choices.of(&["'pm%'", "'%o%'", "'RENO'", "'RENO_'"])),
+        0 => ("LIKE", choices.pick(&["'PM%'", "'%O%'", "'_O%'", "'CO'", "'%'", "''", "'%.5'", "'reno_'"])),
+        1 => ("ILIKE", choices.pick(&["'pm%'", "'%o%'", "'RENO'", "'RENO_'"])),
         _ => (
             "SIMILAR TO",
-            choices.of(&[
+            choices.pick(&[
                 "'PM%'",
                 "'O'",
                 "'(CO|NO)_?'",

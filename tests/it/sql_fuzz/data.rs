@@ -1,5 +1,5 @@
-//! The rows that are asked: few, so that an answer takes milliseconds, and odd, so that what is said of NULL, of zero,
-//! of the ends of small types and of texts that differ little is put to the test.
+//! The test data. It is small, so that a query takes milliseconds, and rich in edge cases: NULL, zero, the limits of
+//! narrow types, and nearly identical strings.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,7 +18,7 @@ use overlay_ingest::{Partition, batch_stats, observations};
 const SEED: u64 = 2020;
 const ZONE_ROWS: usize = 64;
 const PARAMETERS: [&str; 5] = ["CO", "NO2", "OZONE", "PM10", "PM2.5"];
-/// Name and agency.
+/// Each site's name and agency.
 const SITES: [(&str, &str); 6] =
     [("Reno ", "NDEP"), ("S_1", "NDEP"), ("", "CARB"), ("O'Neil", "CARB"), ("Zürich 7", "50%"), ("reno", "CARB")];
 const HOURS: [i64; 5] = [0, 1, 9, 17, 23];
@@ -37,10 +37,10 @@ struct Row {
     category: Option<i8>,
 }
 
-/// Four days about the end of a month, some 100 rows each, in the order of ingest.
+/// Returns four days of about 100 rows around the end of a month, in ingestion order.
 pub fn days() -> Vec<Partition> {
     let dates = [(8, 30), (8, 31), (9, 1), (9, 2)];
-    partitions(&dates, &HOURS.map(|hour| hour * 60), ZONE_ROWS, |random, _| random.u8(..3) > 0)
+    partitions(&dates, &HOURS.map(|hour| hour * 60), ZONE_ROWS, |rng, _| rng.u8(..3) > 0)
 }
 
 /// Returns eight days of about 50 rows around the daylight-saving transitions of 2020: both in the United States, one
@@ -49,41 +49,40 @@ pub fn transition_days() -> Vec<Partition> {
     let dates = [(3, 7), (3, 8), (3, 9), (10, 3), (10, 25), (10, 31), (11, 1), (11, 2)];
     let minutes: Vec<i64> =
         (0..24 * 60).step_by(30).filter(|at| at % 60 == 0 || HALF_HOURS.contains(&(at / 60))).collect();
-    let is_kept = |random: &mut Rng, row: &Row| (row.parameter, row.site) == ("PM2.5", 0) || random.u8(..32) == 0;
+    let is_kept = |rng: &mut Rng, row: &Row| (row.parameter, row.site) == ("PM2.5", 0) || rng.u8(..32) == 0;
     partitions(&dates, &minutes, ZONE_ROWS / 2, is_kept)
 }
 
 /// Generates a partition for each month and day of 2020, with rows at these minutes of the day.
 fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> Vec<Partition> {
-    let mut random = Rng::with_seed(SEED);
+    let mut rng = Rng::with_seed(SEED);
     let partition = |(&(month, day), digest)| {
         let id = PartitionId { date: Date::new(2020, month, day).expect("a date"), digest };
-        let batch = batch(&rows(&mut random, id.date, minutes, is_kept));
+        let batch = batch(&rows(&mut rng, id.date, minutes, is_kept));
         Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&batch), batch }
     };
     dates.iter().zip(0..).map(partition).collect()
 }
 
-fn rows(random: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<Row> {
+fn rows(rng: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<Row> {
     let mut rows = Vec::new();
     for parameter in PARAMETERS {
         for site in 0..SITES.len() {
             for minute in minutes {
-                let measured = concentration(random);
+                let measured = concentration(rng);
                 let row = Row {
                     parameter,
                     site,
                     utc: date.unix_seconds() + minute * 60,
                     concentration: measured,
-                    raw_concentration: if random.u8(..4) == 0 { measured } else { concentration(random) },
+                    raw_concentration: if rng.u8(..4) == 0 { measured } else { concentration(rng) },
                     aqi: [None, Some(0), Some(-1), Some(50), Some(100), Some(300), Some(i16::MAX)]
-                        .get(random.usize(..12))
+                        .get(rng.usize(..12))
                         .copied()
-                        .unwrap_or_else(|| Some(random.i16(0..500))),
-                    category: [None, Some(0), Some(1), Some(2), Some(3), Some(i8::MAX), Some(i8::MIN)]
-                        [random.usize(..7)],
+                        .unwrap_or_else(|| Some(rng.i16(0..500))),
+                    category: [None, Some(0), Some(1), Some(2), Some(3), Some(i8::MAX), Some(i8::MIN)][rng.usize(..7)],
                 };
-                if is_kept(random, &row) {
+                if is_kept(rng, &row) {
                     rows.push(row);
                 }
             }
@@ -92,15 +91,15 @@ fn rows(random: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Ve
     rows
 }
 
-/// In sixteenths: sums of such numbers are exact, whatever their order. There is one zero, as ingest sees to it.
-fn concentration(random: &mut Rng) -> Option<f64> {
-    let often = [None, Some(0.0), Some(-0.25), Some(1.5), Some(2.0), Some(35.5)];
-    often.get(random.usize(..9)).copied().unwrap_or_else(|| Some(f64::from(random.i16(-80..800)) / 16.0))
+/// Returns a multiple of 1/16, so that sums are exact in any order. As after ingestion, there is no negative zero.
+fn concentration(rng: &mut Rng) -> Option<f64> {
+    let common = [None, Some(0.0), Some(-0.25), Some(1.5), Some(2.0), Some(35.5)];
+    common.get(rng.usize(..9)).copied().unwrap_or_else(|| Some(f64::from(rng.i16(-80..800)) / 16.0))
 }
 
 fn batch(rows: &[Row]) -> RecordBatch {
     let site = |row: &Row| row.site;
-    let place = |start: f64, step: f64| -> ArrayRef {
+    let coordinate = |start: f64, step: f64| -> ArrayRef {
         Arc::new(Float64Array::from_iter_values(rows.iter().map(|row| start + step * site(row) as f64)))
     };
     let identifier =
@@ -108,51 +107,51 @@ fn batch(rows: &[Row]) -> RecordBatch {
     let name =
         |name: fn(&Row) -> &'static str| -> Vec<String> { rows.iter().map(|row| name(row).to_owned()).collect() };
     let columns: Vec<ArrayRef> = vec![
-        place(30.5, 1.0),
-        place(-100.25, -1.0),
+        coordinate(30.5, 1.0),
+        coordinate(-100.25, -1.0),
         Arc::new(TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.utc)).with_timezone("UTC")),
-        texts(&name(|row| row.parameter)),
+        dictionary(&name(|row| row.parameter)),
         Arc::new(Float64Array::from_iter(rows.iter().map(|row| row.concentration))),
-        texts(&name(|row| if row.parameter.starts_with("PM") { "UG/M3" } else { "PPB" })),
+        dictionary(&name(|row| if row.parameter.starts_with("PM") { "UG/M3" } else { "PPB" })),
         Arc::new(Float64Array::from_iter(rows.iter().map(|row| row.raw_concentration))),
         Arc::new(Int16Array::from_iter(rows.iter().map(|row| row.aqi))),
         Arc::new(Int8Array::from_iter(rows.iter().map(|row| row.category))),
-        texts(&name(|row| SITES[row.site].0)),
-        texts(&name(|row| SITES[row.site].1)),
-        texts(&identifier("06000")),
-        texts(&identifier("84006000")),
+        dictionary(&name(|row| SITES[row.site].0)),
+        dictionary(&name(|row| SITES[row.site].1)),
+        dictionary(&identifier("06000")),
+        dictionary(&identifier("84006000")),
     ];
     RecordBatch::try_new(observations(), columns).expect("columns of the table")
 }
 
-/// As ingest makes them: the distinct texts in order, and a key for each row.
-fn texts(rows: &[String]) -> ArrayRef {
+/// Dictionary-encodes strings as ingestion does: the sorted distinct values, and a key for each row.
+fn dictionary(rows: &[String]) -> ArrayRef {
     let distinct: BTreeSet<&str> = rows.iter().map(String::as_str).collect();
     let distinct: Vec<&str> = distinct.into_iter().collect();
-    let key = |text: &String| distinct.binary_search(&text.as_str()).expect("one of them") as i32;
+    let key = |text: &String| distinct.binary_search(&text.as_str()).expect("every value is in the dictionary") as i32;
     let keys = Int32Array::from_iter_values(rows.iter().map(key));
     let array = DictionaryArray::<Int32Type>::try_new(keys, Arc::new(StringArray::from_iter_values(&distinct)));
-    Arc::new(array.expect("keys are places among the texts"))
+    Arc::new(array.expect("every key is a valid index"))
 }
 
-/// All rows as CSV with a header; NULL is `\N`, and everything else is quoted.
+/// Returns all rows as CSV with a header. NULL is `\N`, and every other value is quoted.
 pub fn to_csv(days: &[Partition]) -> String {
     let options = FormatOptions::default().with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S"));
     let names: Vec<String> = observations().fields().iter().map(|field| field.name().clone()).collect();
     let mut csv = names.join(",") + "\n";
     for day in days {
         let columns: Vec<&ArrayRef> = day.batch.columns().iter().collect();
-        let shown: Vec<ArrayFormatter> =
+        let formatters: Vec<ArrayFormatter> =
             columns.iter().map(|column| ArrayFormatter::try_new(column, &options).expect("a printable type")).collect();
         for row in 0..day.batch.num_rows() {
-            for (at, (column, shown)) in columns.iter().zip(&shown).enumerate() {
-                let text = shown.value(row).to_string().replace('"', "\"\"");
+            for (at, (column, formatter)) in columns.iter().zip(&formatters).enumerate() {
+                let text = formatter.value(row).to_string().replace('"', "\"\"");
                 let end = if at + 1 == columns.len() { '\n' } else { ',' };
                 let written = match column.is_null(row) {
                     true => write!(csv, "\\N{end}"),
                     false => write!(csv, "\"{text}\"{end}"),
                 };
-                written.expect("a text takes it");
+                written.expect("writing to a string cannot fail");
             }
         }
     }

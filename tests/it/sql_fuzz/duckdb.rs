@@ -1,6 +1,6 @@
-//! Statements with DuckDB's own functions and syntax, which DuckDB judges.
+//! Generates statements with DuckDB's own functions and syntax, for comparison with DuckDB.
 //!
-//! Their arguments stay simple: DuckDB's casts and arithmetic on instants are not always PostgreSQL's.
+//! Their arguments stay simple, because DuckDB's casts and arithmetic on instants sometimes differ from PostgreSQL's.
 
 use super::choices::Choices;
 use super::queries::Statement;
@@ -19,9 +19,9 @@ pub fn statement(choices: &mut Choices) -> Statement {
 
 fn time_function(choices: &mut Choices) -> String {
     let call = match choices.below(8) {
-        0 | 1 => format!("{}({})", choices.of(&["hour", "day", "month", "year", "dayname"]), time_or_date(choices)),
+        0 | 1 => format!("{}({})", choices.pick(&["hour", "day", "month", "year", "dayname"]), time_or_date(choices)),
         2 | 3 => {
-            let format = choices.of(&["%Y-%m-%d", "%H:%M", "%Y-%m-%d %H:%M:%S", "%a %d %b %y", "%A %B %j", "%I %p"]);
+            let format = choices.pick(&["%Y-%m-%d", "%H:%M", "%Y-%m-%d %H:%M:%S", "%a %d %b %y", "%A %B %j", "%I %p"]);
             format!("strftime({}, '{format}')", time_or_date(choices))
         }
         4..7 => bucket(choices),
@@ -31,19 +31,19 @@ fn time_function(choices: &mut Choices) -> String {
         0 | 1 => format!("SELECT t.utc, {call} AS x1 FROM observations AS t"),
         2 | 3 => format!("SELECT {call} AS x1, count(*), sum(t.concentration) FROM observations AS t GROUP BY 1"),
         _ => {
-            let (field, operator) = (choices.of(&["hour", "day", "month"]), choices.of(&["=", "<", ">="]));
-            let filter = format!("{field}({}) {operator} {}", time(choices), choices.of(&["1", "2", "3", "8", "11"]));
+            let (field, operator) = (choices.pick(&["hour", "day", "month"]), choices.pick(&["=", "<", ">="]));
+            let filter = format!("{field}({}) {operator} {}", time(choices), choices.pick(&["1", "2", "3", "8", "11"]));
             format!("SELECT t.utc, {call} AS x1 FROM observations AS t WHERE {filter}")
         }
     }
 }
 
 fn bucket(choices: &mut Choices) -> String {
-    let width = choices.of(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
+    let width = choices.pick(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
     let arguments = match choices.below(8) {
         0..5 => time(choices),
         // Not Havana: DuckDB puts the first of its two midnights on 1 November into the bucket of the day before.
-        5 => format!("t.utc, '{}'", choices.of(&["America/Los_Angeles", "Europe/Berlin", "Asia/Kolkata", "UTC"])),
+        5 => format!("t.utc, '{}'", choices.pick(&["America/Los_Angeles", "Europe/Berlin", "Asia/Kolkata", "UTC"])),
         6 => format!("{}, TIMESTAMP '2020-01-01 02:00:00'", wall_clock(choices)),
         _ => "CAST(t.utc AS DATE)".to_owned(),
     };
@@ -55,9 +55,13 @@ fn time(choices: &mut Choices) -> String {
         0 | 1 => "t.utc".to_owned(),
         2 | 3 => wall_clock(choices),
         4 => {
-            format!("(t.utc {} INTERVAL {})", choices.of(&["+", "-"]), choices.of(&["3 HOUR", "90 MINUTE", "2 HOURS"]))
+            format!(
+                "(t.utc {} INTERVAL {})",
+                choices.pick(&["+", "-"]),
+                choices.pick(&["3 HOUR", "90 MINUTE", "2 HOURS"])
+            )
         }
-        _ => format!("({} + INTERVAL {})", wall_clock(choices), choices.of(&["3 HOUR", "1 DAY", "1 MONTH"])),
+        _ => format!("({} + INTERVAL {})", wall_clock(choices), choices.pick(&["3 HOUR", "1 DAY", "1 MONTH"])),
     }
 }
 
@@ -75,16 +79,16 @@ fn time_or_date(choices: &mut Choices) -> String {
 
 fn aggregate(choices: &mut Choices) -> String {
     let call = |choices: &mut Choices| {
-        let extreme = choices.of(&["arg_max", "arg_min"]);
-        let number = choices.of(&["t.concentration", "t.aqi", "t.raw_concentration"]);
+        let extreme = choices.pick(&["arg_max", "arg_min"]);
+        let number = choices.pick(&["t.concentration", "t.aqi", "t.raw_concentration"]);
         let call = match choices.below(4) {
             // Within a series `utc` is unique, so there are no ties.
-            0 | 1 => format!("{extreme}({}, t.utc)", choices.of(&[number, "t.site_name", "t.utc", "t.category"])),
+            0 | 1 => format!("{extreme}({}, t.utc)", choices.pick(&[number, "t.site_name", "t.utc", "t.category"])),
             // Tied rows have the same result.
             2 => format!("{extreme}({number} * 2, {number})"),
-            _ => format!("quantile_cont({number}, {})", choices.of(&["0.5", "0.98", "0.25", "0", "1"])),
+            _ => format!("quantile_cont({number}, {})", choices.pick(&["0.5", "0.98", "0.25", "0", "1"])),
         };
-        call + choices.of(&["", "", "", " FILTER (WHERE t.category > 0)"])
+        call + choices.pick(&["", "", "", " FILTER (WHERE t.category > 0)"])
     };
     let calls = choices.list(1, 2, call).join(", ");
     let series = "t.full_aqs_id, t.parameter";
@@ -100,28 +104,30 @@ fn asof_join(choices: &mut Choices) -> String {
     let series = one_series(choices);
     let (right, keys): (String, &[&str]) = match choices.below(4) {
         0 => ("observations".to_owned(), &["full_aqs_id", "parameter"]),
-        1 => (subset(choices.of(&["t.aqi > 50", "t.concentration IS NOT NULL"])), &["full_aqs_id", "parameter"]),
-        2 => (subset(choices.of(&["t.parameter = 'CO'", "t.parameter = 'PM2.5'"])), &["full_aqs_id"]),
+        1 => (subset(choices.pick(&["t.aqi > 50", "t.concentration IS NOT NULL"])), &["full_aqs_id", "parameter"]),
+        2 => (subset(choices.pick(&["t.parameter = 'CO'", "t.parameter = 'PM2.5'"])), &["full_aqs_id"]),
         _ => (subset(&series), [&[][..], &["category"]][choices.below(2)]),
     };
     let constraint = if choices.once_in(5) {
         format!("USING ({})", [keys, &["utc"]].concat().join(", "))
     } else {
-        let time = choices.of(&["a.utc", "a.utc", "a.utc - INTERVAL 3 HOUR", "CASE WHEN a.aqi > 0 THEN a.utc END"]);
+        let time = choices.pick(&["a.utc", "a.utc", "a.utc - INTERVAL 3 HOUR", "CASE WHEN a.aqi > 0 THEN a.utc END"]);
         let (first, second) = if choices.once_in(3) { ("b.utc", time) } else { (time, "b.utc") };
         let mut terms: Vec<String> = keys.iter().map(|key| format!("a.{key} = b.{key}")).collect();
-        terms
-            .insert(choices.below(keys.len() + 1), format!("{first} {} {second}", choices.of(&[">=", ">", "<=", "<"])));
+        terms.insert(
+            choices.below(keys.len() + 1),
+            format!("{first} {} {second}", choices.pick(&[">=", ">", "<=", "<"])),
+        );
         format!("ON {}", terms.join(" AND "))
     };
-    let items = choices.of(&[
+    let items = choices.pick(&[
         "a.utc AS x1, b.utc AS x2",
         "a.utc, a.parameter, a.concentration - b.concentration AS x1, b.site_name",
         "count(*), count(b.aqi), sum(b.concentration)",
     ]);
-    let join = choices.of(&["ASOF JOIN", "ASOF LEFT JOIN"]);
+    let join = choices.pick(&["ASOF JOIN", "ASOF LEFT JOIN"]);
     // A condition on the right side must not change which row is the nearest.
-    let filter = choices.of(&["", "", " WHERE b.aqi > 50", " WHERE a.parameter = 'CO'", " WHERE b.aqi IS NULL"]);
+    let filter = choices.pick(&["", "", " WHERE b.aqi > 50", " WHERE a.parameter = 'CO'", " WHERE b.aqi IS NULL"]);
     format!("SELECT {items} FROM observations AS a {join} {right} AS b {constraint}{filter}")
 }
 
@@ -130,17 +136,17 @@ fn subset(condition: &str) -> String {
 }
 
 fn one_series(choices: &mut Choices) -> String {
-    let (parameter, site) = (choices.of(&["PM2.5", "CO", "RADON"]), choices.below(3));
+    let (parameter, site) = (choices.pick(&["PM2.5", "CO", "RADON"]), choices.below(3));
     format!("t.parameter = '{parameter}' AND t.aqs_id = '06000000{site}'")
 }
 
 fn pivot(choices: &mut Choices) -> String {
-    let keys = choices.of(&["t.site_name, ", "", "t.utc::date AS x1, ", "t.agency, hour(t.utc) AS x1, ", "t.aqi, "]);
+    let keys = choices.pick(&["t.site_name, ", "", "t.utc::date AS x1, ", "t.agency, hour(t.utc) AS x1, ", "t.aqi, "]);
     let (column, values) = match choices.once_in(3) {
-        true => ("category", choices.of(&["1", "0, 1, 2", "3 AS high, 99 AS absent"])),
-        false => ("parameter", choices.of(&["'CO'", "'PM2.5', 'OZONE'", "'PM2.5' AS fine, 'RADON', 'CO'"])),
+        true => ("category", choices.pick(&["1", "0, 1, 2", "3 AS high, 99 AS absent"])),
+        false => ("parameter", choices.pick(&["'CO'", "'PM2.5', 'OZONE'", "'PM2.5' AS fine, 'RADON', 'CO'"])),
     };
-    let aggregates = choices.of(&[
+    let aggregates = choices.pick(&[
         "sum(concentration)",
         "avg(concentration)",
         "count(concentration)",

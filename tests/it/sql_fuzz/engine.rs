@@ -1,4 +1,4 @@
-//! The engine of a node over the generated rows, asked without a network.
+//! Runs statements on the engine over the test data, without a network.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,112 +6,116 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::node::query::local::LocalOverlay;
-use overlay_core::api::request::Ask;
+use overlay::node::query::local::LocalQueryEngine;
+use overlay_core::api::request::QueryKind;
 use overlay_engine::exchange::leaf_reader::PinnedTable;
 use overlay_engine::message::ScanPath;
-use overlay_engine::storage::store::{HeldPartition, Store};
+use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::Partition;
 use tokio::runtime::Runtime;
 
-use super::distributed::{spread, spread_over_six};
-use super::results::Answer;
-use crate::engine::scan_paths::{Alone, engine, pinned};
+use super::distributed::{distribute, distribute_over_six};
+use super::results::ComparableResult;
+use crate::engine::scan_paths::{SingleNodeFixture, engine, pinned};
 
-/// An answer takes milliseconds; what takes so long does not end.
+/// A query takes milliseconds, so one that takes this long has hung.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub struct Ours {
-    alone: Alone,
+/// The engine under test.
+pub struct EngineUnderTest {
+    node: SingleNodeFixture,
     runtime: Runtime,
-    /// What was answered last, because several judges look at one statement.
-    last: RefCell<Option<(String, Answered)>>,
+    /// The last statement and its outcome, cached because several checks run the same statement.
+    last: RefCell<Option<(String, QueryOutcome)>>,
 }
 
-/// An answer, or why there is none.
-pub type Answered = Result<Rc<Answer>, String>;
+/// A result, or an error message.
+pub type QueryOutcome = Result<Rc<ComparableResult>, String>;
 
-impl Ours {
-    pub fn new(days: &[Partition]) -> Ours {
-        Ours::over(Alone::over(stored(days), days.iter().map(pinned).collect()))
+impl EngineUnderTest {
+    pub fn new(days: &[Partition]) -> EngineUnderTest {
+        EngineUnderTest::from_node(SingleNodeFixture::from_store(build_store(days), days.iter().map(pinned).collect()))
     }
 
-    /// Returns a reader whose rows are held by six other nodes.
-    pub fn on_six_nodes(days: &[Partition]) -> Ours {
-        let mut ours = Ours::new(days);
-        spread_over_six(&mut ours.alone, days);
-        ours
+    /// Returns an engine whose rows are stored on six other nodes.
+    pub fn on_six_nodes(days: &[Partition]) -> EngineUnderTest {
+        let mut engine = EngineUnderTest::new(days);
+        distribute_over_six(&mut engine.node, days);
+        engine
     }
 
-    fn over(alone: Alone) -> Ours {
-        Ours { alone, runtime: runtime(), last: RefCell::default() }
+    fn from_node(node: SingleNodeFixture) -> EngineUnderTest {
+        EngineUnderTest { node, runtime: runtime(), last: RefCell::default() }
     }
 
-    /// The same rows, asked through a planner without these optimizer rules.
-    pub fn without_rules(&self, rules: &[String]) -> Ours {
-        Ours::over(self.alone.with_engine(engine().without_rules(rules)))
+    /// Returns an engine over the same rows whose planner lacks the given optimizer rules.
+    pub fn without_rules(&self, rules: &[String]) -> EngineUnderTest {
+        EngineUnderTest::from_node(self.node.with_engine(engine().without_rules(rules)))
     }
 
-    /// From now on others hold the rows: see [`spread`].
-    pub fn spread(&mut self, days: &[Partition], seed: u64, loses_one: bool) -> bool {
+    /// Moves the rows to a random tree of other nodes; see [`distribute`].
+    pub fn distribute_randomly(&mut self, days: &[Partition], seed: u64, kill_one: bool) -> bool {
         self.last.take();
-        spread(&mut self.alone, days, seed, loses_one)
+        distribute(&mut self.node, days, seed, kill_one)
     }
 
-    pub fn answer(&self, sql: &str) -> Answered {
-        if let Some((_, answered)) = self.last.borrow().as_ref().filter(|(asked, _)| asked == sql) {
-            return answered.clone();
+    pub fn query(&self, sql: &str) -> QueryOutcome {
+        if let Some((_, outcome)) = self.last.borrow().as_ref().filter(|(cached_sql, _)| cached_sql == sql) {
+            return outcome.clone();
         }
-        let answered = self.ask(sql).map(|answer| Rc::new(answer.without_time_types()));
-        self.last.replace(Some((sql.to_owned(), answered.clone())));
-        answered
+        let outcome = self.execute(sql).map(|result| Rc::new(result.without_time_types()));
+        self.last.replace(Some((sql.to_owned(), outcome.clone())));
+        outcome
     }
 
     /// Runs a statement in a session time zone. The result keeps the types of its dates and times.
-    pub fn answer_in(&mut self, zone: &str, sql: &str) -> Result<Answer, String> {
+    pub fn query_in_zone(&mut self, zone: &str, sql: &str) -> Result<ComparableResult, String> {
         self.last.take();
-        self.alone.time_zone = zone.parse().expect("a time zone");
-        self.ask(sql)
+        self.node.time_zone = zone.parse().expect("a time zone");
+        self.execute(sql)
     }
 
-    fn ask(&self, sql: &str) -> Result<Answer, String> {
-        let asked = async {
-            let batches = self.alone.batches(sql, ScanPath::Any);
-            tokio::time::timeout(WAIT_MAX, batches).await.unwrap_or_else(|_| Err("it does not end".to_owned()))
+    fn execute(&self, sql: &str) -> Result<ComparableResult, String> {
+        let query = async {
+            let batches = self.node.batches(sql, ScanPath::Any);
+            tokio::time::timeout(WAIT_MAX, batches).await.unwrap_or_else(|_| Err("the query timed out".to_owned()))
         };
-        let answered = catch_unwind(AssertUnwindSafe(|| self.runtime.block_on(asked)));
-        let (batches, _) = answered.unwrap_or_else(|_| Err("it panicked".to_owned()))?;
-        Ok(Answer::of(&batches))
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.runtime.block_on(query)));
+        let (batches, _) = outcome.unwrap_or_else(|_| Err("the query panicked".to_owned()))?;
+        Ok(ComparableResult::from_batches(&batches))
     }
 }
 
-/// The same rows as `--local` has them, scanned on all cores.
-pub struct Local {
-    local: LocalOverlay,
+/// The engine that `--local` uses, which scans on all cores.
+pub struct LocalEngine {
+    local: LocalQueryEngine,
     runtime: Runtime,
 }
 
-impl Local {
-    pub fn new(days: &[Partition]) -> Local {
+impl LocalEngine {
+    pub fn new(days: &[Partition]) -> LocalEngine {
         let table = PinnedTable::new("observations", days.iter().map(pinned).collect(), []);
-        Local { local: LocalOverlay::over(stored(days), vec![table], 64 << 20).expect("threads"), runtime: runtime() }
+        LocalEngine {
+            local: LocalQueryEngine::from_store(build_store(days), vec![table], 64 << 20).expect("the threads start"),
+            runtime: runtime(),
+        }
     }
 
-    pub fn answer(&self, sql: &str) -> Answered {
-        let (ask, mut batches) = (Ask::Sql(sql.to_owned()), Vec::new());
-        let answered = self.local.answer(&ask, None, WAIT_MAX, |_, batch| {
+    pub fn query(&self, sql: &str) -> QueryOutcome {
+        let (kind, mut batches) = (QueryKind::Sql(sql.to_owned()), Vec::new());
+        let outcome = self.local.query(&kind, None, WAIT_MAX, |_, batch| {
             batches.extend(batch);
             Ok(())
         });
-        let footer = self.runtime.block_on(answered).map_err(|failure| failure.to_string())?;
+        let footer = self.runtime.block_on(outcome).map_err(|failure| failure.to_string())?;
         assert!(footer.coverage.is_complete(), "{sql}: {:?}", footer.coverage);
-        Ok(Rc::new(Answer::of(&batches).without_time_types()))
+        Ok(Rc::new(ComparableResult::from_batches(&batches).without_time_types()))
     }
 }
 
-fn stored(days: &[Partition]) -> Arc<Store> {
+fn build_store(days: &[Partition]) -> Arc<Store> {
     let store = Arc::new(Store::default());
-    days.iter().for_each(|day| store.insert(HeldPartition::new(day)));
+    days.iter().for_each(|day| store.insert(MemoryPartition::new(day)));
     store
 }
 

@@ -1,5 +1,5 @@
-//! What must add up, whatever the data: every row makes a condition true, false or neither, lies in one day, and is
-//! within a limit or not.
+//! Generates identities that hold for any data: a condition is true, false or NULL for each row (ternary logic
+//! partitioning), each row belongs to one day, and a limit caps the row count.
 
 use super::choices::Choices;
 use super::conditions::condition;
@@ -7,44 +7,44 @@ use super::scope::{columns_of, key_kind};
 use super::selects::select;
 use super::sources::{Source, source};
 
-/// Counts that add up to the first.
-pub struct Sum {
-    pub whole: String,
+/// Statements whose results must satisfy `total = sum(parts)`.
+pub struct SumIdentity {
+    pub total: String,
     pub parts: Vec<String>,
 }
 
-pub fn sum(choices: &mut Choices) -> Sum {
+pub fn sum(choices: &mut Choices) -> SumIdentity {
     match choices.below(3) {
-        0 => three_ways(choices),
+        0 => ternary_partition(choices),
         1 => by_day(choices),
         _ => limited(choices),
     }
 }
 
-fn three_ways(choices: &mut Choices) -> Sum {
+fn ternary_partition(choices: &mut Choices) -> SumIdentity {
     let Source { text, columns, .. } = source(choices, 1);
     let condition = condition(choices, &columns, 2);
     let count = format!("SELECT count(*) AS n FROM {text}");
     let parts = [format!("({condition})"), format!("NOT ({condition})"), format!("({condition}) IS NULL")];
-    Sum { parts: parts.iter().map(|part| format!("{count} WHERE {part}")).collect(), whole: count }
+    SumIdentity { parts: parts.iter().map(|part| format!("{count} WHERE {part}")).collect(), total: count }
 }
 
-/// Days are partitions: what is read of them depends on what is said of the time.
-fn by_day(choices: &mut Choices) -> Sum {
+/// Splits by day. Days are partitions, so this tests pruning by time.
+fn by_day(choices: &mut Choices) -> SumIdentity {
     let condition = condition(choices, &columns_of("t"), 2);
-    let value = choices.of(&["count(*)", "count(t.aqi)", "coalesce(sum(t.concentration), 0)"]);
+    let value = choices.pick(&["count(*)", "count(t.aqi)", "coalesce(sum(t.concentration), 0)"]);
     let select = format!("SELECT {value} AS n FROM observations AS t WHERE ({condition})");
     let edges = ["2020-08-31", "2020-09-01 00:00:00", "2020-09-02"].map(|day| format!("TIMESTAMP '{day}'"));
     let mut parts = vec![format!("{select} AND t.utc < {}", edges[0]), format!("{select} AND t.utc >= {}", edges[2])];
     let between = |pair: &[String]| format!("{select} AND t.utc >= {} AND {} > t.utc", pair[0], pair[1]);
     parts.extend(edges.windows(2).map(between));
-    Sum { whole: select, parts }
+    SumIdentity { total: select, parts }
 }
 
-/// Any rows will do, as long as there are so many.
-fn limited(choices: &mut Choices) -> Sum {
+/// Checks only the row count of a limit, because it may return any rows.
+fn limited(choices: &mut Choices) -> SumIdentity {
     let kinds = choices.list(1, 3, key_kind);
-    let (query, limit) = (select(choices, &kinds, 1), choices.of(&["1", "7", "200"]));
-    let whole = format!("SELECT least(count(*), {limit}) AS n FROM ({query}) AS q");
-    Sum { whole, parts: vec![format!("SELECT count(*) AS n FROM ({query} LIMIT {limit}) AS q")] }
+    let (query, limit) = (select(choices, &kinds, 1), choices.pick(&["1", "7", "200"]));
+    let total = format!("SELECT least(count(*), {limit}) AS n FROM ({query}) AS q");
+    SumIdentity { total, parts: vec![format!("SELECT count(*) AS n FROM ({query} LIMIT {limit}) AS q")] }
 }

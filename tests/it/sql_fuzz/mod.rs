@@ -1,20 +1,25 @@
-//! A machine that looks for wrong answers. From a seed it writes statements of every form, and five judges say what is
-//! wrong with their answers:
+//! A differential SQL fuzzer. It generates statements from a seed and applies five checks to their results:
 //!
-//! - [`checks::by_oracle`]: PostgreSQL for [`postgresql`] statements and DuckDB for [`duckdb`] ones, in a random session
-//!   time zone, with the rows on six nodes;
-//! - [`checks::Rules`]: the same statement planned with and without the optimizer rules that can be left out;
-//! - [`checks::by_duckdb`]: DuckDB, which sees what is wrong however it is planned;
-//! - [`checks::by_sum`]: a condition, its opposite and its NULLs add up, and so do days;
-//! - [`checks::by_holders`]: `--local` beside one to six holders, with replicas, and again while one of them dies.
+//! - [`checks::check_with_oracle`] compares [`postgresql`] statements with PostgreSQL and [`duckdb`] ones with DuckDB,
+//!   in a random session time zone, with the rows on six nodes.
+//! - [`checks::RuleCheck`] plans the same statement with and without the optional optimizer rules.
+//! - [`checks::check_with_duckdb`] compares with DuckDB, which finds errors that occur under every plan.
+//! - [`checks::check_identity`] verifies that the counts for a condition, its negation and its NULLs add up, as do
+//!   those of the days.
+//! - [`checks::check_distributed`] compares `--local` with one to six nodes with replicas, and again while one of them
+//!   dies.
 //!
-//! A statement that fails is made small ([`shrink`]) before it is told.
+//! A failing statement is minimized ([`shrink`]) before it is reported.
 //!
-//! The other judges' statements are written so that both systems mean the same and there is one answer. So they have no division of whole
-//! numbers (DuckDB gives a fraction) and no float cast to a whole number without `floor` (one rounds, one cuts); they
-//! say where NULLs are sorted and order by all columns before a limit; they add up floats of few binary digits only,
-//! which no order of adding changes; and the narrow whole numbers of the table are wide in DuckDB, as they are in our
-//! expressions. `SIMILAR TO` is translated in `tests/ask_oracle.py`.
+//! The last four checks share a grammar in which every statement has exactly one correct result, in both Overlay and
+//! DuckDB:
+//!
+//! - There is no integer division (DuckDB returns a fraction), and no cast from float to integer without `floor` (one
+//!   system rounds, the other truncates).
+//! - The position of NULLs is explicit in every sort, and a limit follows an order on all columns.
+//! - Summed floats have few binary digits, so the order of addition does not matter.
+//! - The table's narrow integers are wide in DuckDB, as they are in our expressions.
+//! - `tests/ask_oracle.py` translates `SIMILAR TO`.
 
 mod aggregates;
 mod checks;
@@ -46,60 +51,61 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::engine::scan_paths::engine;
-use checks::{Rules, by_duckdb, by_holders, by_oracle, by_sum};
-use engine::{Local, Ours};
+use checks::{RuleCheck, check_distributed, check_identity, check_with_duckdb, check_with_oracle};
+use engine::{EngineUnderTest, LocalEngine};
 use oracles::SqlOracle;
 use report::Report;
-use results::Answer;
+use results::ComparableResult;
 
-/// Statements of a run.
+/// The number of statements in a run.
 const STATEMENTS_MAX: u64 = 10_000;
 
-/// Puts the statements of these seeds before all judges of the shared grammar; before DuckDB if it is there.
-fn examine(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
+/// Applies all checks of the shared grammar to the statements of these seeds. DuckDB is used only if `with_duckdb` is
+/// set.
+fn run_checks(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
     let days = data::days();
-    let ours = Rc::new(Ours::new(&days));
+    let ours = Rc::new(EngineUnderTest::new(&days));
     let engine = engine();
-    let rules = Rules::new(Rc::clone(&ours), &engine.rules());
+    let rules = RuleCheck::new(Rc::clone(&ours), &engine.rules());
     let mut duckdb = with_duckdb.then(|| SqlOracle::duckdb_without_zones(&days));
-    let (local, mut spread) = (Local::new(&days), Ours::new(&days));
+    let (local, mut distributed) = (LocalEngine::new(&days), EngineUnderTest::new(&days));
     let checks = 5 + usize::from(with_duckdb);
-    Report::of(seeds, checks, shrink_time(), &mut |seed, check, choices| match (check, &mut duckdb) {
-        (0, _) => rules.judge(choices, 0),
-        (1, _) => rules.judge(choices, 1 + seed as usize % (rules.count() - 1)),
+    Report::collect(seeds, checks, shrink_time(), &mut |seed, check, choices| match (check, &mut duckdb) {
+        (0, _) => rules.check(choices, 0),
+        (1, _) => rules.check(choices, 1 + seed as usize % (rules.count() - 1)),
         (2 | 3, _) => {
-            let is_whole = spread.spread(&days, seed, check == 3);
-            by_holders(choices, &local, &spread, is_whole)
+            let all_reachable = distributed.distribute_randomly(&days, seed, check == 3);
+            check_distributed(choices, &local, &distributed, all_reachable)
         }
-        (4, Some(duckdb)) => by_duckdb(choices, &ours, duckdb),
-        _ => by_sum(choices, &ours),
+        (4, Some(duckdb)) => check_with_duckdb(choices, &ours, duckdb),
+        _ => check_identity(choices, &ours),
     })
 }
 
-/// Runs each statement once on six nodes. DuckDB judges every fifth one, and PostgreSQL the others.
+/// Runs each statement once on six nodes. Every fifth is compared with DuckDB, and the others with PostgreSQL.
 fn compare_with_oracles(seeds: impl Iterator<Item = u64>) -> Report {
     let days = data::transition_days();
     let (mut postgresql, mut duckdb) = (SqlOracle::postgresql(&days), SqlOracle::duckdb(&days));
-    let mut ours = Ours::on_six_nodes(&days);
-    Report::of(seeds, 1, shrink_time(), &mut |seed, _, choices| match seed % 5 {
-        0 => by_oracle(&duckdb::statement(choices), &mut ours, &mut duckdb),
-        _ => by_oracle(&postgresql::statement(choices), &mut ours, &mut postgresql),
+    let mut ours = EngineUnderTest::on_six_nodes(&days);
+    Report::collect(seeds, 1, shrink_time(), &mut |seed, _, choices| match seed % 5 {
+        0 => check_with_oracle(&duckdb::statement(choices), &mut ours, &mut duckdb),
+        _ => check_with_oracle(&postgresql::statement(choices), &mut ours, &mut postgresql),
     })
 }
 
 #[test]
-fn no_optimizer_rule_and_no_holder_changes_an_answer_and_parts_add_up() {
-    let report = examine(0..150, false);
+fn results_are_independent_of_rules_and_distribution() {
+    let report = run_checks(0..150, false);
     report.check();
-    assert!(report.right > 620, "of 750 only {} could be judged", report.right);
+    assert!(report.correct > 620, "only {} of 750 checks were conclusive", report.correct);
 }
 
 #[test]
-#[ignore = "asks 10,000 statements; needs a Python with duckdb"]
+#[ignore = "runs 10,000 statements; needs a Python with duckdb"]
 fn ten_thousand_statements() {
-    let (report, count) = run(|seeds| examine(seeds, true));
+    let (report, count) = run(|seeds| run_checks(seeds, true));
     report.check();
-    assert!(report.right * 2 > count, "of {count} only {} could be judged", report.right);
+    assert!(report.correct * 2 > count, "only {} checks were conclusive for {count} statements", report.correct);
 }
 
 #[test]
@@ -110,30 +116,32 @@ fn results_match_postgresql_and_duckdb() {
     // Some correlated subqueries and combinations of ordered aggregates are not supported.
     let unsupported = report.unsupported.len();
     assert!(unsupported <= 5 + count / 50, "{unsupported} of {count} statements are unsupported");
-    assert!(report.right + 5 >= count * 9 / 10, "only {} of {count} statements were compared", report.right);
+    assert!(report.correct + 5 >= count * 9 / 10, "only {} of {count} statements were compared", report.correct);
 }
 
 /// Divides a run among all cores, and returns its report and its number of statements.
 ///
 /// `OVERLAY_SEED` is the seed of the run, 1 by default. `OVERLAY_STATEMENTS`, such as `37` or `0..500`, selects a part.
-fn run(examine: fn(StepBy<Range<u64>>) -> Report) -> (Report, usize) {
+fn run(check_seeds: fn(StepBy<Range<u64>>) -> Report) -> (Report, usize) {
     let run = std::env::var("OVERLAY_SEED").map_or(1, |seed| number(&seed));
-    let asked = std::env::var("OVERLAY_STATEMENTS").unwrap_or_else(|_| format!("0..{STATEMENTS_MAX}"));
-    let (first, end) = match asked.split_once("..") {
+    let selection = std::env::var("OVERLAY_STATEMENTS").unwrap_or_else(|_| format!("0..{STATEMENTS_MAX}"));
+    let (first, end) = match selection.split_once("..") {
         Some((first, end)) => (number(first), number(end)),
-        None => (number(&asked), number(&asked) + 1),
+        None => (number(&selection), number(&selection) + 1),
     };
-    assert!(first < end && end <= STATEMENTS_MAX, "a run has the statements 0..{STATEMENTS_MAX}, not {asked}");
+    assert!(first < end && end <= STATEMENTS_MAX, "a run has the statements 0..{STATEMENTS_MAX}, not {selection}");
     let (seeds, count) = (run * STATEMENTS_MAX + first..run * STATEMENTS_MAX + end, (end - first) as usize);
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count);
     let mut report = Report::default();
     std::thread::scope(|scope| {
         let start = |thread| {
             let seeds = (seeds.start + thread as u64..seeds.end).step_by(threads);
-            scope.spawn(move || examine(seeds))
+            scope.spawn(move || check_seeds(seeds))
         };
         let running: Vec<_> = (0..threads).map(start).collect();
-        running.into_iter().for_each(|one| report.add(one.join().expect("it reports")));
+        running
+            .into_iter()
+            .for_each(|thread_handle| report.add(thread_handle.join().expect("the thread does not panic")));
     });
     (report, count)
 }
@@ -150,28 +158,29 @@ fn number(text: &str) -> u64 {
 /// `OVERLAY_SQL` has one statement per line, each optionally preceded by `SET TIME ZONE 'name'; ` as in a report.
 #[test]
 #[ignore = "shows the results of both oracles and ours for given statements; needs both oracles"]
-fn all_answers() {
+fn print_all_results() {
     let days = data::transition_days();
-    let (mut ours, mut oracles) = (Ours::on_six_nodes(&days), [SqlOracle::postgresql(&days), SqlOracle::duckdb(&days)]);
+    let (mut ours, mut oracles) =
+        (EngineUnderTest::on_six_nodes(&days), [SqlOracle::postgresql(&days), SqlOracle::duckdb(&days)]);
     for line in std::env::var("OVERLAY_SQL").expect("a statement in OVERLAY_SQL").lines() {
         let zoned = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));
         let (zone, sql) = zoned.unwrap_or(("UTC", line));
-        let given = ours.answer_in(zone, sql);
-        println!("{line}\n    Overlay: {}", shown(&given));
+        let actual = ours.query_in_zone(zone, sql);
+        println!("{line}\n    Overlay: {}", summarize(&actual));
         for oracle in &mut oracles {
-            let right = oracle.answer(zone, sql);
-            println!("    {}: {}", oracle.name, shown(&right));
-            if let (Ok(right), Ok(given)) = (right, &given) {
-                let difference = right.difference(given, sql.to_uppercase().contains("ORDER BY"));
+            let expected = oracle.query(zone, sql);
+            println!("    {}: {}", oracle.name, summarize(&expected));
+            if let (Ok(expected), Ok(actual)) = (expected, &actual) {
+                let difference = expected.difference(actual, sql.to_uppercase().contains("ORDER BY"));
                 println!("        {}", difference.as_deref().unwrap_or("no difference"));
             }
         }
     }
 }
 
-fn shown(answer: &Result<Answer, String>) -> String {
-    match answer {
-        Ok(answer) => format!("{} rows {:?}", answer.rows.len(), &answer.rows[..answer.rows.len().min(3)]),
+fn summarize(result: &Result<ComparableResult, String>) -> String {
+    match result {
+        Ok(result) => format!("{} rows {:?}", result.rows.len(), &result.rows[..result.rows.len().min(3)]),
         Err(error) => error.clone(),
     }
 }

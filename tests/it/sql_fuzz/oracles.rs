@@ -1,4 +1,4 @@
-//! PostgreSQL or DuckDB over the same rows, behind `tests/ask_oracle.py`.
+//! Runs statements on PostgreSQL or DuckDB over the test data, through `tests/ask_oracle.py`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::data::to_csv;
-use super::results::Answer;
+use super::results::ComparableResult;
 
 pub struct SqlOracle {
     pub name: &'static str,
     process: Child,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
     _rows: TempDir,
 }
 
@@ -38,7 +38,7 @@ impl SqlOracle {
     fn start(name: &'static str, system: &str, days: &[Partition]) -> SqlOracle {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let rows = directory.path().join("observations.csv");
-        std::fs::write(&rows, to_csv(days)).expect("written");
+        std::fs::write(&rows, to_csv(days)).expect("the write succeeds");
         let python = std::env::var_os("OVERLAY_PYTHON").unwrap_or_else(|| "python3".into());
         let mut process = Command::new(&python)
             .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ask_oracle.py"))
@@ -48,18 +48,18 @@ impl SqlOracle {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {python:?}: {error}; set OVERLAY_PYTHON"));
-        let answers = BufReader::new(process.stdout.take().expect("piped"));
-        SqlOracle { name, process, answers, _rows: directory }
+        let responses = BufReader::new(process.stdout.take().expect("piped"));
+        SqlOracle { name, process, responses, _rows: directory }
     }
 
     /// Runs a statement in a session time zone, and returns its rows or its error.
-    pub fn answer(&mut self, zone: &str, sql: &str) -> Result<Answer, String> {
+    pub fn query(&mut self, zone: &str, sql: &str) -> Result<ComparableResult, String> {
         let (mut line, request) = (String::new(), format!("{}\n", json!([zone, sql])));
         let sent = self.process.stdin.as_mut().expect("piped").write_all(request.as_bytes());
-        let read = sent.and_then(|()| self.answers.read_line(&mut line));
+        let read = sent.and_then(|()| self.responses.read_line(&mut line));
         assert!(read.is_ok_and(|bytes| bytes > 0), "{} has exited; see CONTRIBUTING.md for what it needs", self.name);
         match serde_json::from_str(&line).expect("one line of JSON") {
-            Value::Array(rows) => Ok(Answer::of_json(&rows)),
+            Value::Array(rows) => Ok(ComparableResult::from_json(&rows)),
             Value::String(error) => Err(error),
             other => panic!("neither rows nor an error: {other}"),
         }

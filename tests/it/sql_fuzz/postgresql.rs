@@ -1,4 +1,5 @@
-//! Statements that PostgreSQL judges. Most cover one topic, so that they are cheap and their failures are easy to read.
+//! Generates statements for comparison with PostgreSQL. Most cover one topic, so that they are cheap and their failures
+//! are easy to read.
 
 use super::choices::Choices;
 use super::conditions::condition;
@@ -32,7 +33,7 @@ pub fn statement(choices: &mut Choices) -> Statement {
 }
 
 fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
-    let kinds = [Kind::Time, Kind::Time, Kind::Time, Kind::Date, Kind::Truth, Kind::Text, Kind::Exact, Kind::Whole];
+    let kinds = [Kind::Time, Kind::Time, Kind::Time, Kind::Date, Kind::Boolean, Kind::Text, Kind::Exact, Kind::Integer];
     let expression = match choices.below(kinds.len() + 2) {
         at if at < kinds.len() => times::expression(choices, scope, kinds[at], 2),
         _ if choices.once_in(2) => times::expression(choices, scope, Kind::Rounded, 2),
@@ -44,10 +45,10 @@ fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
 
 fn local_filter(choices: &mut Choices) -> String {
     let filters = choices.list(1, 2, |choices| times::local_filter(choices, "t.utc"));
-    let filter = filters.join(choices.of(&[" AND ", " AND ", " OR "]));
+    let filter = filters.join(choices.pick(&[" AND ", " AND ", " OR "]));
     let filter = if choices.once_in(8) { format!("NOT ({filter})") } else { filter };
-    // A count alone can be answered from the statistics of a partition.
-    let items = choices.of(&["t.utc", "count(*)", "count(*), min(t.utc), max(t.utc)"]);
+    // A count alone can be computed from the statistics of a partition.
+    let items = choices.pick(&["t.utc", "count(*)", "count(*), min(t.utc), max(t.utc)"]);
     format!("SELECT {items} FROM {TABLE} WHERE {filter}")
 }
 
@@ -71,28 +72,31 @@ fn local_grouping(choices: &mut Choices, scope: &[Column]) -> String {
 
 /// Generates ordered `string_agg`, and aggregates whose argument fails on rows that `FILTER` excludes.
 fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
-    let text = choices.of(&["t.unit", "t.site_name", "t.parameter", "upper(t.agency)", "nullif(t.parameter, 'CO')"]);
+    let text = choices.pick(&["t.unit", "t.site_name", "t.parameter", "upper(t.agency)", "nullif(t.parameter, 'CO')"]);
     let call = |choices: &mut Choices| match choices.below(5) {
-        0 => format!("string_agg({text}, ';' ORDER BY {text}{})", choices.of(&DIRECTIONS)),
-        1 => format!("string_agg(DISTINCT {text}, ';' ORDER BY {text}{})", choices.of(&DIRECTIONS)),
+        0 => format!("string_agg({text}, ';' ORDER BY {text}{})", choices.pick(&DIRECTIONS)),
+        1 => format!("string_agg(DISTINCT {text}, ';' ORDER BY {text}{})", choices.pick(&DIRECTIONS)),
         2 => {
-            let first = format!("{}{}", column(choices, scope), choices.of(&DIRECTIONS));
+            let first = format!("{}{}", column(choices, scope), choices.pick(&DIRECTIONS));
             format!("string_agg({text}, ',' ORDER BY {first}, {ROW_ORDER}){}", filter(choices, scope))
         }
         3 => {
-            format!("{}(100 / t.category) FILTER (WHERE t.category <> 0)", choices.of(&["sum", "max", "avg", "count"]))
+            format!(
+                "{}(100 / t.category) FILTER (WHERE t.category <> 0)",
+                choices.pick(&["sum", "max", "avg", "count"])
+            )
         }
-        _ => format!("{}(ln(t.concentration)) FILTER (WHERE t.concentration > 0)", choices.of(&["max", "avg"])),
+        _ => format!("{}(ln(t.concentration)) FILTER (WHERE t.concentration > 0)", choices.pick(&["max", "avg"])),
     };
     // Two different orders in one query may be rejected as unsupported, so they are rare.
-    let most = 1 + usize::from(choices.once_in(3));
-    let calls = choices.list(1, most, call);
+    let max = 1 + usize::from(choices.once_in(3));
+    let calls = choices.list(1, max, call);
     grouped(choices, scope, &calls.join(", "))
 }
 
 /// These results are only selected, because their last digits would make any ordering or grouping ambiguous.
 fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
-    let function = choices.of(&[
+    let function = choices.pick(&[
         "corr",
         "covar_pop",
         "covar_samp",
@@ -106,9 +110,9 @@ fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
         "regr_sxy",
         "regr_syy",
     ]);
-    let y = choices.of(&["t.concentration", "t.aqi", "t.latitude"]);
+    let y = choices.pick(&["t.concentration", "t.aqi", "t.latitude"]);
     // With this offset a stable formula is still within the tolerance, and one that subtracts sums of squares is not.
-    let x = choices.of(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
+    let x = choices.pick(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
     let call = format!("{function}({y}, {x}){}", filter(choices, scope));
     grouped(choices, scope, &call)
 }
@@ -125,14 +129,14 @@ fn grouped(choices: &mut Choices, scope: &[Column], aggregates: &str) -> String 
 fn rank_division(choices: &mut Choices, scope: &[Column]) -> String {
     let partition =
         if choices.once_in(2) { format!("PARTITION BY {} ", column(choices, scope)) } else { String::new() };
-    let order = format!("{partition}ORDER BY {}{}", column(choices, scope), choices.of(&DIRECTIONS));
+    let order = format!("{partition}ORDER BY {}{}", column(choices, scope), choices.pick(&DIRECTIONS));
     let rank = match choices.once_in(2) {
-        true => format!("{} OVER ({order}, {ROW_ORDER})", choices.of(&["row_number()", "ntile(7)"])),
-        false => format!("{} OVER ({order})", choices.of(&["rank()", "dense_rank()", "count(*)"])),
+        true => format!("{} OVER ({order}, {ROW_ORDER})", choices.pick(&["row_number()", "ntile(7)"])),
+        false => format!("{} OVER ({order})", choices.pick(&["rank()", "dense_rank()", "count(*)"])),
     };
     let quotient = match choices.below(4) {
-        0 => format!("{rank} / {}", choices.of(&["2", "24", "-3", "2.0"])),
-        1 => format!("({rank} - 5) {} 3", choices.of(&["/", "%"])),
+        0 => format!("{rank} / {}", choices.pick(&["2", "24", "-3", "2.0"])),
+        1 => format!("({rank} - 5) {} 3", choices.pick(&["/", "%"])),
         2 => format!("100 * {rank} / count(*) OVER ({partition})"),
         _ => format!("t.aqi / {rank}"),
     };
@@ -144,7 +148,7 @@ fn series(choices: &mut Choices) -> String {
     match choices.below(4) {
         0 | 1 => format!("SELECT g.x1 FROM {text}"),
         2 => {
-            let time = choices.of(&["t.utc", "date_trunc('day', t.utc)", "t.utc::date"]);
+            let time = choices.pick(&["t.utc", "date_trunc('day', t.utc)", "t.utc::date"]);
             format!("SELECT g.x1, count(t.utc) FROM {text} LEFT JOIN {TABLE} ON {time} = g.x1 GROUP BY 1")
         }
         _ => {
@@ -185,7 +189,7 @@ fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
             (Some(at), 2) => (at + 1).to_string(),
             _ => expression.clone(),
         };
-        name + choices.of(&DIRECTIONS)
+        name + choices.pick(&DIRECTIONS)
     };
     let order: Vec<String> = order.iter().map(term).collect();
     let items: Vec<String> = items.iter().enumerate().map(|(at, item)| format!("{item} AS x{}", at + 1)).collect();
@@ -198,7 +202,7 @@ fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
     }
     let (in_order, is_nested) = (ordered == keys.len(), choices.once_in(5));
     if in_order {
-        sql += choices.of(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
+        sql += choices.pick(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
     }
     let sql = if is_nested { format!("SELECT q.x1, count(*) FROM ({sql}) AS q GROUP BY 1") } else { sql };
     Statement { in_order: in_order && !is_nested, ..Statement::new("DISTINCT ON", "UTC", sql) }

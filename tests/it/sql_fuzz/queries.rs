@@ -1,12 +1,12 @@
-//! Whole queries: a select or a set operation, in order, from a place on, up to a limit.
+//! Generates complete queries: a SELECT or a set operation, with optional ORDER BY, OFFSET and LIMIT.
 
 use super::choices::Choices;
 use super::results::TOLERANCE;
 use super::scope::{Kind, any_kind, key_kind};
 use super::selects::{select, select_from};
-use super::sources::common_twice;
+use super::sources::cte_self_join;
 
-/// A statement, and whether its rows come in a given order.
+/// A generated statement. `in_order` is set if its row order is fully specified.
 pub struct Statement {
     pub sql: String,
     pub in_order: bool,
@@ -27,20 +27,20 @@ impl Statement {
 
 pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
-    let body = if choices.once_in(10) { over_common(choices, &kinds) } else { body(choices, &kinds, 2) };
+    let body = if choices.once_in(10) { with_cte(choices, &kinds) } else { body(choices, &kinds, 2) };
     let tail = tail(choices, &kinds);
     Statement { in_order: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
 }
 
-/// A select from a query that is named first, and named twice.
-fn over_common(choices: &mut Choices, kinds: &[Kind]) -> String {
+/// Generates a SELECT from a common table expression that is referenced twice.
+fn with_cte(choices: &mut Choices, kinds: &[Kind]) -> String {
     let common = choices.list(1, 3, key_kind);
     let query = query(choices, &common, 1);
-    let twice = common_twice(choices, &common);
+    let twice = cte_self_join(choices, &common);
     format!("WITH c AS ({query}) {}", select_from(choices, &twice, kinds, 1))
 }
 
-/// A query to stand in parentheses, with columns x1, x2 and so on.
+/// Generates a subquery with the columns x1, x2 and so on.
 pub fn query(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
     choices.part(|choices| {
         let body = body(choices, kinds, depth);
@@ -50,18 +50,19 @@ pub fn query(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
 
 fn body(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
     choices.part(|choices| {
-        if depth == 0 || kinds.contains(&Kind::Span) || kinds.contains(&Kind::Rounded) || !choices.once_in(5) {
+        if depth == 0 || kinds.contains(&Kind::Interval) || kinds.contains(&Kind::Rounded) || !choices.once_in(5) {
             return select(choices, kinds, depth);
         }
-        let operator = choices.of(&["UNION ALL", "UNION", "INTERSECT", "EXCEPT", "INTERSECT ALL", "EXCEPT ALL"]);
+        let operator = choices.pick(&["UNION ALL", "UNION", "INTERSECT", "EXCEPT", "INTERSECT ALL", "EXCEPT ALL"]);
         let (first, second) = (body(choices, kinds, 0), body(choices, kinds, depth - 1));
-        // A set operation on the right has parentheses, as they bind from the left, INTERSECT first.
+        // Parenthesize a set operation on the right: they are left-associative, and INTERSECT binds tighter.
         let is_select = !["UNION", "INTERSECT", "EXCEPT"].iter().any(|word| second.contains(word));
         if is_select { format!("{first} {operator} {second}") } else { format!("{first} {operator} ({second})") }
     })
 }
 
-/// In order of all columns, so that a limit takes the same rows everywhere; rounded ones last.
+/// Optionally generates ORDER BY and LIMIT. It orders by all columns, inexact ones last, so that a limit selects the
+/// same rows in every system.
 fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
     if !choices.once_in(2) {
         return String::new();
@@ -69,14 +70,14 @@ fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
     let mut order: Vec<usize> = (0..kinds.len()).collect();
     let first = choices.below(kinds.len());
     order.rotate_left(first);
-    order.sort_by_key(|at| matches!(kinds[*at], Kind::Rounded | Kind::Span));
+    order.sort_by_key(|at| matches!(kinds[*at], Kind::Rounded | Kind::Interval));
     let keys: Vec<String> = order
         .iter()
         .map(|at| {
             format!(
                 "x{}{}",
                 at + 1,
-                choices.of(&[" NULLS LAST", " DESC NULLS LAST", " NULLS FIRST", " DESC NULLS FIRST"])
+                choices.pick(&[" NULLS LAST", " DESC NULLS LAST", " NULLS FIRST", " DESC NULLS FIRST"])
             )
         })
         .collect();
@@ -84,11 +85,11 @@ fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
         0..3 => String::new(),
         3 if choices.is_postgresql => {
             let (offset, count) =
-                (choices.of(&["", " OFFSET 1 ROW"]), choices.of(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]));
+                (choices.pick(&["", " OFFSET 1 ROW"]), choices.pick(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]));
             format!("{offset} FETCH {count} ONLY")
         }
-        3..6 => format!(" LIMIT {}", choices.of(&["1", "3", "10", "30", "100"])),
-        6 => format!(" LIMIT {} OFFSET 1", choices.of(&["1", "5", "40"])),
+        3..6 => format!(" LIMIT {}", choices.pick(&["1", "3", "10", "30", "100"])),
+        6 => format!(" LIMIT {} OFFSET 1", choices.pick(&["1", "5", "40"])),
         _ => " OFFSET 2".to_owned(),
     };
     format!(" ORDER BY {}{limit}", keys.join(", "))

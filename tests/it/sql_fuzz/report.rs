@@ -14,14 +14,14 @@ const SHOWN_MAX: usize = 5;
 /// Characters of a statement or of an error that are shown.
 const WIDTH_MAX: usize = 600;
 
-/// Judges the statement that the choices generate. Its other arguments are the seed and the number of the check.
-pub type Judge<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
+/// Checks the statement that the choices generate. Its other arguments are the seed and the number of the check.
+pub type CheckFn<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
 
 #[derive(Default)]
 pub struct Report {
-    pub right: usize,
+    pub correct: usize,
     /// Why there was no reference result, how often, and for which seed first.
-    open: BTreeMap<String, (usize, u64)>,
+    inconclusive: BTreeMap<String, (usize, u64)>,
     pub unsupported: Vec<Finding>,
     wrong: Vec<Finding>,
 }
@@ -34,22 +34,29 @@ pub struct Finding {
 
 impl Report {
     /// Runs the checks `0..checks` for each seed, then shrinks failures for at most `shrink_time`.
-    pub fn of(seeds: impl Iterator<Item = u64>, checks: usize, shrink_time: Duration, judge: Judge) -> Report {
+    pub fn collect(
+        seeds: impl Iterator<Item = u64>,
+        checks: usize,
+        shrink_time: Duration,
+        run_check: CheckFn,
+    ) -> Report {
         let mut report = Report::default();
         for (seed, check) in seeds.flat_map(|seed| (0..checks).map(move |check| (seed, check))) {
-            match judge(seed, check, &mut Choices::seeded(seed)) {
-                Verdict::Right => report.right += 1,
-                Verdict::Open(why) => report.open.entry(why.chars().take(80).collect()).or_insert((0, seed)).0 += 1,
+            match run_check(seed, check, &mut Choices::seeded(seed)) {
+                Verdict::Correct => report.correct += 1,
+                Verdict::Inconclusive(reason) => {
+                    report.inconclusive.entry(reason.chars().take(80).collect()).or_insert((0, seed)).0 += 1
+                }
                 Verdict::Unsupported(failure) => report.unsupported.push(Finding { seed, check, failure }),
                 Verdict::Wrong(failure) => report.wrong.push(Finding { seed, check, failure }),
             }
         }
-        report.shrink(shrink_time, judge);
+        report.shrink(shrink_time, run_check);
         report
     }
 
     /// Shrinks the shortest failures of each kind in turn, except those that resemble one that was already shrunk.
-    fn shrink(&mut self, time: Duration, judge: Judge) {
+    fn shrink(&mut self, time: Duration, run_check: CheckFn) {
         let end = Instant::now() + time;
         self.wrong.sort_by_key(|finding| finding.failure.statement.len());
         let mut kinds = BTreeMap::<String, Vec<&mut Finding>>::new();
@@ -60,7 +67,7 @@ impl Report {
         for _ in 0..SHOWN_MAX {
             for findings in kinds.values_mut().filter(|findings| !findings.is_empty() && Instant::now() < end) {
                 let Finding { seed, check, failure } = findings.remove(0);
-                let mut fails = |choices: &mut Choices| match judge(*seed, *check, choices) {
+                let mut fails = |choices: &mut Choices| match run_check(*seed, *check, choices) {
                     Verdict::Wrong(failure) => Some(failure),
                     _ => None,
                 };
@@ -75,9 +82,9 @@ impl Report {
     }
 
     pub fn add(&mut self, other: Report) {
-        self.right += other.right;
-        for (why, (count, first)) in other.open {
-            self.open.entry(why).or_insert((0, first)).0 += count;
+        self.correct += other.correct;
+        for (reason, (count, first)) in other.inconclusive {
+            self.inconclusive.entry(reason).or_insert((0, first)).0 += count;
         }
         self.unsupported.extend(other.unsupported);
         self.wrong.extend(other.wrong);
@@ -86,16 +93,18 @@ impl Report {
     /// Prints the report, and panics if a result was wrong.
     pub fn check(&self) {
         println!("\nWITHOUT A REFERENCE RESULT");
-        for (why, (count, seed)) in &self.open {
-            println!("{count:5} {why} [{}]", place(*seed));
+        for (reason, (count, seed)) in &self.inconclusive {
+            println!("{count:5} {reason} [{}]", replay_settings(*seed));
         }
         println!("\nREJECTED AS UNSUPPORTED");
         print_by_kind(&self.unsupported, 1);
         println!("\nWRONG");
         print_by_kind(&self.wrong, SHOWN_MAX);
-        let open: usize = self.open.values().map(|(count, _)| count).sum();
-        let (right, wrong, unsupported) = (self.right, self.wrong.len(), self.unsupported.len());
-        println!("\n{right} right, {wrong} wrong, {unsupported} unsupported, {open} without a reference result");
+        let inconclusive: usize = self.inconclusive.values().map(|(count, _)| count).sum();
+        let (correct, wrong, unsupported) = (self.correct, self.wrong.len(), self.unsupported.len());
+        println!(
+            "\n{correct} right, {wrong} wrong, {unsupported} unsupported, {inconclusive} without a reference result"
+        );
         assert!(wrong == 0, "{wrong} results are wrong");
     }
 }
@@ -114,10 +123,10 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
         findings.sort_by_key(|finding| finding.failure.statement.len());
         for _ in 0..shown_max {
             let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
-            let (before, shown) = (findings.len(), words(failure));
-            findings.retain(|finding| !shown.is_subset(&words(&finding.failure)));
+            let (before, shown_words) = (findings.len(), words(failure));
+            findings.retain(|finding| !shown_words.is_subset(&words(&finding.failure)));
             let (statement, detail, alike) = (cut(&failure.statement), cut(&failure.detail), before - findings.len());
-            println!("      {statement}\n          {detail} [{alike} alike; {}]", place(*seed));
+            println!("      {statement}\n          {detail} [{alike} alike; {}]", replay_settings(*seed));
         }
     }
 }
@@ -132,6 +141,6 @@ fn words(failure: &Failure) -> BTreeSet<String> {
 }
 
 /// Returns the environment that repeats the statement of a seed.
-fn place(seed: u64) -> String {
+fn replay_settings(seed: u64) -> String {
     format!("OVERLAY_SEED={} OVERLAY_STATEMENTS={}", seed / STATEMENTS_MAX, seed % STATEMENTS_MAX)
 }

@@ -1,4 +1,4 @@
-//! Answers that two systems can be compared by, whatever types they gave them.
+//! A representation of results in which two systems can be compared, whatever types they chose.
 
 use std::cmp::Ordering;
 
@@ -9,55 +9,58 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How far two floats may be apart, relative to the greater one or to 1. Half a second in an epoch exceeds it.
+/// The allowed difference between floats, relative to the larger of their magnitudes and 1. Half a second in an epoch
+/// exceeds it.
 pub const TOLERANCE: f64 = 1e-10;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cell {
     Null,
-    Whole(i64),
+    Integer(i64),
     Float(f64),
     /// The SQL name of a date or time type, and the value: an instant in UTC, an interval in seconds.
     Time(String, String),
-    /// Everything else as it is written.
+    /// Any other value, as displayed.
     Text(String),
 }
 
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct ComparableResult {
     pub rows: Vec<Vec<Cell>>,
 }
 
-impl Answer {
-    pub fn of(batches: &[RecordBatch]) -> Answer {
+impl ComparableResult {
+    pub fn from_batches(batches: &[RecordBatch]) -> ComparableResult {
         let mut rows = Vec::new();
         for batch in batches {
             let columns: Vec<Vec<Cell>> = batch.columns().iter().map(cells).collect();
             rows.extend((0..batch.num_rows()).map(|row| columns.iter().map(|column| column[row].clone()).collect()));
         }
-        Answer { rows }
+        ComparableResult { rows }
     }
 
-    /// From a list of rows, each a list of values.
-    pub fn of_json(rows: &[Value]) -> Answer {
+    /// Parses a JSON list of rows, each a list of values.
+    pub fn from_json(rows: &[Value]) -> ComparableResult {
         let cell = |value: &Value| match value {
             Value::Null => Cell::Null,
             Value::Number(number) => match number.as_i64() {
-                Some(whole) => Cell::Whole(whole),
+                Some(integer) => Cell::Integer(integer),
                 None => Cell::Float(number.as_f64().unwrap_or(f64::NAN)),
             },
             Value::String(text) => Cell::Text(text.clone()),
             Value::Array(time) => {
-                let [name, text] = [0, 1].map(|at| time[at].as_str().expect("a type name and a text").to_owned());
+                let [name, text] = [0, 1].map(|at| time[at].as_str().expect("a type name and a string").to_owned());
                 Cell::Time(name, text)
             }
             other => Cell::Text(other.to_string()),
         };
-        Answer { rows: rows.iter().map(|row| row.as_array().into_iter().flatten().map(cell).collect()).collect() }
+        ComparableResult {
+            rows: rows.iter().map(|row| row.as_array().into_iter().flatten().map(cell).collect()).collect(),
+        }
     }
 
-    /// Turns dates and times into texts, and midnight into its date, for a comparison that ignores their types.
-    pub fn without_time_types(mut self) -> Answer {
+    /// Converts dates and times to strings, and midnight to its date, for a comparison that ignores their types.
+    pub fn without_time_types(mut self) -> ComparableResult {
         for cell in self.rows.iter_mut().flatten() {
             if let Cell::Time(_, text) = cell {
                 *cell = Cell::Text(text.trim_end_matches("T00:00:00").to_owned());
@@ -66,66 +69,67 @@ impl Answer {
         self
     }
 
-    /// Describes the first column that has another date or time type in `other`.
-    pub fn type_difference(&self, other: &Answer) -> Option<String> {
-        let type_of = |answer: &Answer, column: usize| {
-            answer.rows.iter().find_map(|row| match row.get(column)? {
+    /// Describes the first column that has a different date or time type in `other`.
+    pub fn type_difference(&self, other: &ComparableResult) -> Option<String> {
+        let type_of = |result: &ComparableResult, column: usize| {
+            result.rows.iter().find_map(|row| match row.get(column)? {
                 Cell::Null => None,
                 Cell::Time(name, _) => Some(name.clone()),
                 _ => Some("another type".to_owned()),
             })
         };
         let types = |column| Some((column + 1, type_of(self, column)?, type_of(other, column)?));
-        let (column, right, given) = (0..self.rows.first()?.len()).filter_map(types).find(|(_, a, b)| a != b)?;
-        Some(format!("column {column}: {given}, not {right}"))
+        let (column, expected, actual) = (0..self.rows.first()?.len()).filter_map(types).find(|(_, a, b)| a != b)?;
+        Some(format!("column {column}: {actual}, not {expected}"))
     }
 
-    /// The only cell of an answer that is a number.
+    /// Returns the value of a result that consists of a single number.
     pub fn number(&self) -> f64 {
         let cells: Vec<&Cell> = self.rows.iter().flatten().collect();
         assert_eq!(cells.len(), 1, "not a number: {self:?}");
         cells[0].number().unwrap_or_else(|| panic!("not a number: {self:?}"))
     }
 
-    /// The rows as text, sorted unless their order was asked for; floats with as many digits as can be relied on.
-    fn texts(&self, in_order: bool) -> Vec<(String, &[Cell])> {
+    /// Formats the rows as strings, sorted unless `in_order` is set. Floats keep only their reliable digits.
+    fn formatted_rows(&self, in_order: bool) -> Vec<(String, &[Cell])> {
         let text = |row: &Vec<Cell>| row.iter().map(Cell::text).collect::<Vec<_>>().join("|");
         let mut rows: Vec<(String, &[Cell])> = self.rows.iter().map(|row| (text(row), row.as_slice())).collect();
         if !in_order {
             // Large floats may differ only beyond the digits of the text.
             let numbers = |row: &[Cell]| row.iter().map(Cell::number).collect::<Vec<_>>();
-            let by_numbers = |one, other| numbers(one).partial_cmp(&numbers(other)).unwrap_or(Ordering::Equal);
-            rows.sort_by(|one, other| one.0.cmp(&other.0).then_with(|| by_numbers(one.1, other.1)));
+            let by_numbers = |left, other| numbers(left).partial_cmp(&numbers(other)).unwrap_or(Ordering::Equal);
+            rows.sort_by(|left, other| left.0.cmp(&other.0).then_with(|| by_numbers(left.1, other.1)));
         }
         rows
     }
 
     pub fn digest(&self, in_order: bool) -> u64 {
-        let rows: Vec<String> = self.texts(in_order).into_iter().map(|(text, _)| text).collect();
+        let rows: Vec<String> = self.formatted_rows(in_order).into_iter().map(|(text, _)| text).collect();
         xxh3_64(rows.join("\n").as_bytes())
     }
 
-    /// Where `other` differs from this one, which is right; `None` if nowhere.
-    pub fn difference(&self, other: &Answer, in_order: bool) -> Option<String> {
+    /// Describes the first difference between this expected result and `other`, if any.
+    pub fn difference(&self, other: &ComparableResult, in_order: bool) -> Option<String> {
         self.difference_beyond(TOLERANCE, other, in_order)
     }
 
-    /// Does the same with another tolerance for floats.
-    pub fn difference_beyond(&self, tolerance: f64, other: &Answer, in_order: bool) -> Option<String> {
-        let (right, given) = (self.texts(in_order), other.texts(in_order));
-        if right.len() != given.len() {
-            let rows = |at| [&given, &right].map(|rows| rows.get(at).map_or("none", |row: &(String, _)| &row.0));
-            let [found, expected] = (0..given.len().max(right.len()))
+    /// Like [`ComparableResult::difference`], but with the given tolerance for floats.
+    pub fn difference_beyond(&self, tolerance: f64, other: &ComparableResult, in_order: bool) -> Option<String> {
+        let (reference, actual) = (self.formatted_rows(in_order), other.formatted_rows(in_order));
+        if reference.len() != actual.len() {
+            let rows = |at| [&actual, &reference].map(|rows| rows.get(at).map_or("none", |row: &(String, _)| &row.0));
+            let [found, expected] = (0..actual.len().max(reference.len()))
                 .map(rows)
                 .find(|[found, expected]| found != expected)
                 .unwrap_or_default();
-            return Some(format!("{} rows, not {}; first {found}, not {expected}", given.len(), right.len()));
+            return Some(format!("{} rows, not {}; first {found}, not {expected}", actual.len(), reference.len()));
         }
-        let same = |right: &[Cell], given: &[Cell]| {
-            right.len() == given.len() && right.iter().zip(given).all(|(right, given)| right.is_same(given, tolerance))
+        let same = |reference: &[Cell], actual: &[Cell]| {
+            reference.len() == actual.len()
+                && reference.iter().zip(actual).all(|(reference, actual)| reference.is_same(actual, tolerance))
         };
-        let differs = right.iter().zip(&given).position(|(right, given)| !same(right.1, given.1))?;
-        Some(format!("row {}: {}, not {}", differs + 1, given[differs].0, right[differs].0))
+        let differs = reference.iter().zip(&actual).position(|(reference, actual)| !same(reference.1, actual.1))?;
+        Some(format!("row {}: {}, not {}", differs + 1, actual[differs].0, reference[differs].0))
     }
 }
 
@@ -141,7 +145,7 @@ fn cells(column: &ArrayRef) -> Vec<Cell> {
     let options = FormatOptions::default()
         .with_timestamp_format(Some("%Y-%m-%dT%H:%M:%S%.6f"))
         .with_time_format(Some("%H:%M:%S%.6f"));
-    let shown = ArrayFormatter::try_new(&values, &options).expect("a printable type");
+    let formatter = ArrayFormatter::try_new(&values, &options).expect("a printable type");
     let nulls = values.logical_nulls();
     let value = |row| match values.as_primitive_opt::<IntervalMonthDayNanoType>() {
         _ if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => Cell::Null,
@@ -152,7 +156,7 @@ fn cells(column: &ArrayRef) -> Vec<Cell> {
                 f64::from(interval.months * 30 + interval.days) * 86_400.0 + interval.nanoseconds as f64 / 1e9;
             Cell::Time("interval".to_owned(), format!("{seconds:.6} s"))
         }
-        None => cell(column.data_type(), shown.value(row).to_string()),
+        None => cell(column.data_type(), formatter.value(row).to_string()),
     };
     (0..values.len()).map(value).collect()
 }
@@ -165,7 +169,7 @@ fn cell(data_type: &DataType, text: String) -> Cell {
         DataType::Date32 | DataType::Date64 => time("date"),
         DataType::Time32(_) | DataType::Time64(_) => time("time"),
         kind if kind.is_numeric() => match (text.parse(), text.parse::<f64>()) {
-            (Ok(whole), _) if !kind.is_floating() => Cell::Whole(whole),
+            (Ok(whole), _) if !kind.is_floating() => Cell::Integer(whole),
             (_, Ok(float)) if float.is_finite() => Cell::Float(float),
             _ => Cell::Text(text),
         },
@@ -176,7 +180,7 @@ fn cell(data_type: &DataType, text: String) -> Cell {
 impl Cell {
     fn number(&self) -> Option<f64> {
         match self {
-            Cell::Whole(whole) => Some(*whole as f64),
+            Cell::Integer(integer) => Some(*integer as f64),
             Cell::Float(float) => Some(*float),
             _ => None,
         }
@@ -184,7 +188,7 @@ impl Cell {
 
     fn is_same(&self, other: &Cell, tolerance: f64) -> bool {
         match (self, other) {
-            (Cell::Whole(_), Cell::Whole(_)) => self == other,
+            (Cell::Integer(_), Cell::Integer(_)) => self == other,
             _ => match (self.number(), other.number()) {
                 (Some(one), Some(other)) => (one - other).abs() <= tolerance * one.abs().max(other.abs()).max(1.0),
                 _ => self == other,
@@ -197,11 +201,11 @@ impl Cell {
             Cell::Null => "~".to_owned(),
             Cell::Time(name, text) if name == "timestamptz" => format!("{text}Z"),
             Cell::Text(text) | Cell::Time(_, text) => text.clone(),
-            Cell::Whole(whole) => whole.to_string(),
+            Cell::Integer(integer) => integer.to_string(),
             Cell::Float(float) if *float == float.trunc() && float.abs() < 1e15 => format!("{}", *float as i64),
             Cell::Float(float) => {
                 let digits = format!("{float:.8e}");
-                // 108 and 108.00000000000007 are sorted to the same place.
+                // 108 and 108.00000000000007 must sort to the same position.
                 match digits.parse::<f64>() {
                     Ok(rounded) if rounded == rounded.trunc() && rounded.abs() < 1e15 => (rounded as i64).to_string(),
                     _ => digits,

@@ -1,26 +1,27 @@
-//! What a value may be, and which columns a place in a statement sees.
+//! The kinds of generated values, and the columns in scope at a point in a statement.
 
 use super::choices::Choices;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    Whole,
-    /// A sum of few powers of two, so that sums are the same in whatever order they are made.
+    Integer,
+    /// A float with few binary digits, whose sums are exact in any order.
     Exact,
-    /// Any other float: shown and compared, but never grouped by, because its last digit depends on the order of work.
+    /// Any other float. It is selected and compared but never grouped by, because its last digit depends on evaluation
+    /// order.
     Rounded,
     Text,
-    Truth,
+    Boolean,
     Time,
     Date,
-    /// The time between two times.
-    Span,
+    /// The difference between two times.
+    Interval,
 }
 
-/// Those that a column of an answer may have and that can be grouped and joined by.
-pub const KEYS: [Kind; 6] = [Kind::Text, Kind::Whole, Kind::Exact, Kind::Time, Kind::Date, Kind::Truth];
+/// The kinds that can be result columns, grouping keys and join keys.
+pub const KEYS: [Kind; 6] = [Kind::Text, Kind::Integer, Kind::Exact, Kind::Time, Kind::Date, Kind::Boolean];
 
-/// A column as a statement names it.
+/// A column reference or expression, and its kind.
 #[derive(Debug, Clone)]
 pub struct Column {
     pub text: String,
@@ -31,8 +32,8 @@ pub struct Column {
 pub const OBSERVATIONS: [(&str, Kind); 13] = [
     ("parameter", Kind::Text),
     ("utc", Kind::Time),
-    ("aqi", Kind::Whole),
-    ("category", Kind::Whole),
+    ("aqi", Kind::Integer),
+    ("category", Kind::Integer),
     ("concentration", Kind::Exact),
     ("raw_concentration", Kind::Exact),
     ("site_name", Kind::Text),
@@ -50,12 +51,12 @@ pub fn columns_of(alias: &str) -> Vec<Column> {
 
 pub fn any_kind(choices: &mut Choices) -> Kind {
     match choices.below(9) {
-        0 | 1 => Kind::Whole,
+        0 | 1 => Kind::Integer,
         2 | 3 => Kind::Text,
         4 => Kind::Exact,
         5 => Kind::Time,
         6 => Kind::Date,
-        7 => Kind::Truth,
+        7 => Kind::Boolean,
         _ => Kind::Rounded,
     }
 }

@@ -1,4 +1,4 @@
-//! One SELECT: plain, distinct or grouped, with windows over rows and over groups.
+//! Generates one SELECT: plain, distinct or grouped, with window functions over rows or groups.
 
 use super::aggregates::aggregate;
 use super::choices::Choices;
@@ -8,7 +8,7 @@ use super::sources::{Source, source};
 use super::values::value;
 use super::windows::window;
 
-/// A select whose columns are of these kinds and called x1, x2 and so on.
+/// Generates a SELECT whose columns have the given kinds and are named x1, x2 and so on.
 pub fn select(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
     choices.part(|choices| {
         let from = source(choices, depth);
@@ -26,7 +26,7 @@ pub fn select_from(choices: &mut Choices, from: &Source, kinds: &[Kind], depth: 
             let distinct = if choices.once_in(4) { "DISTINCT " } else { "" };
             let items = items(choices, &from.columns, &from.identity, kinds);
             let qualified = match !choices.is_postgresql && choices.once_in(12) {
-                true => format!(" QUALIFY {} <= 3", window(choices, &from.columns, &from.identity, Kind::Whole)),
+                true => format!(" QUALIFY {} <= 3", window(choices, &from.columns, &from.identity, Kind::Integer)),
                 false => String::new(),
             };
             format!("SELECT {distinct}{items} FROM {}{filter}{qualified}", from.text)
@@ -47,39 +47,39 @@ fn items(choices: &mut Choices, scope: &[Column], identity: &[String], kinds: &[
 }
 
 fn grouped(choices: &mut Choices, from: &Source, filter: &str, kinds: &[Kind]) -> String {
-    let least = if choices.once_in(4) { 0 } else { 1 };
+    let min = if choices.once_in(4) { 0 } else { 1 };
     let mut keys: Vec<Column> =
-        choices.list(least, 3, |choices| key(choices, &from.columns)).into_iter().flatten().collect();
-    keys.sort_by(|one, other| one.text.cmp(&other.text));
-    keys.dedup_by(|one, other| one.text == other.text);
+        choices.list(min, 3, |choices| key(choices, &from.columns)).into_iter().flatten().collect();
+    keys.sort_by(|left, other| left.text.cmp(&other.text));
+    keys.dedup_by(|left, other| left.text == other.text);
     let names: Vec<String> = keys.iter().map(|key| key.text.clone()).collect();
     let sets = if keys.is_empty() { String::new() } else { sets(choices, &names) };
     let group = if keys.is_empty() { String::new() } else { format!(" GROUP BY {sets}") };
-    // An aggregate for each column, so that there is something of its kind.
-    let made: Vec<Column> = kinds.iter().map(|kind| aggregate(choices, &from.columns, *kind)).collect();
-    let scope: Vec<Column> = made.into_iter().chain(keys).collect();
+    // Generate an aggregate for each column, so that a value of its kind is in scope.
+    let aggregates: Vec<Column> = kinds.iter().map(|kind| aggregate(choices, &from.columns, *kind)).collect();
+    let scope: Vec<Column> = aggregates.into_iter().chain(keys).collect();
     let having = match !names.is_empty() && choices.once_in(4) {
-        // Some dialects want a group's value in it, and not literals alone.
+        // Some dialects require an aggregate or key in HAVING, not only literals.
         true => format!(" HAVING count(*) > {} AND ({})", choices.below(2), condition(choices, &scope, 0)),
         false => String::new(),
     };
-    // With several sets there may be two rows of the same keys.
+    // With several grouping sets, two rows may have the same keys.
     let identity = if sets == names.join(", ") { names } else { Vec::new() };
     format!("SELECT {} FROM {}{filter}{group}{having}", items(choices, &scope, &identity, kinds), from.text)
 }
 
-/// A column, or something made of one: a literal would name a column by its place.
+/// Generates a column or an expression on one. A literal would be read as a column position.
 pub fn key(choices: &mut Choices, scope: &[Column]) -> Option<Column> {
     let kind = key_kind(choices);
-    let fitting: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
-    let column = fitting.get(choices.below(fitting.len().max(1)))?;
+    let candidates: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
+    let column = candidates.get(choices.below(candidates.len().max(1)))?;
     let name = &column.text;
     let (text, kind) = match (kind, choices.below(4)) {
         (Kind::Time, 0) => (format!("CAST({name} AS DATE)"), Kind::Date),
         (Kind::Time, 1) => (format!("date_trunc('day', {name})"), Kind::Time),
-        (Kind::Time, 2) => (format!("CAST(extract(hour FROM {name}) AS BIGINT)"), Kind::Whole),
+        (Kind::Time, 2) => (format!("CAST(extract(hour FROM {name}) AS BIGINT)"), Kind::Integer),
         (Kind::Exact, 0) => (format!("ceil({name})"), kind),
-        (Kind::Whole, 3) => (format!("({name} % 7)"), kind),
+        (Kind::Integer, 3) => (format!("({name} % 7)"), kind),
         (Kind::Text, 3) => (format!("upper({name})"), kind),
         _ => (name.clone(), kind),
     };
@@ -97,7 +97,7 @@ fn sets(choices: &mut Choices, keys: &[String]) -> String {
                 let some: Vec<&str> = keys.iter().filter(|_| choices.below(2) == 0).map(String::as_str).collect();
                 format!("({})", some.join(", "))
             });
-            // Every key is in some set, or it could not be named.
+            // The first set contains every key, so that all of them can be selected.
             format!("GROUPING SETS (({all}), {})", sets.join(", "))
         }
     }

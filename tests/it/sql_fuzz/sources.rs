@@ -1,17 +1,17 @@
-//! What stands behind FROM: the table, a query, or two of them joined.
+//! Generates FROM clauses: the table, a subquery, or joins of them.
 
 use super::choices::Choices;
 use super::conditions::condition;
 use super::queries::query;
 use super::scope::{Column, Kind, columns_of, key_kind};
 
-/// Names one row of the table.
+/// The columns that identify a row of the table.
 const IDENTITY: [&str; 3] = ["full_aqs_id", "parameter", "utc"];
 
 pub struct Source {
     pub text: String,
     pub columns: Vec<Column>,
-    /// Columns that name one row; empty if none are known to.
+    /// Columns that identify a row; empty if no such columns are known.
     pub identity: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ pub fn source(choices: &mut Choices, depth: usize) -> Source {
             4 => {
                 let mut kinds = choices.list(1, 3, key_kind);
                 if choices.once_in(3) {
-                    kinds.push(Kind::Span);
+                    kinds.push(Kind::Interval);
                 }
                 derived(choices, &kinds, depth - 1)
             }
@@ -42,13 +42,13 @@ fn table(choices: &mut Choices) -> Source {
     Source { text: format!("observations AS {alias}"), columns: columns_of(&alias), identity }
 }
 
-/// The query called c, joined with itself.
-pub fn common_twice(choices: &mut Choices, kinds: &[Kind]) -> Source {
+/// Generates a self-join of the common table expression `c`.
+pub fn cte_self_join(choices: &mut Choices, kinds: &[Kind]) -> Source {
     let [left, right] = [0; 2].map(|_| {
         let alias = choices.name('c');
         Source { text: format!("c AS {alias}"), columns: columns_of_query(&alias, kinds), identity: Vec::new() }
     });
-    joined(&left, choices.of(&JOINS), &right, &format!("ON {} = {}", left.columns[0].text, right.columns[0].text))
+    joined(&left, choices.pick(&JOINS), &right, &format!("ON {} = {}", left.columns[0].text, right.columns[0].text))
 }
 
 fn columns_of_query(alias: &str, kinds: &[Kind]) -> Vec<Column> {
@@ -70,7 +70,7 @@ fn joined(left: &Source, join: &str, right: &Source, on: &str) -> Source {
     Source { text: format!("{} {join} {} {on}", left.text, right.text), columns, identity }
 }
 
-/// The columns that were joined by name are named without their side from now on.
+/// Joins with USING, after which the join columns are referenced without a qualifier.
 fn joined_using(left: &Source, join: &str, right: &Source, names: &[&str]) -> Source {
     let mut all = joined(left, join, right, &format!("USING ({})", names.join(", ")));
     let is_merged = |column: &str| column.rsplit('.').next().is_some_and(|name| names.contains(&name));
@@ -86,10 +86,10 @@ fn joined_using(left: &Source, join: &str, right: &Source, names: &[&str]) -> So
 
 const JOINS: [&str; 4] = ["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"];
 
-/// Two keys at least, so that few rows meet.
+/// Joins the table with itself on at least two keys, to keep the result small.
 fn joined_tables(choices: &mut Choices) -> Source {
     let (left, right) = (table(choices), table(choices));
-    let join = choices.of(&JOINS);
+    let join = choices.pick(&JOINS);
     let names: &[&str] =
         [&["full_aqs_id", "utc"][..], &["parameter", "utc"], &IDENTITY, &["site_name", "utc", "aqi"]][choices.below(4)];
     if choices.once_in(2) {
@@ -105,13 +105,13 @@ fn joined_tables(choices: &mut Choices) -> Source {
     joined(&left, join, &right, &format!("ON {}", on.join(" AND ")))
 }
 
-/// All by the whole key. By name as well, where a name means one column.
+/// Joins three tables on the full key, with ON or with USING, which keeps the names unambiguous.
 fn three_tables(choices: &mut Choices) -> Source {
     let [first, second, third] = [0; 3].map(|_| table(choices));
     let by_name = choices.once_in(2);
     let mut all = first;
     for next in [second, third] {
-        let join = choices.of(&JOINS);
+        let join = choices.pick(&JOINS);
         if by_name {
             all = joined_using(&all, join, &next, &IDENTITY);
         } else {
@@ -122,34 +122,34 @@ fn three_tables(choices: &mut Choices) -> Source {
     all
 }
 
-/// Two queries whose first columns have the same names and kinds.
+/// Joins two subqueries whose first columns have the same names and kinds.
 fn joined_queries(choices: &mut Choices, depth: usize) -> Source {
     let kinds = choices.list(1, 2, key_kind);
     let both = [0, 1].map(|_| {
         let kinds: Vec<Kind> = kinds.iter().copied().chain([key_kind(choices)]).collect();
-        few(choices, &kinds, depth)
+        limited_subquery(choices, &kinds, depth)
     });
     let [left, right] = both;
     match choices.below(4) {
         0 => {
             let on = format!("ON {} = {}", left.columns[0].text, right.columns[0].text);
-            joined(&left, choices.of(&JOINS), &right, &on)
+            joined(&left, choices.pick(&JOINS), &right, &on)
         }
         1 => joined(&left, "CROSS JOIN", &right, ""),
         _ => {
             let names: Vec<String> = (1..=kinds.len()).map(|at| format!("x{at}")).collect();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            joined_using(&left, choices.of(&JOINS), &right, &names)
+            joined_using(&left, choices.pick(&JOINS), &right, &names)
         }
     }
 }
 
-/// The first rows of a query, so that all of them may meet all others.
-fn few(choices: &mut Choices, kinds: &[Kind], depth: usize) -> Source {
-    let mut few = derived(choices, kinds, depth);
+/// Generates a subquery limited to 20 rows, so that a cross join stays small.
+fn limited_subquery(choices: &mut Choices, kinds: &[Kind], depth: usize) -> Source {
+    let mut limited = derived(choices, kinds, depth);
     let order: Vec<String> = (1..=kinds.len()).map(|at| format!("{at} NULLS LAST")).collect();
     let alias = choices.name('q');
-    few.text = format!("(SELECT * FROM {} ORDER BY {} LIMIT 20) AS {alias}", few.text, order.join(", "));
-    few.columns = columns_of_query(&alias, kinds);
-    few
+    limited.text = format!("(SELECT * FROM {} ORDER BY {} LIMIT 20) AS {alias}", limited.text, order.join(", "));
+    limited.columns = columns_of_query(&alias, kinds);
+    limited
 }

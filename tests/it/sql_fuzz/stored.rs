@@ -1,5 +1,5 @@
-//! DuckDB's answers to 300 statements, kept so that no Python is needed: a line for each, with the seed that makes the
-//! statement again.
+//! Compares with DuckDB's stored results for 300 statements, so that Python is not needed. Each line of `expected.txt`
+//! has the seed that regenerates its statement.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -8,19 +8,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::choices::Choices;
 use super::data::{days, to_csv};
-use super::engine::Ours;
+use super::engine::EngineUnderTest;
 use super::oracles::SqlOracle;
 use super::queries::statement;
-use super::results::Answer;
+use super::results::ComparableResult;
 
 const STATEMENTS: usize = 300;
-const ANEW: &str = "if what is generated was changed, make the answers anew: \
-     OVERLAY_PYTHON=PYTHON cargo test --test it generated::stored::make -- --ignored";
+const REGENERATE_HINT: &str = "if the generator has changed, regenerate the results: OVERLAY_PYTHON=PYTHON cargo test --test it \
+     sql_fuzz::stored::regenerate -- --ignored";
 
-/// What is kept of an answer.
-fn line(seed: u64, sql: &str, answer: &Answer, in_order: bool) -> String {
+/// Formats the stored line: seed, statement hash, row count and result digest.
+fn line(seed: u64, sql: &str, result: &ComparableResult, in_order: bool) -> String {
     let statement = xxh3_64(sql.as_bytes()) >> 32;
-    format!("{seed} {statement:08x} {} {:016x}", answer.rows.len(), answer.digest(in_order))
+    format!("{seed} {statement:08x} {} {:016x}", result.rows.len(), result.digest(in_order))
 }
 
 fn file() -> PathBuf {
@@ -32,42 +32,42 @@ fn digest_of_rows() -> String {
 }
 
 #[test]
-fn answers_are_those_that_duckdb_gave() {
-    let ours = Ours::new(&days());
-    let stored = std::fs::read_to_string(file()).expect("it is kept with the source");
+fn results_match_stored_duckdb_results() {
+    let ours = EngineUnderTest::new(&days());
+    let stored = std::fs::read_to_string(file()).expect("expected.txt is in the repository");
     let mut lines = stored.lines();
-    assert_eq!(lines.next(), Some(digest_of_rows().as_str()), "the rows are others; {ANEW}");
-    let (mut asked, mut wrong) = (0, Vec::new());
+    assert_eq!(lines.next(), Some(digest_of_rows().as_str()), "the test data has changed; {REGENERATE_HINT}");
+    let (mut checked, mut wrong) = (0, Vec::new());
     for expected in lines {
         let seed: u64 = expected.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a seed comes first");
-        let made = statement(&mut Choices::seeded(seed));
-        let given = match ours.answer(&made.sql) {
-            Ok(answer) => line(seed, &made.sql, &answer, made.in_order),
+        let generated = statement(&mut Choices::seeded(seed));
+        let actual = match ours.query(&generated.sql) {
+            Ok(result) => line(seed, &generated.sql, &result, generated.in_order),
             Err(error) => error,
         };
-        if given != expected {
-            wrong.push(format!("{}\n    {expected} is right\n    {given}", made.sql));
+        if actual != expected {
+            wrong.push(format!("{}\n    expected {expected}\n    got      {actual}", generated.sql));
         }
-        asked += 1;
+        checked += 1;
     }
-    assert_eq!(asked, STATEMENTS);
+    assert_eq!(checked, STATEMENTS);
     let count = wrong.len();
-    assert!(wrong.is_empty(), "{count} answers differ from DuckDB's; {ANEW}\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{count} results differ from DuckDB's; {REGENERATE_HINT}\n{}", wrong.join("\n"));
 }
 
 #[test]
-#[ignore = "writes DuckDB's answers into the source; needs a Python with duckdb"]
-fn make() {
+#[ignore = "rewrites expected.txt with DuckDB's results; needs a Python with duckdb"]
+fn regenerate() {
     let days = days();
     let mut duckdb = SqlOracle::duckdb_without_zones(&days);
     let mut text = digest_of_rows() + "\n";
-    let answered = (0..).filter_map(|seed| {
-        let made = statement(&mut Choices::seeded(seed));
-        let answer = duckdb.answer(made.zone, &made.sql).ok()?.without_time_types();
-        Some(line(seed, &made.sql, &answer, made.in_order))
+    let lines = (0..).filter_map(|seed| {
+        let generated = statement(&mut Choices::seeded(seed));
+        let result = duckdb.query(generated.zone, &generated.sql).ok()?.without_time_types();
+        Some(line(seed, &generated.sql, &result, generated.in_order))
     });
-    for line in answered.take(STATEMENTS) {
-        writeln!(text, "{line}").expect("a text takes it");
+    for line in lines.take(STATEMENTS) {
+        writeln!(text, "{line}").expect("writing to a string cannot fail");
     }
-    std::fs::write(file(), text).expect("written");
+    std::fs::write(file(), text).expect("the write succeeds");
 }

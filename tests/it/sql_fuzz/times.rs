@@ -59,26 +59,26 @@ pub fn expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: us
         Kind::Date => match choices.below(7) {
             0..3 => format!("CAST({} AS DATE)", time(choices)),
             3 => format!("({} AT TIME ZONE {})::date", time(choices), zone(choices, scope)),
-            4 => format!("({} {} {})", date(choices), sign(choices), choices.of(&["1", "2", "30"])),
-            5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple(choices, scope, Kind::Whole)),
+            4 => format!("({} {} {})", date(choices), sign(choices), choices.pick(&["1", "2", "30"])),
+            5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple(choices, scope, Kind::Integer)),
             _ => format!("CAST(CAST({} AS TEXT) AS DATE)", time_or_date(choices, scope, depth)),
         },
-        Kind::Whole => match choices.below(6) {
-            0..3 => format!("CAST(extract({} FROM {}) AS INTEGER)", choices.of(&INTEGER_FIELDS), time(choices)),
+        Kind::Integer => match choices.below(6) {
+            0..3 => format!("CAST(extract({} FROM {}) AS INTEGER)", choices.pick(&INTEGER_FIELDS), time(choices)),
             3 => format!("({} - {})", date(choices), date(choices)),
-            4 => format!("({} / {})", simple(choices, scope, Kind::Whole), choices.of(&["2", "7", "-3"])),
-            _ => format!("extract({} FROM {})::int", choices.of(&["day", "dow", "doy", "week"]), date(choices)),
+            4 => format!("({} / {})", simple(choices, scope, Kind::Integer), choices.pick(&["2", "7", "-3"])),
+            _ => format!("extract({} FROM {})::int", choices.pick(&["day", "dow", "doy", "week"]), date(choices)),
         },
         Kind::Exact => field(choices, scope, depth),
-        Kind::Rounded => format!("({} / {})", field(choices, scope, depth), choices.of(&["24", "7", "3600"])),
+        Kind::Rounded => format!("({} / {})", field(choices, scope, depth), choices.pick(&["24", "7", "3600"])),
         Kind::Text => match choices.below(5) {
             0 | 1 => format!("CAST({} AS TEXT)", time_or_date(choices, scope, depth)),
             2 => format!("('at ' || {})", time_or_date(choices, scope, depth)),
             3 => format!("CAST(CAST({} AS TIME) AS TEXT)", time(choices)),
             _ => format!("CAST({} - {} AS TEXT)", time(choices), time(choices)),
         },
-        Kind::Truth => format!("({})", comparison(choices, scope, depth)),
-        Kind::Span => return None,
+        Kind::Boolean => format!("({})", comparison(choices, scope, depth)),
+        Kind::Interval => return None,
     })
 }
 
@@ -86,8 +86,8 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     let time = |choices: &mut Choices| value(choices, scope, Kind::Time, depth);
     let either = |choices: &mut Choices| time_or_date(choices, scope, depth);
     let unit =
-        |choices: &mut Choices| choices.of(&["day", "hour", "day", "month", "week", "quarter", "year", "minute"]);
-    let timestamp_type = |choices: &mut Choices| choices.of(&["TIMESTAMP", "TIMESTAMPTZ"]);
+        |choices: &mut Choices| choices.pick(&["day", "hour", "day", "month", "week", "quarter", "year", "minute"]);
+    let timestamp_type = |choices: &mut Choices| choices.pick(&["TIMESTAMP", "TIMESTAMPTZ"]);
     match choices.below(20) {
         0..4 => format!("({} AT TIME ZONE {})", time(choices), zone(choices, scope)),
         4..7 => format!("({} {} {})", either(choices), sign(choices), interval(choices)),
@@ -95,30 +95,30 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         9 => format!("date_trunc('{}', {}, {})", unit(choices), time(choices), zone(choices, scope)),
         10 | 11 => format!("CAST({} AS {})", either(choices), timestamp_type(choices)),
         12 => {
-            let stride = choices.of(&["1 day", "6 hours", "45 minutes", "7 days"]);
+            let stride = choices.pick(&["1 day", "6 hours", "45 minutes", "7 days"]);
             format!("date_bin(INTERVAL '{stride}', {}, {})", time(choices), timestamp_literal(choices))
         }
         13 => format!("to_timestamp(extract(epoch FROM {}))", time(choices)),
         14 => {
             // The two US transitions.
-            let epoch = choices.of(&["1583661600", "1604221200.5"]);
-            format!("to_timestamp({epoch} - {} % 500 * 60)", simple(choices, scope, Kind::Whole))
+            let epoch = choices.pick(&["1583661600", "1604221200.5"]);
+            format!("to_timestamp({epoch} - {} % 500 * 60)", simple(choices, scope, Kind::Integer))
         }
         15 => format!("CAST(CAST({} AS TEXT) AS {})", either(choices), timestamp_type(choices)),
         16 => format!("({} + CAST({} AS TIME))", value(choices, scope, Kind::Date, depth), time(choices)),
         17 => {
             let step = match choices.once_in(2) {
                 true => format!("({} - {})", simple(choices, scope, Kind::Time), timestamp_literal(choices)),
-                false => format!("{} % 30 * {}", simple(choices, scope, Kind::Whole), interval(choices)),
+                false => format!("{} % 30 * {}", simple(choices, scope, Kind::Integer), interval(choices)),
             };
             format!("({} + {step})", time(choices))
         }
         18 => {
-            let function = choices.of(&["coalesce", "greatest", "least"]);
+            let function = choices.pick(&["coalesce", "greatest", "least"]);
             format!("{function}({}, {})", time(choices), operand(choices, scope, depth))
         }
         _ => {
-            let condition = simple(choices, scope, Kind::Truth);
+            let condition = simple(choices, scope, Kind::Boolean);
             format!("CASE WHEN {condition} THEN {} ELSE {} END", operand(choices, scope, depth), time(choices))
         }
     }
@@ -128,12 +128,12 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     let time = value(choices, scope, Kind::Time, depth);
     let (field, source) = match choices.below(6) {
-        0..3 => (choices.of(&INTEGER_FIELDS), time),
-        3 => (choices.of(&["epoch", "second", "epoch", "milliseconds"]), time),
-        4 => (choices.of(&["epoch", "day", "year"]), value(choices, scope, Kind::Date, depth)),
+        0..3 => (choices.pick(&INTEGER_FIELDS), time),
+        3 => (choices.pick(&["epoch", "second", "epoch", "milliseconds"]), time),
+        4 => (choices.pick(&["epoch", "day", "year"]), value(choices, scope, Kind::Date, depth)),
         _ => {
             let difference = format!("{time} - {}", value(choices, scope, Kind::Time, depth));
-            (choices.of(&["epoch", "day", "hour", "minute"]), difference)
+            (choices.pick(&["epoch", "day", "hour", "minute"]), difference)
         }
     };
     if choices.once_in(3) {
@@ -146,8 +146,8 @@ fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 /// Compares dates, instants and wall-clock values with each other, or two times of day.
 pub fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     if choices.once_in(8) {
-        let (time, clock) = (value(choices, scope, Kind::Time, depth), choices.of(&CLOCK_TIMES));
-        return format!("CAST({time} AS TIME) {} {}'{clock}'", operator(choices), choices.of(&["TIME ", ""]));
+        let (time, clock) = (value(choices, scope, Kind::Time, depth), choices.pick(&CLOCK_TIMES));
+        return format!("CAST({time} AS TIME) {} {}'{clock}'", operator(choices), choices.pick(&["TIME ", ""]));
     }
     let first = time_or_date(choices, scope, depth);
     compare(choices, &first, |choices| operand(choices, scope, 0))
@@ -160,11 +160,11 @@ pub fn local(choices: &mut Choices, utc: &str) -> Column {
     let (text, kind) = match choices.below(10) {
         0..3 => (format!("{time}::date"), Kind::Date),
         3 | 4 => {
-            (format!("date_trunc('{}', {time})", choices.of(&["day", "day", "hour", "month", "week"])), Kind::Time)
+            (format!("date_trunc('{}', {time})", choices.pick(&["day", "day", "hour", "month", "week"])), Kind::Time)
         }
         5 => (format!("date_trunc('day', {utc}, '{zone}')"), Kind::Time),
         6 => (format!("{time}::timestamp"), Kind::Time),
-        7 => (format!("extract({} FROM {time})", choices.of(&["hour", "day", "year"])), Kind::Exact),
+        7 => (format!("extract({} FROM {time})", choices.pick(&["hour", "day", "year"])), Kind::Exact),
         _ => (time, Kind::Time),
     };
     Column { text, kind }
@@ -174,15 +174,15 @@ pub fn local(choices: &mut Choices, utc: &str) -> Column {
 pub fn local_filter(choices: &mut Choices, utc: &str) -> String {
     let Column { text, kind } = local(choices, utc);
     compare(choices, &text, |choices| match (kind, choices.below(12)) {
-        (Kind::Exact, _) => choices.of(&["1", "2", "0", "8", "23", "2020", "1.5"]).to_owned(),
+        (Kind::Exact, _) => choices.pick(&["1", "2", "0", "8", "23", "2020", "1.5"]).to_owned(),
         (_, 0..10) => constant(choices),
         (_, 10) => format!("{} {} {}", date_literal(choices), sign(choices), interval(choices)),
-        _ => choices.of(&["'9999-12-31'", "DATE '9999-12-31'", "TIMESTAMP '0001-01-02 00:00:00'"]).to_owned(),
+        _ => choices.pick(&["'9999-12-31'", "DATE '9999-12-31'", "TIMESTAMP '0001-01-02 00:00:00'"]).to_owned(),
     })
 }
 
 fn compare(choices: &mut Choices, first: &str, mut other: impl FnMut(&mut Choices) -> String) -> String {
-    let not = choices.of(&["", "", "NOT "]);
+    let not = choices.pick(&["", "", "NOT "]);
     match choices.below(10) {
         0..5 => format!("{first} {} {}", operator(choices), other(choices)),
         5 => format!("{} {} {first}", other(choices), operator(choices)),
@@ -195,17 +195,17 @@ fn compare(choices: &mut Choices, first: &str, mut other: impl FnMut(&mut Choice
 /// Generates a call of `generate_series` that crosses a transition.
 pub fn series(choices: &mut Choices) -> String {
     let (first, last, step) = match choices.below(5) {
-        0 => ("2020-01-31", "2020-12-31", choices.of(&["1 month", "7 days", "1 month 1 day"])),
+        0 => ("2020-01-31", "2020-12-31", choices.pick(&["1 month", "7 days", "1 month 1 day"])),
         days => {
             let [first, last] = if days < 3 { ["2020-03-06", "2020-03-10"] } else { ["2020-10-30", "2020-11-03"] };
-            (first, last, choices.of(&["1 day", "1 hour", "24 hours", "90 minutes"]))
+            (first, last, choices.pick(&["1 day", "1 hour", "24 hours", "90 minutes"]))
         }
     };
     let (first, last, sign) = if choices.once_in(5) { (last, first, "-") } else { (first, last, "") };
     let mut bound = |date: &str| match choices.below(5) {
         0 => format!("DATE '{date}'"),
-        1 | 2 => format!("TIMESTAMP '{date} {}'", choices.of(&CLOCK_TIMES)),
-        _ => format!("TIMESTAMPTZ '{date} {}'", choices.of(&CLOCK_TIMES)),
+        1 | 2 => format!("TIMESTAMP '{date} {}'", choices.pick(&CLOCK_TIMES)),
+        _ => format!("TIMESTAMPTZ '{date} {}'", choices.pick(&CLOCK_TIMES)),
     };
     format!("generate_series({}, {}, INTERVAL '{sign}{step}')", bound(first), bound(last))
 }
@@ -213,27 +213,27 @@ pub fn series(choices: &mut Choices) -> String {
 pub fn timestamp_literal(choices: &mut Choices) -> String {
     match choices.once_in(2) {
         true => format!("TIMESTAMPTZ {}", timestamp_string(choices)),
-        false => format!("TIMESTAMP '{} {}'", choices.of(&DATES), choices.of(&CLOCK_TIMES)),
+        false => format!("TIMESTAMP '{} {}'", choices.pick(&DATES), choices.pick(&CLOCK_TIMES)),
     }
 }
 
 pub fn date_literal(choices: &mut Choices) -> String {
-    format!("DATE '{}'", choices.of(&DATES))
+    format!("DATE '{}'", choices.pick(&DATES))
 }
 
 /// Generates a literal of any date or timestamp type, or a string that takes the type of the other operand.
 pub fn constant(choices: &mut Choices) -> String {
     match choices.below(7) {
         0 | 1 => date_literal(choices),
-        2 | 3 => format!("'{}'", choices.of(&DATES)),
+        2 | 3 => format!("'{}'", choices.pick(&DATES)),
         4 | 5 => timestamp_literal(choices),
         _ => timestamp_string(choices),
     }
 }
 
 fn timestamp_string(choices: &mut Choices) -> String {
-    let offset = choices.of(&["", "", "", "Z", "-08", "+05:30", " America/Los_Angeles"]);
-    format!("'{} {}{offset}'", choices.of(&DATES), choices.of(&CLOCK_TIMES))
+    let offset = choices.pick(&["", "", "", "Z", "-08", "+05:30", " America/Los_Angeles"]);
+    format!("'{} {}{offset}'", choices.pick(&DATES), choices.pick(&CLOCK_TIMES))
 }
 
 fn time_or_date(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
@@ -246,7 +246,7 @@ fn operand(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 }
 
 pub fn zone_name(choices: &mut Choices) -> &'static str {
-    choices.of(&ZONES)
+    choices.pick(&ZONES)
 }
 
 /// Generates a constant zone, or one that depends on the row.
@@ -255,19 +255,19 @@ fn zone(choices: &mut Choices, scope: &[Column]) -> String {
     if !choices.once_in(5) {
         return format!("'{first}'");
     }
-    format!("CASE WHEN {} THEN '{first}' ELSE '{}' END", simple(choices, scope, Kind::Truth), zone_name(choices))
+    format!("CASE WHEN {} THEN '{first}' ELSE '{}' END", simple(choices, scope, Kind::Boolean), zone_name(choices))
 }
 
 fn interval(choices: &mut Choices) -> String {
     let lengths =
         ["1 day", "1 hour", "24 hours", "1 month", "30 minutes", "1 day 2 hours", "7 days", "8 months", "1 year"];
-    format!("INTERVAL '{}'", choices.of(&lengths))
+    format!("INTERVAL '{}'", choices.pick(&lengths))
 }
 
 fn operator(choices: &mut Choices) -> &'static str {
-    choices.of(&["=", "<", ">", "<=", ">=", "=", "<>"])
+    choices.pick(&["=", "<", ">", "<=", ">=", "=", "<>"])
 }
 
 fn sign(choices: &mut Choices) -> &'static str {
-    choices.of(&["+", "-"])
+    choices.pick(&["+", "-"])
 }

@@ -1,38 +1,44 @@
-//! Expressions that give a value of a wanted kind.
+//! Generates expressions of a given kind.
 
 use super::choices::Choices;
 use super::conditions::condition;
 use super::scope::{Column, Kind};
 use super::times;
 
-/// An expression that can stand beside any operator: a name, a literal, a call, or in parentheses.
+/// Generates an expression that is safe next to any operator: a column, a literal, a call or a parenthesized
+/// expression.
 pub fn value(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
     choices.part(|choices| {
         if depth == 0 || choices.below(5) < 3 {
             return simple(choices, scope, kind);
         }
-        if choices.once_in(3) { any(choices, scope, kind, depth - 1) } else { own(choices, scope, kind, depth - 1) }
+        if choices.once_in(3) {
+            generic_expression(choices, scope, kind, depth - 1)
+        } else {
+            typed_expression(choices, scope, kind, depth - 1)
+        }
     })
 }
 
-/// A column, or what is nearest to one where there is none of the kind; now and then a literal.
+/// Generates a column of this kind, or derives a value from another column if there is none. Occasionally generates a
+/// literal.
 pub fn simple(choices: &mut Choices, scope: &[Column], kind: Kind) -> String {
-    let fitting: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
+    let candidates: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
     if choices.once_in(10) {
         return literal(choices, kind);
     }
-    if !fitting.is_empty() {
-        return fitting[choices.below(fitting.len())].text.clone();
+    if !candidates.is_empty() {
+        return candidates[choices.below(candidates.len())].text.clone();
     }
-    let mut of = |kind: Kind| {
+    let mut first_of_kind = |kind: Kind| {
         let other = scope.iter().find(|column| column.kind == kind);
         other.map_or_else(|| literal(choices, kind), |column| column.text.clone())
     };
     match kind {
-        Kind::Date => format!("CAST({} AS DATE)", of(Kind::Time)),
-        Kind::Truth => format!("({} > 50)", of(Kind::Whole)),
-        Kind::Span => format!("({} - TIMESTAMP '2020-08-30 09:00:00')", of(Kind::Time)),
-        Kind::Rounded => format!("({} / 3.0)", of(Kind::Exact)),
+        Kind::Date => format!("CAST({} AS DATE)", first_of_kind(Kind::Time)),
+        Kind::Boolean => format!("({} > 50)", first_of_kind(Kind::Integer)),
+        Kind::Interval => format!("({} - TIMESTAMP '2020-08-30 09:00:00')", first_of_kind(Kind::Time)),
+        Kind::Rounded => format!("({} / 3.0)", first_of_kind(Kind::Exact)),
         _ => literal(choices, kind),
     }
 }
@@ -41,18 +47,20 @@ pub fn literal(choices: &mut Choices, kind: Kind) -> String {
     let text = match kind {
         Kind::Time if choices.is_postgresql => return times::timestamp_literal(choices),
         Kind::Date if choices.is_postgresql => return times::date_literal(choices),
-        Kind::Whole => choices.of(&["0", "1", "-1", "2", "50", "100", "127", "128", "300", "32767", "40000"]),
-        Kind::Exact | Kind::Rounded => choices.of(&["0.0", "-0.0", "1.5", "-0.25", "35.5", "0", "2.0", "-7"]),
-        Kind::Text => choices.of(&["'CO'", "'PM2.5'", "''", "'NO2'", "'reno'", "'O''Neil'", "'Reno '", "'x'", "'S_1'"]),
-        Kind::Truth => choices.of(&["TRUE", "FALSE", "CAST(NULL AS BOOLEAN)"]),
-        Kind::Time => choices.of(&[
+        Kind::Integer => choices.pick(&["0", "1", "-1", "2", "50", "100", "127", "128", "300", "32767", "40000"]),
+        Kind::Exact | Kind::Rounded => choices.pick(&["0.0", "-0.0", "1.5", "-0.25", "35.5", "0", "2.0", "-7"]),
+        Kind::Text => {
+            choices.pick(&["'CO'", "'PM2.5'", "''", "'NO2'", "'reno'", "'O''Neil'", "'Reno '", "'x'", "'S_1'"])
+        }
+        Kind::Boolean => choices.pick(&["TRUE", "FALSE", "CAST(NULL AS BOOLEAN)"]),
+        Kind::Time => choices.pick(&[
             "TIMESTAMP '2020-08-31 00:00:00'",
             "TIMESTAMP '2020-08-31 09:00:00'",
             "TIMESTAMP '2020-09-01 23:00:00'",
             "TIMESTAMP '1969-12-31 23:59:59'",
         ]),
-        Kind::Date => choices.of(&["DATE '2020-08-31'", "DATE '2020-09-01'", "DATE '2020-02-29'"]),
-        Kind::Span => choices.of(&[
+        Kind::Date => choices.pick(&["DATE '2020-08-31'", "DATE '2020-09-01'", "DATE '2020-02-29'"]),
+        Kind::Interval => choices.pick(&[
             "INTERVAL '1 day'",
             "INTERVAL '24 hours'",
             "INTERVAL '25 hours'",
@@ -66,8 +74,9 @@ pub fn literal(choices: &mut Choices, kind: Kind) -> String {
     text.to_owned()
 }
 
-/// What there is for every kind. Conditions in here are without subqueries: those have no plan outside of WHERE.
-fn any(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
+/// Generates an expression form that exists for every kind. Its conditions have no subqueries, which cannot be planned
+/// outside WHERE.
+fn generic_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
     let first = value(choices, scope, kind, depth);
     let second = value(choices, scope, kind, depth);
     match choices.below(6) {
@@ -76,19 +85,19 @@ fn any(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Str
         2 => format!("CASE WHEN {} THEN {first} ELSE {second} END", condition(choices, scope, 0)),
         3 => format!("CASE WHEN {} THEN {first} END", condition(choices, scope, 0)),
         4 => {
-            let of = choices.of(&[&Kind::Whole, &Kind::Exact, &Kind::Text]);
-            let operand = simple(choices, scope, *of);
-            let whens = choices.list(1, 3, |choices| (literal(choices, *of), value(choices, scope, kind, 0)));
+            let operand_kind = choices.pick(&[&Kind::Integer, &Kind::Exact, &Kind::Text]);
+            let operand = simple(choices, scope, *operand_kind);
+            let whens = choices.list(1, 3, |choices| (literal(choices, *operand_kind), value(choices, scope, kind, 0)));
             let whens: String = whens.iter().map(|(when, then)| format!(" WHEN {when} THEN {then}")).collect();
             format!("CASE {operand}{whens} ELSE {first} END")
         }
-        _ if matches!(kind, Kind::Span | Kind::Truth) => format!("coalesce({first}, {second})"),
-        _ => format!("{}({first}, {second})", choices.of(&["greatest", "least"])),
+        _ if matches!(kind, Kind::Interval | Kind::Boolean) => format!("coalesce({first}, {second})"),
+        _ => format!("{}({first}, {second})", choices.pick(&["greatest", "least"])),
     }
 }
 
-/// What there is for this kind only.
-fn own(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
+/// Generates an expression that is specific to this kind.
+fn typed_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
     if choices.is_postgresql
         && (matches!(kind, Kind::Time | Kind::Date) || choices.once_in(3))
         && let Some(expression) = times::expression(choices, scope, kind, depth)
@@ -97,17 +106,17 @@ fn own(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Str
     }
     let mut part = |kind: Kind, choices: &mut Choices| value(choices, scope, kind, depth);
     match kind {
-        Kind::Whole => whole(choices, &mut part),
+        Kind::Integer => integer_expression(choices, &mut part),
         Kind::Exact => {
             let (first, second) = (part(kind, choices), part(kind, choices));
             match choices.below(7) {
-                0..3 => format!("({first} {} {second})", choices.of(&["+", "-"])),
-                3 => format!("({first} * {})", literal(choices, Kind::Whole)),
-                4 => format!("CAST({} AS DOUBLE PRECISION)", part(Kind::Whole, choices)),
+                0..3 => format!("({first} {} {second})", choices.pick(&["+", "-"])),
+                3 => format!("({first} * {})", literal(choices, Kind::Integer)),
+                4 => format!("CAST({} AS DOUBLE PRECISION)", part(Kind::Integer, choices)),
                 5 => format!("(- {first})"),
                 // PostgreSQL rounds a double half to even; DuckDB and Overlay round it away from zero.
-                _ if choices.is_postgresql => format!("{}({first})", choices.of(&["abs", "ceil", "floor"])),
-                _ => format!("{}({first})", choices.of(&["abs", "ceil", "floor", "round"])),
+                _ if choices.is_postgresql => format!("{}({first})", choices.pick(&["abs", "ceil", "floor"])),
+                _ => format!("{}({first})", choices.pick(&["abs", "ceil", "floor", "round"])),
             }
         }
         Kind::Rounded => {
@@ -120,48 +129,48 @@ fn own(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> Str
             }
         }
         Kind::Text => text(choices, &mut part),
-        Kind::Truth => format!("({})", condition(choices, scope, 0)),
+        Kind::Boolean => format!("({})", condition(choices, scope, 0)),
         Kind::Time => match choices.below(4) {
-            0 | 1 => format!("({} {} {})", part(kind, choices), choices.of(&["+", "-"]), step(choices)),
+            0 | 1 => format!("({} {} {})", part(kind, choices), choices.pick(&["+", "-"]), step(choices)),
             2 => format!(
                 "date_trunc('{}', {})",
-                choices.of(&["day", "hour", "month", "week", "year"]),
+                choices.pick(&["day", "hour", "month", "week", "year"]),
                 part(kind, choices)
             ),
-            _ => format!("({} {} {})", part(Kind::Date, choices), choices.of(&["+", "-"]), step(choices)),
+            _ => format!("({} {} {})", part(Kind::Date, choices), choices.pick(&["+", "-"]), step(choices)),
         },
         Kind::Date => match choices.below(4) {
             0..3 => format!("CAST({} AS DATE)", part(Kind::Time, choices)),
-            _ => format!("({} {} {})", part(kind, choices), choices.of(&["+", "-"]), choices.of(&["1", "2", "30"])),
+            _ => format!("({} {} {})", part(kind, choices), choices.pick(&["+", "-"]), choices.pick(&["1", "2", "30"])),
         },
-        Kind::Span => format!("({} - {})", part(Kind::Time, choices), part(Kind::Time, choices)),
+        Kind::Interval => format!("({} - {})", part(Kind::Time, choices), part(Kind::Time, choices)),
     }
 }
 
-fn whole(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
-    let first = part(Kind::Whole, choices);
+fn integer_expression(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
+    let first = part(Kind::Integer, choices);
     match choices.below(14) {
-        0..3 => format!("({first} {} {})", choices.of(&["+", "-", "*"]), part(Kind::Whole, choices)),
-        3 => format!("({first} % {})", choices.of(&["2", "7", "100"])),
+        0..3 => format!("({first} {} {})", choices.pick(&["+", "-", "*"]), part(Kind::Integer, choices)),
+        3 => format!("({first} % {})", choices.pick(&["2", "7", "100"])),
         4 => format!("(- {first})"),
         5 => format!("abs({first})"),
         6 => format!("length({})", part(Kind::Text, choices)),
         7 => {
             format!(
                 "CAST(extract({} FROM {}) AS BIGINT)",
-                choices.of(&["hour", "day", "month", "dow", "doy"]),
+                choices.pick(&["hour", "day", "month", "dow", "doy"]),
                 part(Kind::Time, choices)
             )
         }
         8 => format!(
             "CAST(extract({} FROM {}) AS BIGINT)",
-            choices.of(&["day", "year", "week"]),
+            choices.pick(&["day", "year", "week"]),
             part(Kind::Date, choices)
         ),
         9 => format!("({} - {})", part(Kind::Date, choices), part(Kind::Date, choices)),
-        10 => format!("CAST({} AS INTEGER)", part(Kind::Truth, choices)),
-        11 => format!("({first} {})", choices.of(&["& 6", "| 8"])),
-        12 => format!("strpos({}, {})", part(Kind::Text, choices), choices.of(&["'O'", "'e'", "''"])),
+        10 => format!("CAST({} AS INTEGER)", part(Kind::Boolean, choices)),
+        11 => format!("({first} {})", choices.pick(&["& 6", "| 8"])),
+        12 => format!("strpos({}, {})", part(Kind::Text, choices), choices.pick(&["'O'", "'e'", "''"])),
         _ => format!("CAST(floor({}) AS BIGINT)", part(Kind::Exact, choices)),
     }
 }
@@ -171,20 +180,20 @@ fn text(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> Strin
     match choices.below(10) {
         0 => format!("upper({first})"),
         1 => format!("lower({first})"),
-        2 => format!("substr({first}, {}, {})", choices.of(&["1", "2", "3"]), choices.of(&["1", "2", "4"])),
+        2 => format!("substr({first}, {}, {})", choices.pick(&["1", "2", "3"]), choices.pick(&["1", "2", "4"])),
         3 => format!("({first} || {})", part(Kind::Text, choices)),
         4 => format!("trim({first})"),
-        5 => format!("replace({first}, {}, 'y')", choices.of(&["'O'", "'2'", "'e'"])),
-        6 => format!("{}({first}, {})", choices.of(&["left", "right"]), choices.of(&["1", "3"])),
+        5 => format!("replace({first}, {}, 'y')", choices.pick(&["'O'", "'2'", "'e'"])),
+        6 => format!("{}({first}, {})", choices.pick(&["left", "right"]), choices.pick(&["1", "3"])),
         7 => format!("concat({first}, {})", part(Kind::Text, choices)),
         8 => format!("reverse({first})"),
-        _ => format!("CAST({} AS VARCHAR)", part(Kind::Whole, choices)),
+        _ => format!("CAST({} AS VARCHAR)", part(Kind::Integer, choices)),
     }
 }
 
-/// What is added to a time.
+/// Generates an interval to add to a time.
 fn step(choices: &mut Choices) -> &'static str {
-    choices.of(&[
+    choices.pick(&[
         "INTERVAL '7 hours'",
         "INTERVAL '1 day'",
         "INTERVAL '36 hours'",
@@ -194,13 +203,13 @@ fn step(choices: &mut Choices) -> &'static str {
     ])
 }
 
-/// What a value of this kind is compared with: times are often given as mere text.
-pub fn compared(choices: &mut Choices, kind: Kind) -> String {
+/// Generates a constant to compare with a value of this kind. Times are often plain strings.
+pub fn comparand(choices: &mut Choices, kind: Kind) -> String {
     let texts: &[&str] = match kind {
         Kind::Time | Kind::Date if choices.is_postgresql => return times::constant(choices),
         Kind::Time => &["'2020-08-31'", "'2020-08-31 09:00:00'", "'2020-09-01T23:00:00'"],
         Kind::Date => &["'2020-08-31'", "'2020-09-01'"],
         _ => return literal(choices, kind),
     };
-    if choices.once_in(3) { choices.of(texts).to_owned() } else { literal(choices, kind) }
+    if choices.once_in(3) { choices.pick(texts).to_owned() } else { literal(choices, kind) }
 }

@@ -1,4 +1,4 @@
-//! Queries as a client asks them, and answers read to their end.
+//! Builds client queries and collects their results.
 
 use std::sync::Arc;
 
@@ -7,69 +7,69 @@ use arrow::datatypes::SchemaRef;
 use overlay_client::Client;
 use overlay_core::DateRange;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::request::{Ask, BoundingBox, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::Footer;
 
-use crate::support::cluster::PATIENCE;
-use crate::support::oracle::Question;
-use crate::support::rows::texts;
+use crate::support::cluster::WAIT_TIMEOUT;
+use crate::support::oracle::OracleQuery;
+use crate::support::rows::row_strings;
 
-/// An answer read to its end.
-pub struct Answer {
-    /// One text a row, sorted.
+/// A result that has been read completely.
+pub struct CollectedResult {
+    /// One string per row, sorted.
     pub rows: Vec<String>,
-    /// One text a row, in the order of the answer.
+    /// One string per row, in result order.
     pub in_order: Vec<String>,
-    /// Rows of each chunk.
+    /// The number of rows in each chunk.
     pub chunk_rows: Vec<usize>,
     pub schema: SchemaRef,
     pub footer: Footer,
-    /// How many Leaders died over it.
+    /// The number of Leader failovers during the query.
     pub leaders_lost: u32,
 }
 
-/// Opens a query and reads its answer to the end.
-pub async fn read(client: &Client, spec: QuerySpec) -> Result<Answer, Failure> {
-    let mut answer = client.open(spec).await?;
+/// Runs a query and reads the whole result.
+pub async fn collect_result(client: &Client, spec: QuerySpec) -> Result<CollectedResult, Failure> {
+    let mut reader = client.open(spec).await?;
     let mut batches: Vec<RecordBatch> = Vec::new();
-    while let Some(batch) = answer.next().await {
+    while let Some(batch) = reader.next().await {
         batches.push(batch?);
     }
-    let in_order: Vec<String> = batches.iter().flat_map(texts).collect();
+    let in_order: Vec<String> = batches.iter().flat_map(row_strings).collect();
     let mut rows = in_order.clone();
     rows.sort();
-    Ok(Answer {
+    Ok(CollectedResult {
         rows,
         in_order,
         chunk_rows: batches.iter().map(RecordBatch::num_rows).collect(),
-        schema: Arc::clone(answer.schema().expect("an answer that ended has a schema")),
-        leaders_lost: answer.times_resumed(),
-        footer: answer.footer().expect("an answer that ended has a footer").clone(),
+        schema: Arc::clone(reader.schema().expect("a finished result has a schema")),
+        leaders_lost: reader.times_resumed(),
+        footer: reader.footer().expect("a finished result has a footer").clone(),
     })
 }
 
-/// A query with the client's defaults.
-pub fn spec(ask: Ask) -> QuerySpec {
-    QuerySpec { time_left: Some(PATIENCE), ..QuerySpec::of(ask) }
+/// Builds a query with the client's defaults.
+pub fn spec(kind: QueryKind) -> QuerySpec {
+    QuerySpec { time_left: Some(WAIT_TIMEOUT), ..QuerySpec::new(kind) }
 }
 
-/// A SQL query.
+/// Builds a SQL query.
 pub fn sql(text: &str) -> QuerySpec {
-    spec(Ask::Sql(text.to_owned()))
+    spec(QueryKind::Sql(text.to_owned()))
 }
 
-/// A range query that asks what the oracle is asked.
-pub fn range(question: &Question) -> QuerySpec {
+/// Builds the range query that corresponds to an oracle query.
+pub fn range(query: &OracleQuery) -> QuerySpec {
     let date = |text: &str| text.parse().expect("a date");
-    let bbox = question.bbox.map(|[south, west, north, east]| BoundingBox { south, west, north, east });
-    spec(Ask::Range(RangeFilter {
+    let bbox = query.bbox.map(|[south, west, north, east]| BoundingBox { south, west, north, east });
+    spec(QueryKind::Range(RangeFilter {
         table: None,
-        parameter: question.parameter.map(str::to_owned),
-        min: question.min,
-        max: question.max,
-        dates: question.dates.map(|(from, to)| DateRange { from: date(from), to: date(to) }),
+        parameter: query.parameter.map(str::to_owned),
+        min: query.min,
+        max: query.max,
+        dates: query.dates.map(|(from, to)| DateRange { from: date(from), to: date(to) }),
         bbox,
-        columns: question.columns.iter().map(|column| column.to_string()).collect(),
+        columns: query.columns.iter().map(|column| column.to_string()).collect(),
         ..RangeFilter::default()
     }))
 }

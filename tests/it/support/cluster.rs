@@ -1,7 +1,7 @@
-//! A small overlay of real nodes in this process, on port 0, over a generated data set.
+//! A small cluster of real nodes that runs in the test process, on ephemeral ports, over a generated dataset.
 //!
-//! Each node has a runtime of its own, so that a kill takes everything of it away at once: tasks, connections,
-//! listener. What is waited for is polled against a deadline; nothing sleeps for a fixed time.
+//! Each node has its own runtime, so killing it drops its tasks, connections and listener together. Waits poll a
+//! condition until a deadline; nothing sleeps for a fixed time.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,28 +29,28 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-use crate::support::client::{Answer, read};
+use crate::support::client::{CollectedResult, collect_result};
 use crate::support::oracle::Oracle;
 
-/// Longer than anything here takes on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(20);
-const CALL: Duration = Duration::from_secs(5);
+/// Timeout for waits and queries; longer than any operation takes on a busy machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which processes there are, as `id role team neighbors`.
+/// The cluster topology. Each node is listed as `(id, role, team, neighbors)`.
 #[derive(Debug, Clone, Copy)]
-pub enum Graph {
+pub enum TestTopology {
     Six,
     Five,
-    /// A Leader and a worker that holds everything.
+    /// A Leader and one worker that stores all partitions.
     Pair,
     Embedded,
 }
 
-impl Graph {
+impl TestTopology {
     fn processes(self) -> &'static [(&'static str, &'static str, &'static str, &'static str)] {
         match self {
-            Graph::Six => &[
+            TestTopology::Six => &[
                 ("A", "leader", "green", "BE"),
                 ("B", "team_leader", "green", "ACD"),
                 ("C", "worker", "green", "B"),
@@ -58,29 +58,29 @@ impl Graph {
                 ("E", "team_leader", "pink", "AFD"),
                 ("F", "worker", "pink", "E"),
             ],
-            Graph::Five => &[
+            TestTopology::Five => &[
                 ("A", "leader", "all", "B"),
                 ("B", "team_leader", "all", "ACD"),
                 ("C", "worker", "all", "BE"),
                 ("D", "worker", "all", "BE"),
                 ("E", "worker", "all", "CD"),
             ],
-            Graph::Pair => &[("A", "leader", "all", "B"), ("B", "worker", "all", "A")],
-            Graph::Embedded => &[("A", "leader", "all", "")],
+            TestTopology::Pair => &[("A", "leader", "all", "B"), ("B", "worker", "all", "A")],
+            TestTopology::Embedded => &[("A", "leader", "all", "")],
         }
     }
 }
 
-/// What to build; the defaults are the shipped ones but for one thread a process.
+/// Cluster parameters. The defaults match the shipped configuration, except that each node has one thread.
 pub struct Setup {
-    pub graph: Graph,
+    pub graph: TestTopology,
     pub strategies: Value,
     pub limits: Value,
     pub replicas: Value,
     pub adopt_links: bool,
     pub days: u32,
     pub sites: u32,
-    /// Runs on the folder of the data set after it was generated and before it is ingested.
+    /// Called with the dataset directory after generation and before ingestion.
     pub edit: fn(&Path),
 }
 
@@ -90,32 +90,42 @@ impl Default for Setup {
             "chunking_strategy": "adaptive", "fairness_strategy": "strict", "chunk_size": 200 });
         let limits = json!({ "threads": 1 });
         let replicas = json!(1);
-        Setup { graph: Graph::Six, strategies, limits, replicas, adopt_links: true, days: 12, sites: 20, edit: |_| {} }
+        Setup {
+            graph: TestTopology::Six,
+            strategies,
+            limits,
+            replicas,
+            adopt_links: true,
+            days: 12,
+            sites: 20,
+            edit: |_| {},
+        }
     }
 }
 
-/// The first generated day: half of the default days are green's, half are pink's.
+/// The first generated day. With the default 12 days, the green and pink teams each store half.
 const FIRST_DAY: &str = "20200815";
-/// Few rows a zone, so that a day has several.
+/// Small enough that each partition has several zones.
 pub const ZONE_ROWS: usize = 64;
 pub const ZONES: Layout = Layout { zone_rows: ZONE_ROWS };
 
+/// A test cluster with its dataset, configuration and oracle.
 pub struct Cluster {
-    folder: TempDir,
-    pub text: Value,
+    dir: TempDir,
+    pub config_json: Value,
     config: Arc<Config>,
-    nodes: BTreeMap<NodeId, Running>,
+    nodes: BTreeMap<NodeId, RunningNode>,
     pub oracle: Oracle,
 }
 
-/// A node and all that belongs to it.
-pub struct Running {
-    /// `None` only while it is dropped.
+/// A running node and its runtime.
+pub struct RunningNode {
+    /// `None` only during shutdown.
     node: Option<Node>,
     runtime: Option<Runtime>,
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         self.node = None;
         if let Some(runtime) = self.runtime.take() {
@@ -124,150 +134,153 @@ impl Drop for Running {
     }
 }
 
-impl Running {
-    /// Whether the node comes to its end without being told to.
-    pub async fn ended_by_itself(&mut self) -> bool {
-        let node = self.node.as_mut().expect("it runs");
-        tokio::time::timeout(PATIENCE, node.run()).await.is_ok_and(|ended| ended.is_ok())
+impl RunningNode {
+    /// Returns whether the node exits cleanly on its own before the timeout.
+    pub async fn exits_on_its_own(&mut self) -> bool {
+        let node = self.node.as_mut().expect("the node is running");
+        tokio::time::timeout(WAIT_TIMEOUT, node.run()).await.is_ok_and(|output| output.is_ok())
     }
 
     /// Waits for the error with which the node stops.
     pub async fn failure(&mut self) -> NodeError {
-        let node = self.node.as_mut().expect("it runs");
-        tokio::time::timeout(PATIENCE, node.run()).await.expect("it stops").expect_err("it fails")
+        let node = self.node.as_mut().expect("the node is running");
+        tokio::time::timeout(WAIT_TIMEOUT, node.run())
+            .await
+            .expect("the node stops in time")
+            .expect_err("the node stops with an error")
     }
 }
 
 impl Cluster {
-    /// Data, configuration and every node, complete.
+    /// Generates the data, starts every node and waits until the cluster is complete.
     pub async fn start(setup: Setup) -> Cluster {
-        Cluster::start_changed(setup, |_| {}).await
+        Cluster::start_with_overrides(setup, |_| {}).await
     }
 
-    /// The same with another configuration.
-    pub async fn start_changed(setup: Setup, change: impl FnOnce(&mut Value)) -> Cluster {
+    /// Like [`Cluster::start`], but applies `change` to the configuration first.
+    pub async fn start_with_overrides(setup: Setup, change: impl FnOnce(&mut Value)) -> Cluster {
         let mut cluster = Cluster::prepare(&setup);
-        change(&mut cluster.text);
-        cluster.config = parse(&cluster.text);
+        change(&mut cluster.config_json);
+        cluster.config = parse_config(&cluster.config_json);
         for id in cluster.ids() {
             cluster.start_node(&id).await;
         }
-        cluster.until_complete().await;
+        cluster.wait_until_complete().await;
         cluster
     }
 
-    /// Data and configuration; no node runs.
+    /// Generates the data and configuration without starting any node.
     pub fn prepare(setup: &Setup) -> Cluster {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let root = folder.path().join("set");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let root = dir.path().join("set");
         let from = FIRST_DAY.parse().expect("a date");
         let options =
             GenerateOptions { days: setup.days, sites: setup.sites, seed: 7, from, ..GenerateOptions::default() };
         generate(&root, &options).expect("generated");
         (setup.edit)(&root);
         ingest(&root, ZONES);
-        let text = config_text(setup, folder.path(), &root);
-        let config = parse(&text);
+        let config_json = build_config_json(setup, dir.path(), &root);
+        let config = parse_config(&config_json);
         let oracle = Oracle::read(&root);
-        Cluster { folder, text, config, nodes: BTreeMap::new(), oracle }
+        Cluster { dir, config_json, config, nodes: BTreeMap::new(), oracle }
     }
 
-    /// Another configuration for the nodes that are started from now on.
-    pub fn configure(&mut self, text: Value) {
-        self.config = parse(&text);
-        self.text = text;
+    /// Sets the configuration for nodes that are started later.
+    pub fn configure(&mut self, json: Value) {
+        self.config = parse_config(&json);
+        self.config_json = json;
     }
 
     pub fn ids(&self) -> Vec<NodeId> {
         self.config.processes.keys().cloned().collect()
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
-    /// The folder of the data set.
-    pub fn data_set(&self) -> PathBuf {
-        self.folder().join("set")
+    /// Returns the dataset directory.
+    pub fn dataset_dir(&self) -> PathBuf {
+        self.dir().join("set")
     }
 
     /// Starts a node with the cluster's configuration.
     pub async fn start_node(&mut self, id: &NodeId) {
         let config = Arc::clone(&self.config);
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
             match self.start_with(id, Arc::clone(&config)).await {
                 Ok(()) => return,
-                // A killed node's last tasks let go of the folder's lock a moment after it.
-                Err(NodeError::State(error)) if begun.elapsed() < PATIENCE => {
-                    tracing::debug!(%error, "once more");
-                    tokio::time::sleep(POLL).await;
+                // The remaining tasks of a killed node release the state directory lock slightly later.
+                Err(NodeError::State(error)) if start.elapsed() < WAIT_TIMEOUT => {
+                    tracing::debug!(%error, "retrying node start");
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                Err(error) => panic!("{id} does not start: {error}"),
+                Err(error) => panic!("node {id} failed to start: {error}"),
             }
         }
     }
 
-    /// Starts a node with another configuration.
+    /// Starts a node with the given configuration.
     pub async fn start_with(&mut self, id: &NodeId, config: Arc<Config>) -> Result<(), NodeError> {
         let running = start(id, config).await?;
         self.nodes.insert(id.clone(), running);
         Ok(())
     }
 
-    /// Ends a node at once, like a kill.
+    /// Stops a node abruptly, like SIGKILL.
     pub fn kill(&mut self, id: &str) {
-        assert!(self.nodes.remove(&NodeId::from(id)).is_some(), "{id} runs");
+        assert!(self.nodes.remove(&NodeId::from(id)).is_some(), "node {id} is not running");
     }
 
-    /// Ends a node in order, as a signal to end does.
+    /// Shuts a node down gracefully, like SIGTERM.
     pub async fn drain(&mut self, id: &str) {
         let mut running = self.take(id);
-        let node = running.node.take().expect("it runs");
-        let runtime = running.runtime.as_ref().expect("it runs");
-        runtime.spawn(node.drain(PATIENCE)).await.expect("no panic");
+        let node = running.node.take().expect("the node is running");
+        let runtime = running.runtime.as_ref().expect("the node is running");
+        runtime.spawn(node.drain(WAIT_TIMEOUT)).await.expect("the task does not panic");
     }
 
-    /// Stops the thread that serves a node's connections: they stay, and nothing but probes is answered. Dropping what is
-    /// returned lets it go on.
+    /// Blocks the thread that serves a node's connections. They stay open, but only probes get a response. Dropping the
+    /// returned sender resumes the node.
     pub fn freeze(&self, id: &str) -> Sender<()> {
-        let (release, held) = channel::<()>();
-        let (tell, told) = channel();
-        let runtime = self.nodes[&NodeId::from(id)].runtime.as_ref().expect("it runs");
+        let (release, release_rx) = channel::<()>();
+        let (frozen_tx, frozen_rx) = channel();
+        let runtime = self.nodes[&NodeId::from(id)].runtime.as_ref().expect("the node is running");
         runtime.spawn(async move {
-            tell.send(()).expect("the test waits for it");
-            // Nothing is ever sent; the end of the sender is the word to go on.
-            let _ = held.recv();
+            frozen_tx.send(()).expect("the test is waiting");
+            // Nothing is ever sent; `recv` returns when the sender is dropped.
+            let _ = release_rx.recv();
         });
-        told.recv().expect("the task runs");
+        frozen_rx.recv().expect("the task runs");
         release
     }
 
-    /// Takes a node out of the cluster's list; it runs on.
-    pub fn take(&mut self, id: &str) -> Running {
-        self.nodes.remove(&NodeId::from(id)).expect("it runs")
+    /// Removes a node from the cluster's list without stopping it.
+    pub fn take(&mut self, id: &str) -> RunningNode {
+        self.nodes.remove(&NodeId::from(id)).expect("the node is running")
     }
 
-    /// Puts it back.
-    pub fn put(&mut self, id: &str, running: Running) {
+    /// Puts back a node that was removed with [`Cluster::take`].
+    pub fn put(&mut self, id: &str, running: RunningNode) {
         self.nodes.insert(NodeId::from(id), running);
     }
 
-    /// Starts the Leader again, with these strategies.
+    /// Restarts the Leader with the given strategies.
     pub async fn restart_leader(&mut self, strategies: Value) {
-        let mut text = self.text.clone();
-        text["strategies"] = strategies;
-        self.configure(text);
+        let mut json = self.config_json.clone();
+        json["strategies"] = strategies;
+        self.configure(json);
         self.kill("A");
         self.start_node(&"A".into()).await;
-        self.until_complete().await;
+        self.wait_until_complete().await;
     }
 
     pub fn node(&self, id: &str) -> &Node {
-        self.nodes[&NodeId::from(id)].node.as_ref().expect("it runs")
+        self.nodes[&NodeId::from(id)].node.as_ref().expect("the node is running")
     }
 
-    /// A new connection to a node.
+    /// Opens a new connection to a node.
     pub fn client_of(&self, id: &str) -> Client {
         Client::new(self.node(id).address()).with_key(self.key())
     }
@@ -277,83 +290,90 @@ impl Cluster {
         key_file::read(&self.config).expect("a readable key").expect("a node has started")
     }
 
-    /// A new connection to the Leader.
+    /// Opens a new connection to the Leader.
     pub fn client(&self) -> Client {
         self.client_of("A")
     }
 
     pub async fn status(&self, id: &str) -> NodeStatus {
-        self.client_of(id).status(CALL).await.unwrap_or_else(|error| panic!("no status of {id}: {error}"))
+        self.client_of(id)
+            .status(CALL_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| panic!("cannot get the status of {id}: {error}"))
     }
 
-    /// How the Leader sees a member.
+    /// Returns a member's status as reported by the Leader.
     pub async fn member(&self, id: &str) -> MemberStatus {
         self.status("A").await.members.into_iter().find(|member| member.process_id == id.into()).expect("a member")
     }
 
     pub async fn metrics(&self) -> Metrics {
-        self.client().metrics(CALL).await.expect("metrics")
+        self.client().metrics(CALL_TIMEOUT).await.expect("metrics")
     }
 
-    /// The dates that a node holds.
-    pub fn held(&self, id: &str) -> Vec<String> {
+    /// Returns the dates of the partitions that a node stores.
+    pub fn stored_dates(&self, id: &str) -> Vec<String> {
         self.node(id).store().ids().into_iter().map(|id| id.date.to_string()).collect()
     }
 
     /// Waits until the Leader sees every node, link and partition.
-    pub async fn until_complete(&self) {
-        until("the overlay is complete", async || {
+    pub async fn wait_until_complete(&self) {
+        wait_until("the cluster is complete", async || {
             let status = self.status("A").await;
             let links_up = status.members.iter().all(|member| {
                 let mut links = member.links.clone();
                 links.sort();
-                let mut wanted = self.config.processes[&member.process_id].neighbors.clone();
-                wanted.sort();
-                member.state == "ready" && links == wanted
+                let mut expected = self.config.processes[&member.process_id].neighbors.clone();
+                expected.sort();
+                member.state == "ready" && links == expected
             });
-            let held = status.partitions.iter().all(|partition| {
-                let (mut holders, mut placed) = (partition.holders.clone(), partition.placed.clone());
-                holders.sort();
+            let all_placed = status.partitions.iter().all(|partition| {
+                let (mut replica_nodes, mut placed) = (partition.holders.clone(), partition.placed.clone());
+                replica_nodes.sort();
                 placed.sort();
-                !holders.is_empty() && holders == placed
+                !replica_nodes.is_empty() && replica_nodes == placed
             });
-            let complete = links_up && held && status.unheard.is_empty() && !status.partitions.is_empty();
+            let complete = links_up && all_placed && status.unheard.is_empty() && !status.partitions.is_empty();
             if complete { Ok(()) } else { Err(format!("{status:#?}")) }
         })
         .await;
     }
 
-    /// Asks the Leader over a connection of its own, in a task.
-    pub fn ask_later(&self, spec: QuerySpec) -> JoinHandle<Result<Answer, Failure>> {
+    /// Spawns a task that queries the Leader over a new connection.
+    pub fn spawn_query(&self, spec: QuerySpec) -> JoinHandle<Result<CollectedResult, Failure>> {
         let client = self.client();
-        tokio::spawn(async move { read(&client, spec).await })
+        tokio::spawn(async move { collect_result(&client, spec).await })
     }
 
-    /// Asks the Leader and reads to the end.
-    pub async fn ask(&self, spec: QuerySpec) -> Result<Answer, Failure> {
-        read(&self.client(), spec).await
+    /// Queries the Leader and reads the whole result.
+    pub async fn query(&self, spec: QuerySpec) -> Result<CollectedResult, Failure> {
+        collect_result(&self.client(), spec).await
     }
 }
 
-/// Polls until the condition holds; fails with its last words.
-pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<(), String>) {
-    let begun = Instant::now();
+/// Polls until `condition` returns `Ok`. Panics with its last error after [`WAIT_TIMEOUT`].
+pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> Result<(), String>) {
+    let start = Instant::now();
     loop {
         match condition().await {
             Ok(()) => return,
-            Err(words) => assert!(begun.elapsed() < PATIENCE, "not in time: {what}; {words}"),
+            Err(last_error) => {
+                assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {description}: {last_error}")
+            }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn start(id: &NodeId, config: Arc<Config>) -> Result<Running, NodeError> {
+async fn start(id: &NodeId, config: Arc<Config>) -> Result<RunningNode, NodeError> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let id = id.clone();
-    let started =
-        runtime.spawn(async move { Node::start(config, &id, Environment::system()).await }).await.expect("no panic");
+    let started = runtime
+        .spawn(async move { Node::start(config, &id, Environment::system()).await })
+        .await
+        .expect("the task does not panic");
     match started {
-        Ok(node) => Ok(Running { node: Some(node), runtime: Some(runtime) }),
+        Ok(node) => Ok(RunningNode { node: Some(node), runtime: Some(runtime) }),
         Err(error) => {
             runtime.shutdown_background();
             Err(error)
@@ -361,26 +381,26 @@ async fn start(id: &NodeId, config: Arc<Config>) -> Result<Running, NodeError> {
     }
 }
 
-/// Commits a cache of the data set as it is now.
+/// Builds and commits the Parquet cache for the dataset's current files.
 pub fn ingest(root: &Path, layout: Layout) {
     let cache: PathBuf = root.join(".overlay");
     let options = RunOptions { cache, range: DateRange::ALL, layout, force: false };
-    let dataset = Dataset::open(root).expect("a data set");
+    let dataset = Dataset::open(root).expect("a dataset");
     run(&dataset, &options, &Silent).expect("ingested");
 }
 
-fn config_text(setup: &Setup, folder: &Path, root: &Path) -> Value {
+fn build_config_json(setup: &Setup, dir: &Path, root: &Path) -> Value {
     let processes = setup.graph.processes().iter().map(|(id, role, team, neighbors)| {
         let neighbors: Vec<String> = neighbors.chars().map(String::from).collect();
         let mut process = json!({ "id": id, "role": role, "team": team, "host": "127.0.0.1", "port": 0,
             "neighbors": neighbors });
-        if matches!(setup.graph, Graph::Embedded) {
+        if matches!(setup.graph, TestTopology::Embedded) {
             process["holds_data"] = json!(true);
         }
         (id.to_string(), process)
     });
     let teams = match setup.graph {
-        Graph::Six => json!({ "green": { "from": "20200810", "to": "20200820" },
+        TestTopology::Six => json!({ "green": { "from": "20200810", "to": "20200820" },
             "pink": { "from": "20200821", "to": "20200924" } }),
         _ => json!({ "all": { "from": "20200810", "to": "20200924" } }),
     };
@@ -391,11 +411,11 @@ fn config_text(setup: &Setup, folder: &Path, root: &Path) -> Value {
         "limits": setup.limits,
         "replicas": setup.replicas,
         "adopt_links": setup.adopt_links,
-        "state_dir": folder.join("state"),
+        "state_dir": dir.join("state"),
         "processes": processes.collect::<serde_json::Map<_, _>>(),
     })
 }
 
-pub fn parse(text: &Value) -> Arc<Config> {
-    Arc::new(Config::parse(text.to_string(), "test").unwrap_or_else(|error| panic!("{error}")))
+pub fn parse_config(json: &Value) -> Arc<Config> {
+    Arc::new(Config::parse(json.to_string(), "test").unwrap_or_else(|error| panic!("{error}")))
 }

@@ -1,4 +1,9 @@
-//! TODO
+//! Helpers shared by the integration tests.
+//!
+//! - `cluster` runs nodes inside the test process, and `client` queries them.
+//! - `program` runs the `overlay` binary as child processes.
+//! - `oracle` and `csv_text` compute expected results from the CSV files; `rows` converts Arrow batches for comparison.
+//! - `random_overlay` and `scan_faults` simulate a network of scan relays with injected faults.
 
 pub mod client;
 pub mod cluster;

@@ -1,5 +1,5 @@
-//! What the rows of a data set are, read from its CSV text alone. It shares no code with what it judges: an own
-//! reader of quoted CSV, own comparisons, own sums.
+//! Computes expected results directly from a dataset's CSV files. It has its own CSV parser, comparisons and sums, and
+//! shares no code with the system under test.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,14 +21,14 @@ pub const COLUMNS: [&str; 13] = [
     "full_aqs_id",
 ];
 
-/// Columns that are numbers, and of these the ones in which -999 stands for "no value".
+/// The numeric columns. In those also listed in `MEASURED`, -999 marks a missing value.
 const NUMBERS: [&str; 6] = ["latitude", "longitude", "concentration", "raw_concentration", "aqi", "category"];
 const MEASURED: [&str; 4] = ["concentration", "raw_concentration", "aqi", "category"];
 
-/// One line of the text.
+/// One CSV record.
 #[derive(Debug, Clone)]
 pub struct Row {
-    /// The folder's date, `YYYYMMDD`.
+    /// The date of the record's directory, as `YYYYMMDD`.
     pub date: String,
     fields: Vec<String>,
 }
@@ -38,24 +38,24 @@ impl Row {
         &self.fields[position(column)]
     }
 
-    /// Returns whether the row is of 20 August 2020 in Los Angeles, which is then 7 hours behind UTC.
-    pub fn is_of_local_day(&self) -> bool {
+    /// Returns whether the row falls on 20 August 2020 in Los Angeles (UTC-7 on that date).
+    pub fn is_on_local_day(&self) -> bool {
         ("2020-08-20T07:00".."2020-08-21T07:00").contains(&self.text("utc"))
     }
 
-    /// The number in a column; none where the text says -999.
+    /// Returns the number in a column, or `None` if the value is missing (-999).
     pub fn number(&self, column: &str) -> Option<f64> {
         let number: f64 = self.text(column).parse().expect("the generator writes numbers");
         (number != -999.0 || !MEASURED.contains(&column)).then_some(number)
     }
 
-    /// The columns in one spelling, to be compared with an answer's.
+    /// Formats the given columns canonically, for comparison with a result row.
     pub fn canonical(&self, columns: &[&str]) -> String {
-        let shown = columns.iter().map(|column| match NUMBERS.contains(column) {
+        let formatted = columns.iter().map(|column| match NUMBERS.contains(column) {
             true => self.number(column).map_or("null".to_owned(), |number| number.to_string()),
             false => self.text(column).to_owned(),
         });
-        shown.collect::<Vec<_>>().join("|")
+        formatted.collect::<Vec<_>>().join("|")
     }
 }
 
@@ -63,21 +63,21 @@ fn position(column: &str) -> usize {
     COLUMNS.iter().position(|name| *name == column).unwrap_or_else(|| panic!("no column {column}"))
 }
 
-/// Conditions that all have to hold.
+/// A range query for the oracle: a conjunction of filters, and a projection.
 #[derive(Debug, Clone, Default)]
-pub struct Question {
+pub struct OracleQuery {
     pub parameter: Option<&'static str>,
     pub min: Option<f64>,
     pub max: Option<f64>,
-    /// Both included, `YYYYMMDD`.
+    /// An inclusive range of `YYYYMMDD` dates.
     pub dates: Option<(&'static str, &'static str)>,
-    /// South, west, north, east; edges included; across 180 degrees if west is greater than east.
+    /// Inclusive bounds: south, west, north, east. The box crosses the antimeridian if west is greater than east.
     pub bbox: Option<[f64; 4]>,
-    /// Empty means all.
+    /// The columns to return; all columns if empty.
     pub columns: &'static [&'static str],
 }
 
-impl Question {
+impl OracleQuery {
     fn matches(&self, row: &Row) -> bool {
         let concentration = row.number("concentration");
         let lat_lon = [row.number("latitude"), row.number("longitude")].map(|degrees| degrees.expect("never missing"));
@@ -101,7 +101,7 @@ impl Question {
     }
 }
 
-/// All rows of a data set.
+/// All rows of a dataset.
 pub struct Oracle {
     pub rows: Vec<Row>,
 }
@@ -110,40 +110,40 @@ impl Oracle {
     /// Reads every `root/data/YYYYMMDD/*.csv`.
     pub fn read(root: &Path) -> Oracle {
         let mut rows = Vec::new();
-        for day in fs::read_dir(root.join("data")).expect("a data set") {
-            let day = day.expect("a folder").path();
-            let date = day.file_name().expect("a name").to_string_lossy().into_owned();
+        for day in fs::read_dir(root.join("data")).expect("a dataset") {
+            let day = day.expect("a directory").path();
+            let date = day.file_name().expect("a valid name").to_string_lossy().into_owned();
             for file in fs::read_dir(&day).expect("a day") {
-                let text = fs::read_to_string(file.expect("a file").path()).expect("text");
+                let text = fs::read_to_string(file.expect("a file").path()).expect("valid UTF-8");
                 rows.extend(records(&text).into_iter().map(|fields| Row { date: date.clone(), fields }));
             }
         }
         Oracle { rows }
     }
 
-    pub fn matching(&self, question: &Question) -> impl Iterator<Item = &Row> {
-        self.rows.iter().filter(move |row| question.matches(row))
+    pub fn matching(&self, query: &OracleQuery) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(move |row| query.matches(row))
     }
 
-    /// The answer as a multiset: one text a row, sorted.
-    pub fn answer(&self, question: &Question) -> Vec<String> {
-        let columns = question.columns();
-        let mut rows: Vec<String> = self.matching(question).map(|row| row.canonical(columns)).collect();
+    /// Returns the expected result as a sorted multiset with one string per row.
+    pub fn expected_rows(&self, query: &OracleQuery) -> Vec<String> {
+        let columns = query.columns();
+        let mut rows: Vec<String> = self.matching(query).map(|row| row.canonical(columns)).collect();
         rows.sort();
         rows
     }
 
-    /// The rows by the value of a text column, each group put into one value.
-    pub fn grouped<T>(&self, column: &str, of: impl Fn(&[&Row]) -> T) -> BTreeMap<String, T> {
+    /// Groups the rows by a string column and reduces each group to one value.
+    pub fn grouped<T>(&self, column: &str, reduce: impl Fn(&[&Row]) -> T) -> BTreeMap<String, T> {
         let mut groups: BTreeMap<String, Vec<&Row>> = BTreeMap::new();
         for row in &self.rows {
             groups.entry(row.text(column).to_owned()).or_default().push(row);
         }
-        groups.into_iter().map(|(key, rows)| (key, of(&rows))).collect()
+        groups.into_iter().map(|(key, rows)| (key, reduce(&rows))).collect()
     }
 }
 
-/// Records of quoted or unquoted fields, character by character.
+/// Parses CSV records with quoted or unquoted fields.
 fn records(text: &str) -> Vec<Vec<String>> {
     let (mut records, mut record, mut field) = (Vec::new(), Vec::new(), String::new());
     let mut quoted = false;
@@ -164,13 +164,13 @@ fn records(text: &str) -> Vec<Vec<String>> {
             other => field.push(other),
         }
     }
-    assert!(!quoted && field.is_empty() && record.is_empty(), "the text ends within a record");
-    assert!(records.iter().all(|record| record.len() == COLUMNS.len()), "a record has other than 13 fields");
+    assert!(!quoted && field.is_empty() && record.is_empty(), "the input ends inside a record");
+    assert!(records.iter().all(|record| record.len() == COLUMNS.len()), "a record does not have 13 fields");
     records
 }
 
 #[test]
-fn the_oracle_reads_quoted_text() {
+fn oracle_parses_quoted_fields() {
     let line =
         |name: &str| format!("\"1.50\",\"-2.0\",\"t\",\"CO\",\"-999.0\",\"u\",\"-3.5\",\"-999\",\"1\",{name},b,c,d\n");
     for (text, name) in [("\"a, b\"", "a, b"), ("\"say \"\"x\"\" \"", "say \"x\" "), ("plain", "plain"), ("\"\"", "")] {

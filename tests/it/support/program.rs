@@ -1,7 +1,7 @@
-//! The program as a user runs it: a folder, a configuration, processes, what they print and how they end.
+//! Runs the `overlay` binary as a user would, in a temporary directory, and captures its output and exit code.
 //!
-//! Every process that a test starts is a child of the test, or of an `up` that is one. Guards end them: whatever a test
-//! does, nothing of it runs when it is over. No wait is without a limit.
+//! Every process is a child of the test or of its `overlay up`. Drop guards kill them all, so none outlives the test.
+//! Every wait has a timeout.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -21,91 +21,92 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Longer than anything here takes on a slow machine: a test that reaches it has found something that hangs.
-const LIMIT: Duration = Duration::from_secs(120);
+/// Longer than any operation takes on a slow machine; reaching it indicates a hang.
+const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// What the shipped configurations call their data set.
-pub const NAME: &str = "2020-fire";
+/// The dataset name in the shipped configurations.
+pub const DATASET_NAME: &str = "2020-fire";
 const CONFIG: &str = "overlay.json";
 const STATE_DIR: &str = "state";
 
-/// The project's folder, where the shipped configurations are.
-pub fn project() -> &'static Path {
+/// Returns the repository root, which contains the shipped configurations.
+pub fn project_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Asks until there is an answer.
+/// Calls `poll` until it returns a value. Panics after the timeout.
 #[track_caller]
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub fn eventually<T>(label: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(start.elapsed() < LIMIT, "never came: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for: {label}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// A folder to run in, with a configuration. Ends whatever still runs there.
-pub struct Place {
-    folder: TempDir,
+/// A temporary working directory with a configuration file. Dropping it kills any nodes still running there.
+pub struct TestSandbox {
+    dir: TempDir,
 }
 
-impl Place {
-    /// A copy of a shipped configuration with free ports and its data in the place itself, where there are none yet.
-    pub fn new(shipped: &str) -> Place {
-        Place::with(shipped, |_| ())
+impl TestSandbox {
+    /// Creates a sandbox from a shipped configuration, with ephemeral ports and a dataset path inside the sandbox. No
+    /// data is generated.
+    pub fn new(shipped: &str) -> TestSandbox {
+        TestSandbox::with_config(shipped, |_| ())
     }
 
-    /// The same, changed.
-    pub fn with(shipped: &str, change: impl FnOnce(&mut Value)) -> Place {
-        let text = std::fs::read_to_string(project().join("configs").join(shipped)).unwrap();
+    /// Like [`TestSandbox::new`], but applies `change` to the configuration.
+    pub fn with_config(shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        let text = std::fs::read_to_string(project_dir().join("configs").join(shipped)).unwrap();
         let mut config: Value = serde_json::from_str(&text).unwrap();
         config["dataset"]["root"] = json!("data-set");
         config["dataset"]["cache"] = json!("cache");
         config["state_dir"] = json!(STATE_DIR);
-        // So that a node that is killed is missed, for as long as a test takes.
+        // Keep a killed node's partitions missing for the duration of a test.
         config["replicas"] = json!(1);
         config["repair_after_s"] = json!(3600);
         for process in config["processes"].as_object_mut().unwrap().values_mut() {
             process["port"] = json!(0);
         }
         change(&mut config);
-        let place = Place { folder: TempDir::new().unwrap() };
-        place.configure(&config);
-        place
+        let sandbox = TestSandbox { dir: TempDir::new().unwrap() };
+        sandbox.configure(&config);
+        sandbox
     }
 
-    /// The same, with a generated data set of days of both teams, ingested.
-    pub fn with_data(shipped: &str) -> Place {
-        Place::with_data_and(shipped, |_| ())
+    /// Like [`TestSandbox::new`], but also generates and ingests a dataset with partitions for both teams.
+    pub fn with_data(shipped: &str) -> TestSandbox {
+        TestSandbox::with_data_and_config(shipped, |_| ())
     }
 
-    /// The same, changed.
-    pub fn with_data_and(shipped: &str, change: impl FnOnce(&mut Value)) -> Place {
-        let place = Place::with(shipped, change);
-        place.generate();
-        place.ingest();
-        place
+    /// Like [`TestSandbox::with_data`], but applies `change` to the configuration.
+    pub fn with_data_and_config(shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        let sandbox = TestSandbox::with_config(shipped, change);
+        sandbox.generate();
+        sandbox.ingest();
+        sandbox
     }
 
-    /// Makes the data set, and no cache of it.
+    /// Generates the dataset without ingesting it.
     pub fn generate(&self) {
-        generate(&self.data_set(), &GenerateOptions { sites: 40, ..GenerateOptions::default() }).unwrap();
+        generate(&self.dataset_dir(), &GenerateOptions { sites: 40, ..GenerateOptions::default() }).unwrap();
     }
 
-    /// Makes the cache of the generated data set, with small zones so that a day has several.
+    /// Builds the Parquet cache of the generated dataset, with small zones so that each partition has several.
     pub fn ingest(&self) {
         let layout = Layout { zone_rows: 128 };
         let options = RunOptions { cache: self.path("cache"), range: DateRange::ALL, layout, force: false };
-        run(&Dataset::open(self.data_set()).unwrap().named(NAME), &options, &Silent).unwrap();
+        run(&Dataset::open(self.dataset_dir()).unwrap().with_name(DATASET_NAME), &options, &Silent).unwrap();
     }
 
     /// Changes the configuration.
-    pub fn change(&self, change: impl FnOnce(&mut Value)) {
+    pub fn edit_config(&self, edit_config: impl FnOnce(&mut Value)) {
         let mut config = serde_json::from_slice(&std::fs::read(self.path(CONFIG)).unwrap()).unwrap();
-        change(&mut config);
+        edit_config(&mut config);
         self.configure(&config);
     }
 
@@ -115,10 +116,10 @@ impl Place {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
-    pub fn data_set(&self) -> PathBuf {
+    pub fn dataset_dir(&self) -> PathBuf {
         self.path("data-set")
     }
 
@@ -128,62 +129,62 @@ impl Place {
         Process::start(self.command(arguments).stdin(Stdio::null()), arguments.join(" "))
     }
 
-    /// The program, to be started.
+    /// Builds a command that runs the program in this sandbox.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_overlay"));
-        command.args(arguments).current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
+        command.args(arguments).current_dir(self.dir.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
         command
     }
 
-    /// The program, to be started by a shell that has done something before.
+    /// Builds a command that runs the shell code `before` and then executes the program.
     pub fn command_after(&self, before: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("{before}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_overlay")]).args(arguments);
-        command.current_dir(self.folder.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
+        command.current_dir(self.dir.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
         command
     }
 
-    /// Runs the program to its end.
+    /// Runs the program to completion.
     #[track_caller]
-    pub fn run(&self, arguments: &[&str]) -> Ended {
-        self.start(arguments).end()
+    pub fn run(&self, arguments: &[&str]) -> ProcessOutput {
+        self.start(arguments).wait()
     }
 
-    /// Runs the program and checks how it ends, and that its stderr says some words. Gives its stdout.
+    /// Runs the program, asserts its exit code and that stderr contains each of `patterns`, and returns stdout.
     #[track_caller]
-    pub fn check(&self, arguments: &[&str], code: i32, words: &[&str]) -> String {
-        let ended = self.run(arguments);
-        ended.check(code, words);
-        ended.text()
+    pub fn run_expecting(&self, arguments: &[&str], code: i32, patterns: &[&str]) -> String {
+        let output = self.run(arguments);
+        output.assert_exit(code, patterns);
+        output.stdout_text()
     }
 
-    /// Starts all processes of the configuration in the foreground, and waits until the overlay is complete.
+    /// Runs `overlay up` in the foreground and waits until the cluster is complete.
     #[track_caller]
     pub fn up(&self, arguments: &[&str]) -> Process {
         let up = self.start(&[&["up"], arguments].concat());
-        eventually("up is ready", || (up.text().contains("\nend: ") || up.has_ended()).then_some(()));
-        assert!(!up.has_ended(), "{}", up.end());
-        self.check_ready();
+        eventually("up is ready", || (up.stdout_text().contains("\nend: ") || up.has_exited()).then_some(()));
+        assert!(!up.has_exited(), "{}", up.wait());
+        self.wait_until_ready();
         up
     }
 
-    /// Waits until the Leader says that the overlay is complete.
+    /// Waits until the Leader reports that the cluster is complete.
     #[track_caller]
-    pub fn check_ready(&self) {
+    pub fn wait_until_ready(&self) {
         eventually("the Leader has an address", || local_pid(&self.config(), &NodeId::from("A")));
-        self.check(&["status", "--wait", "60"], 0, &[]);
+        self.run_expecting(&["status", "--wait", "60"], 0, &[]);
     }
 
-    /// The process id that a node wrote.
+    /// Returns the process id from a node's state directory.
     #[track_caller]
     pub fn pid(&self, id: &str) -> u32 {
-        local_pid(&self.config(), &NodeId::from(id)).unwrap_or_else(|| panic!("{id} does not run"))
+        local_pid(&self.config(), &NodeId::from(id)).unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
-    /// Where a node listens, as it wrote.
+    /// Returns the listen address from a node's state directory.
     #[track_caller]
     pub fn address(&self, id: &str) -> String {
-        local_address(&self.config(), &NodeId::from(id)).unwrap_or_else(|| panic!("{id} does not run"))
+        local_address(&self.config(), &NodeId::from(id)).unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     /// Sends a node a signal.
@@ -192,35 +193,35 @@ impl Place {
         kill_process(pid(self.pid(id)), signal).unwrap();
     }
 
-    /// Kills a node as a power cut would, and waits until it is gone.
+    /// Kills a node with SIGKILL and waits until it has exited.
     #[track_caller]
     pub fn kill(&self, id: &str) {
         self.signal(id, Signal::KILL);
-        eventually("the killed node is gone", || (!self.running().contains(&id.to_owned())).then_some(()));
+        eventually("the killed node exits", || (!self.running().contains(&id.to_owned())).then_some(()));
     }
 
-    /// The nodes that run here: those whose folder is locked.
+    /// Returns the ids of the running nodes, which are those whose state directory is locked.
     pub fn running(&self) -> Vec<String> {
         let config = self.config();
         let ids = config.processes.keys().filter(|id| is_locked(&config, id));
         ids.map(|id| id.to_string()).collect()
     }
 
-    /// As it is now, with its paths as seen from here.
+    /// Loads the current configuration, with the state directory resolved against the sandbox.
     pub fn config(&self) -> Config {
         Config { state_dir: self.path(STATE_DIR), ..Config::load(&self.path(CONFIG)).unwrap() }
     }
 }
 
-impl Drop for Place {
+impl Drop for TestSandbox {
     fn drop(&mut self) {
-        // A configuration that a test broke on purpose started nothing.
+        // No node can have started from a configuration that the test broke on purpose.
         let Ok(config) = Config::load(&self.path(CONFIG)) else { return };
         let config = Config { state_dir: self.path(STATE_DIR), ..config };
         let start = Instant::now();
         for id in config.processes.keys() {
-            // A locked folder has a living owner; one that only just starts writes its process id soon.
-            while is_locked(&config, id) && start.elapsed() < LIMIT {
+            // A locked directory has a live owner. A node that is still starting will write its process id shortly.
+            while is_locked(&config, id) && start.elapsed() < TIMEOUT {
                 if let Some(owner) = local_pid(&config, id) {
                     let _ = kill_process(pid(owner), Signal::KILL);
                 }
@@ -234,18 +235,19 @@ fn pid(id: u32) -> Pid {
     Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
 }
 
-/// A line of Linux's `/proc/PID/status`, such as `VmHWM`, the most memory the process ever had; in bytes.
+/// Returns a field of Linux's `/proc/PID/status` in bytes, such as `VmHWM` (peak resident memory).
 pub fn memory(pid: u32, line: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let value = text.lines().find_map(|l| l.strip_prefix(line)).expect("a line of this name");
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it is running");
+    let value = text.lines().find_map(|l| l.strip_prefix(line)).expect("the field exists");
     value.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().expect("a number of kB") << 10
 }
 
-/// A control group of Linux, whose processes have no more memory than it has: beyond it the system kills one.
+/// A Linux control group with a memory limit. The kernel kills a member process if the limit is exceeded.
 pub struct MemoryGroup(PathBuf);
 
 impl MemoryGroup {
-    /// One with so many bytes, where the system lets us make one: as root, and not in every container.
+    /// Creates a group limited to `bytes`. Returns `None` if not permitted: this needs root, and fails in some
+    /// containers.
     pub fn new(bytes: u64) -> Option<MemoryGroup> {
         let name = format!("overlay-test-{}", std::process::id());
         let version_1 = ("/sys/fs/cgroup/memory", "memory.limit_in_bytes");
@@ -256,7 +258,7 @@ impl MemoryGroup {
         })
     }
 
-    /// What a shell does to be in it, with all that it starts.
+    /// Returns a shell command that moves the shell, and so its future children, into the group.
     pub fn enter(&self) -> String {
         format!("echo $$ > {}/cgroup.procs", self.0.display())
     }
@@ -264,14 +266,14 @@ impl MemoryGroup {
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        // Empty by now: a process that is dropped was waited for.
+        // The group is empty by now, because dropping a `Process` waits for it to exit.
         let _ = std::fs::remove_dir(&self.0);
     }
 }
 
-/// A process that runs. Dropping it kills it.
+/// A running child process. Dropping it kills the process.
 pub struct Process {
-    what: String,
+    label: String,
     child: Child,
     stdout: Arc<Mutex<Vec<u8>>>,
     stderr: Arc<Mutex<Vec<u8>>>,
@@ -280,67 +282,67 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command, which is called so where it fails.
+    /// Spawns a command. `label` identifies it in failure messages.
     #[track_caller]
-    pub fn start(command: &mut Command, what: String) -> Process {
-        hears_hang_up(command);
+    pub fn start(command: &mut Command, label: String) -> Process {
+        restore_default_sighup(command);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (stdout, stderr) = (Arc::default(), Arc::default());
         let readers = vec![
-            read_all(child.stdout.take().expect("it is a pipe"), Arc::clone(&stdout)),
-            read_all(child.stderr.take().expect("it is a pipe"), Arc::clone(&stderr)),
+            read_all(child.stdout.take().expect("the stream is piped"), Arc::clone(&stdout)),
+            read_all(child.stderr.take().expect("the stream is piped"), Arc::clone(&stderr)),
         ];
-        Process { what, child, stdout, stderr, readers, started: Instant::now() }
+        Process { label, child, stdout, stderr, readers, started: Instant::now() }
     }
 
-    /// What it printed so far.
-    pub fn text(&self) -> String {
+    /// Returns the stdout captured so far.
+    pub fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout.lock().unwrap()).into_owned()
     }
 
-    /// The whole lines that it said on stderr so far.
-    pub fn errors(&self) -> String {
-        let said = self.stderr.lock().unwrap();
-        let whole = said.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        String::from_utf8_lossy(&said[..whole]).into_owned()
+    /// Returns the complete lines captured from stderr so far.
+    pub fn stderr_text(&self) -> String {
+        let captured = self.stderr.lock().unwrap();
+        let complete_len = captured.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        String::from_utf8_lossy(&captured[..complete_len]).into_owned()
     }
 
-    /// Whether it ended.
-    pub fn has_ended(&self) -> bool {
-        // Nobody but the process itself writes to its stdout.
+    /// Returns whether the process has exited.
+    pub fn has_exited(&self) -> bool {
+        // Only this process holds the write end of its stdout pipe.
         self.readers[0].is_finished()
     }
 
-    /// Sends it a signal.
+    /// Sends the process a signal.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Asks it to end, and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     #[track_caller]
-    pub fn terminate(self) -> Ended {
+    pub fn terminate(self) -> ProcessOutput {
         self.signal(Signal::TERM);
-        self.end()
+        self.wait()
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     #[track_caller]
-    pub fn end(mut self) -> Ended {
-        let what = self.what.clone();
-        let status = eventually(&format!("the end of `{what}`"), || self.child.try_wait().unwrap());
-        let took = self.started.elapsed();
+    pub fn wait(mut self) -> ProcessOutput {
+        let label = self.label.clone();
+        let status = eventually(&format!("`{label}` exits"), || self.child.try_wait().unwrap());
+        let elapsed = self.started.elapsed();
         for reader in self.readers.drain(..) {
             reader.join().unwrap();
         }
         let take = |bytes: &Mutex<Vec<u8>>| std::mem::take(&mut *bytes.lock().unwrap());
         let errors = String::from_utf8_lossy(&take(&self.stderr)).into_owned();
-        Ended { what, code: status.code(), stdout: take(&self.stdout), stderr: errors, took }
+        ProcessOutput { label, code: status.code(), stdout: take(&self.stdout), stderr: errors, elapsed }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error here means that it ended.
+        // An error here means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -355,56 +357,56 @@ fn read_all(mut from: impl Read + Send + 'static, into: Arc<Mutex<Vec<u8>>>) -> 
     })
 }
 
-/// A process that ended.
+/// The exit code and captured output of a finished process.
 #[derive(Debug)]
-pub struct Ended {
-    what: String,
-    /// None if a signal ended it.
+pub struct ProcessOutput {
+    label: String,
+    /// The exit code, or `None` if a signal terminated the process.
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: String,
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
-impl Ended {
-    /// Its stdout as text.
+impl ProcessOutput {
+    /// Returns stdout as a string.
     #[track_caller]
-    pub fn text(&self) -> String {
+    pub fn stdout_text(&self) -> String {
         String::from_utf8(self.stdout.clone()).unwrap()
     }
 
-    /// Checks how it ended, and that its stderr says some words.
+    /// Asserts the exit code, and that stderr contains each of `patterns`.
     #[track_caller]
-    pub fn check(&self, code: i32, words: &[&str]) {
+    pub fn assert_exit(&self, code: i32, patterns: &[&str]) {
         assert_eq!(self.code, Some(code), "{self}");
-        for word in words {
-            assert!(self.stderr.contains(word), "{word:?} is not said by {self}");
+        for pattern in patterns {
+            assert!(self.stderr.contains(pattern), "{pattern:?} not found in the stderr of {self}");
         }
     }
 }
 
-impl std::fmt::Display for Ended {
+impl std::fmt::Display for ProcessOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Ended { what, code, stdout, stderr, took } = self;
-        let shown = String::from_utf8_lossy(&stdout[..stdout.len().min(2000)]);
-        write!(f, "`overlay {what}`: code {code:?} after {took:?}, {} bytes: {shown}\n{stderr}", stdout.len())
+        let ProcessOutput { label, code, stdout, stderr, elapsed } = self;
+        let preview = String::from_utf8_lossy(&stdout[..stdout.len().min(2000)]);
+        write!(f, "`overlay {label}`: code {code:?} after {elapsed:?}, {} bytes: {preview}\n{stderr}", stdout.len())
     }
 }
 
-/// Lets a command hear SIGHUP even when the tests themselves were started by something like `nohup`, of which it would
-/// inherit that it does not.
+/// Restores the default SIGHUP action in the child, which would otherwise ignore the signal if the tests run under
+/// `nohup`.
 #[allow(unsafe_code)]
-fn hears_hang_up(command: &mut Command) {
+fn restore_default_sighup(command: &mut Command) {
     #[cfg(target_os = "linux")]
     {
         use std::os::unix::process::CommandExt;
-        let heed = || {
-            // SAFETY: takes numbers, may be called between fork and exec, and changes nothing of this process.
+        let reset_sighup = || {
+            // SAFETY: `signal` takes only integers, may be called between fork and exec, and affects only the child.
             unsafe { libc::signal(libc::SIGHUP, libc::SIG_DFL) };
             Ok(())
         };
-        // SAFETY: the closure makes that one call, and allocates and locks nothing.
-        unsafe { command.pre_exec(heed) };
+        // SAFETY: the closure makes only that call; it does not allocate or take locks.
+        unsafe { command.pre_exec(reset_sighup) };
     }
     #[cfg(not(target_os = "linux"))]
     {
@@ -412,7 +414,7 @@ fn hears_hang_up(command: &mut Command) {
     }
 }
 
-/// A port that was free a moment ago.
+/// Returns a port that was free at the time of the call.
 pub fn free_port() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }

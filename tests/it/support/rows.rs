@@ -1,43 +1,43 @@
-//! An answer's batches in the spelling of the oracle: one text a row, so that answers compare as multisets.
+//! Converts result batches to the oracle's format, one string per row, so that results can be compared as multisets.
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type, TimestampSecondType};
 
-/// Every row of the batch as its values joined by `|`.
-pub fn texts(batch: &RecordBatch) -> Vec<String> {
+/// Returns each row of the batch as its values joined by `|`.
+pub fn row_strings(batch: &RecordBatch) -> Vec<String> {
     let columns: Vec<Vec<String>> = batch.columns().iter().map(|column| values(column.as_ref())).collect();
     let row = |row: usize| columns.iter().map(|column| column[row].as_str()).collect::<Vec<_>>().join("|");
     (0..batch.num_rows()).map(row).collect()
 }
 
 fn values(column: &dyn Array) -> Vec<String> {
-    let shown = |row: usize, text: String| if column.is_null(row) { "null".to_owned() } else { text };
+    let or_null = |row: usize, text: String| if column.is_null(row) { "null".to_owned() } else { text };
     let rows = 0..column.len();
     match column.data_type() {
         DataType::Float64 => {
             let numbers = column.as_primitive::<Float64Type>();
-            rows.map(|row| shown(row, numbers.value(row).to_string())).collect()
+            rows.map(|row| or_null(row, numbers.value(row).to_string())).collect()
         }
         DataType::Timestamp(_, _) => {
             let seconds = column.as_primitive::<TimestampSecondType>();
-            rows.map(|row| shown(row, minute(seconds.value(row)))).collect()
+            rows.map(|row| or_null(row, format_minute(seconds.value(row)))).collect()
         }
         integer if integer.is_integer() => {
             let wide = cast(column, &DataType::Int64).expect("an integer fits");
             let numbers = wide.as_primitive::<Int64Type>();
-            rows.map(|row| shown(row, numbers.value(row).to_string())).collect()
+            rows.map(|row| or_null(row, numbers.value(row).to_string())).collect()
         }
         _ => {
-            let plain = cast(column, &DataType::Utf8).expect("whatever is left is text");
+            let plain = cast(column, &DataType::Utf8).expect("all other types cast to strings");
             let plain = plain.as_string::<i32>();
-            rows.map(|row| shown(row, plain.value(row).to_owned())).collect()
+            rows.map(|row| or_null(row, plain.value(row).to_owned())).collect()
         }
     }
 }
 
-/// `YYYY-MM-DDTHH:MM`, by counting days from 2020-01-01: all test data are of 2020.
-fn minute(seconds: i64) -> String {
+/// Formats a timestamp as `YYYY-MM-DDTHH:MM` by counting days from 2020-01-01. All test data is from 2020.
+fn format_minute(seconds: i64) -> String {
     const START: i64 = 1_577_836_800;
     let (mut day, of_day) = ((seconds - START).div_euclid(86_400), (seconds - START).rem_euclid(86_400));
     for (month, days) in [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31].into_iter().enumerate() {
@@ -49,18 +49,18 @@ fn minute(seconds: i64) -> String {
     panic!("{seconds} is not in 2020")
 }
 
-/// Fails with the first rows that differ; both must be sorted.
+/// Asserts that two sorted row lists are equal, and shows the first rows that differ.
 #[track_caller]
-pub fn assert_same(found: &[String], expected: &[String], what: &str) {
+pub fn assert_same(found: &[String], expected: &[String], label: &str) {
     if found == expected {
         return;
     }
     let only = |these: &[String], those: &[String]| {
-        let lacking = these.iter().filter(|row| those.binary_search(row).is_err());
-        lacking.take(3).cloned().collect::<Vec<_>>()
+        let missing = these.iter().filter(|row| those.binary_search(row).is_err());
+        missing.take(3).cloned().collect::<Vec<_>>()
     };
     panic!(
-        "{what}: {} rows, expected {}; only in the answer {:?}; only in the oracle {:?}",
+        "{label}: {} rows, expected {}; only in the result {:?}; only in the oracle {:?}",
         found.len(),
         expected.len(),
         only(found, expected),

@@ -1,4 +1,4 @@
-//! What can happen to the messages of one scan between two nodes.
+//! Injects faults into the message stream of a scan between two nodes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,40 +13,40 @@ use overlay_columnar::encoding::checksum;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_core::api::reason::FailureKind;
 use overlay_engine::exchange::scan_relay::{RemoteError, ScanStream};
-use overlay_engine::message::{ScanMessage, ZoneAnswer, ZonePayload};
+use overlay_engine::message::{ScanMessage, ZonePayload, ZoneResult};
 
-/// One call's fate. Numbers count messages.
+/// The fault injected into one call. Numbers are message indexes or counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     None,
-    /// Not even the stream begins.
+    /// The call fails before the stream starts.
     Refuse,
-    /// An error after so many messages.
+    /// The stream fails after this many messages.
     CutAfter(usize),
-    /// An end, as if all was said, after so many.
+    /// The stream ends early, without an error, after this many messages.
     EndAfter(usize),
-    /// This message comes twice.
+    /// This message is delivered twice.
     Duplicate(usize),
-    /// This message comes some messages later than it should.
+    /// The message at the first index is delayed by the second number of messages.
     Delay(usize, usize),
-    /// A byte of this message is another.
-    Damage(usize),
-    /// A byte of every message is another.
-    DamageAll,
-    /// This message never comes.
+    /// One byte of this message is corrupted.
+    Corrupt(usize),
+    /// One byte of every message is corrupted.
+    CorruptAll,
+    /// This message is dropped.
     Lose(usize),
 }
 
 impl Fault {
-    pub fn draw(random: &mut Rng) -> Fault {
-        let at = random.usize(0..8);
-        match random.u8(0..9) {
+    pub fn draw(rng: &mut Rng) -> Fault {
+        let at = rng.usize(0..8);
+        match rng.u8(0..9) {
             0 => Fault::Refuse,
             1..=3 => Fault::CutAfter(at),
             4 => Fault::EndAfter(at),
             5 => Fault::Duplicate(at),
-            6 => Fault::Delay(at, random.usize(1..4)),
-            7 => Fault::Damage(at),
+            6 => Fault::Delay(at, rng.usize(1..4)),
+            7 => Fault::Corrupt(at),
             _ => Fault::Lose(at),
         }
     }
@@ -59,7 +59,7 @@ impl Fault {
             Fault::EndAfter(_) => "end",
             Fault::Duplicate(_) => "duplicate",
             Fault::Delay(..) => "delay",
-            Fault::Damage(_) | Fault::DamageAll => "damage",
+            Fault::Corrupt(_) | Fault::CorruptAll => "damage",
             Fault::Lose(_) => "lose",
         }
     }
@@ -73,44 +73,44 @@ pub fn unavailable(message: &str) -> RemoteError {
     RemoteError { code: FailureKind::Unavailable, message: message.into() }
 }
 
-/// The stream with its fault. Zones of some rows cross in parts, as large ones do.
-pub fn distort(
+/// Applies a fault to a stream. Some zones are also split into parts, as large zones are in production.
+pub fn inject_fault(
     messages: ScanStream,
     fault: Fault,
     schema: SchemaRef,
-    mut random: Rng,
+    mut rng: Rng,
 ) -> BoxStream<'static, Result<ScanMessage, RemoteError>> {
-    let mut state = Distorted { fault, count: 0, held: None };
-    let parted = messages.flat_map(move |message| stream::iter(in_parts(message, &schema, &mut random)));
-    let ended = parted.map(Some).chain(stream::iter([None]));
-    ended
+    let mut state = FaultState { fault, count: 0, delayed: None };
+    let split = messages.flat_map(move |message| stream::iter(split_randomly(message, &schema, &mut rng)));
+    let terminated = split.map(Some).chain(stream::iter([None]));
+    terminated
         .scan((), move |(), message| std::future::ready(state.step(message)))
         .flat_map(stream::iter)
         .then(|message| async {
-            // Lets the streams of other links in between.
+            // Let the streams of other links interleave with this one.
             tokio::task::yield_now().await;
             message
         })
         .boxed()
 }
 
-/// A link that is cut once so many messages have crossed it, of all streams and both ways together.
+/// A link that is cut after a number of messages, counted over all streams in both directions.
 pub struct Cut {
-    pub left: AtomicIsize,
+    pub remaining: AtomicIsize,
 }
 
 impl Cut {
     pub fn is_down(&self) -> bool {
-        self.left.load(Ordering::Relaxed) < 0
+        self.remaining.load(Ordering::Relaxed) < 0
     }
 
-    /// One message more; false if it is cut.
+    /// Counts one message. Returns false if the link is cut.
     fn pass(&self) -> bool {
-        self.left.fetch_sub(1, Ordering::Relaxed) > 0
+        self.remaining.fetch_sub(1, Ordering::Relaxed) > 0
     }
 }
 
-/// The stream until the link is cut.
+/// Passes messages through until the link is cut, then fails the stream.
 pub fn cut_off(
     messages: BoxStream<'static, Result<ScanMessage, RemoteError>>,
     cut: Arc<Cut>,
@@ -128,18 +128,18 @@ pub fn cut_off(
         .boxed()
 }
 
-struct Distorted {
+struct FaultState {
     fault: Fault,
     count: usize,
-    /// A message held back, and for how many more.
-    held: Option<(usize, ScanMessage)>,
+    /// The remaining delay in messages, and the delayed message.
+    delayed: Option<(usize, ScanMessage)>,
 }
 
-impl Distorted {
-    /// What comes out when this goes in; none ends the stream.
+impl FaultState {
+    /// Returns the messages to emit for one input message, or `None` to end the stream.
     fn step(&mut self, message: Option<ScanMessage>) -> Option<VecDeque<Result<ScanMessage, RemoteError>>> {
         let Some(mut message) = message else {
-            return Some(self.held.take().into_iter().map(|(_, message)| Ok(message)).collect());
+            return Some(self.delayed.take().into_iter().map(|(_, message)| Ok(message)).collect());
         };
         let at = self.count;
         self.count += 1;
@@ -150,39 +150,39 @@ impl Distorted {
             Fault::EndAfter(end) if at >= end => return None,
             Fault::Lose(lost) if at == lost => return Some(out),
             Fault::Delay(late, by) if at == late => {
-                self.held = Some((by, message));
+                self.delayed = Some((by, message));
                 return Some(out);
             }
             Fault::Duplicate(twice) if at == twice => out.push_back(Ok(message.clone())),
-            Fault::Damage(damaged) if at == damaged => damage(&mut message),
-            Fault::DamageAll => damage(&mut message),
+            Fault::Corrupt(corrupted) if at == corrupted => corrupt(&mut message),
+            Fault::CorruptAll => corrupt(&mut message),
             _ => {}
         }
         out.push_back(Ok(message));
-        match self.held.take() {
+        match self.delayed.take() {
             Some((1, message)) => out.push_back(Ok(message)),
-            Some((by, message)) => self.held = Some((by - 1, message)),
+            Some((by, message)) => self.delayed = Some((by - 1, message)),
             None => {}
         }
         Some(out)
     }
 }
 
-fn damage(message: &mut ScanMessage) {
-    let ScanMessage::Zones(answers) = message else { return };
-    for answer in answers {
-        if let ZonePayload::Packed { bytes, .. } = &mut answer.payload {
-            let mut damaged = bytes.to_vec();
-            let middle = damaged.len() / 2;
-            damaged[middle] ^= 1;
-            *bytes = damaged.into();
+fn corrupt(message: &mut ScanMessage) {
+    let ScanMessage::Zones(zone_results) = message else { return };
+    for zone_result in zone_results {
+        if let ZonePayload::Packed { bytes, .. } = &mut zone_result.payload {
+            let mut corrupted = bytes.to_vec();
+            let middle = corrupted.len() / 2;
+            corrupted[middle] ^= 1;
+            *bytes = corrupted.into();
         }
     }
 }
 
-/// The rows of an answer, without any check.
-pub fn decoded(answer: &ZoneAnswer, schema: &SchemaRef) -> Option<RecordBatch> {
-    match &answer.payload {
+/// Decodes the rows of a zone result without verifying the checksum.
+pub fn decoded(zone_result: &ZoneResult, schema: &SchemaRef) -> Option<RecordBatch> {
+    match &zone_result.payload {
         ZonePayload::None => None,
         ZonePayload::Batch(batch) => Some(batch.clone()),
         ZonePayload::Block { block, .. } => block.to_batch().ok(),
@@ -190,26 +190,33 @@ pub fn decoded(answer: &ZoneAnswer, schema: &SchemaRef) -> Option<RecordBatch> {
     }
 }
 
-/// The message; or several, where zones that came in one block are sent one by one, some of them in two parts.
-fn in_parts(message: ScanMessage, schema: &SchemaRef, random: &mut Rng) -> Vec<ScanMessage> {
-    let ScanMessage::Zones(answers) = &message else { return vec![message] };
-    let Some(batch) = answers.first().filter(|first| is_sound(first, answers.len())).and_then(|a| decoded(a, schema))
+/// Randomly splits a multi-zone message into one message per zone, and some zones into two parts.
+fn split_randomly(message: ScanMessage, schema: &SchemaRef, rng: &mut Rng) -> Vec<ScanMessage> {
+    let ScanMessage::Zones(zone_results) = &message else { return vec![message] };
+    let Some(batch) =
+        zone_results.first().filter(|first| is_intact(first, zone_results.len())).and_then(|a| decoded(a, schema))
     else {
         return vec![message];
     };
-    if random.bool() {
+    if rng.bool() {
         return vec![message];
     }
     let mut messages = Vec::new();
     let mut at = 0;
-    for answer in answers {
-        let rows = answer.rows as usize;
-        let cut = if rows > 1 && random.bool() { random.usize(1..rows) } else { rows };
+    for zone_result in zone_results {
+        let rows = zone_result.rows as usize;
+        let cut = if rows > 1 && rng.bool() { rng.usize(1..rows) } else { rows };
         for (part, from, until) in [(0, at, at + cut), (1, at + cut, at + rows)] {
             if part == 0 || from < until {
                 let payload = if from < until { packed(&batch.slice(from, until - from)) } else { ZonePayload::None };
                 let (last, rows) = (until == at + rows, (until - from) as u64);
-                messages.push(ScanMessage::Zones(vec![ZoneAnswer { part, last, rows, payload, ..answer.clone() }]));
+                messages.push(ScanMessage::Zones(vec![ZoneResult {
+                    part,
+                    last,
+                    rows,
+                    payload,
+                    ..zone_result.clone()
+                }]));
             }
         }
         at += rows;
@@ -217,13 +224,14 @@ fn in_parts(message: ScanMessage, schema: &SchemaRef, random: &mut Rng) -> Vec<S
     messages
 }
 
-/// Whether it holds the rows of so many whole zones. What was damaged on the way here must not get a new checksum.
-fn is_sound(answer: &ZoneAnswer, zones: usize) -> bool {
-    let ZonePayload::Packed { bytes, xxh3, answers } = &answer.payload else { return false };
-    *xxh3 == checksum(bytes) && *answers as usize == zones && answer.part == 0 && answer.last
+/// Returns whether the payload is intact and contains `zones` complete zones. A payload that was corrupted on an
+/// earlier hop must not get a new checksum.
+fn is_intact(zone_result: &ZoneResult, zones: usize) -> bool {
+    let ZonePayload::Packed { bytes, xxh3, result_count } = &zone_result.payload else { return false };
+    *xxh3 == checksum(bytes) && *result_count as usize == zones && zone_result.part == 0 && zone_result.last
 }
 
 fn packed(rows: &RecordBatch) -> ZonePayload {
-    let bytes = RowBlock::of_batch(rows).expect("it was packed before").bytes().clone();
-    ZonePayload::Packed { xxh3: checksum(&bytes), bytes, answers: 1 }
+    let bytes = RowBlock::from_batch(rows).expect("it was packed before").bytes().clone();
+    ZonePayload::Packed { xxh3: checksum(&bytes), bytes, result_count: 1 }
 }

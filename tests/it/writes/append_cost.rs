@@ -35,33 +35,33 @@ impl Connector for CountingNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         let hosts = [self.from, &address[..1]].map(str::to_owned);
         let traffic = Arc::clone(&self.traffic);
-        Box::pin(
-            async move { Ok(Connection::new(Counted { inner: TcpStream::connect(address).await?, hosts, traffic })) },
-        )
+        Box::pin(async move {
+            Ok(Connection::new(CountingStream { inner: TcpStream::connect(address).await?, hosts, traffic }))
+        })
     }
 }
 
-struct Counted {
+struct CountingStream {
     inner: TcpStream,
     /// The local and the remote host.
     hosts: [String; 2],
     traffic: Traffic,
 }
 
-impl Counted {
+impl CountingStream {
     fn count(&self, sender: usize, bytes: usize) {
         *self.traffic.lock().entry(self.hosts[sender].clone()).or_default() += bytes;
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         Pin::new(&mut self.inner).poll_read(cx, buffer).map_ok(|()| self.count(1, buffer.filled().len() - before))
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, bytes).map(|written| written.inspect(|bytes| self.count(0, *bytes)))
     }
@@ -75,8 +75,8 @@ impl AsyncWrite for Counted {
     }
 }
 
-/// The limit applies to each node. It is checked against the most that one node sends, including the partition and three
-/// seconds of heartbeats, plus what all six write apart from the partition's files.
+/// The limit applies to each node. It is checked against the most bytes that any node sends, including the partition
+/// and three seconds of heartbeats, plus the bytes that all six write apart from the partition's files.
 #[test]
 fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());

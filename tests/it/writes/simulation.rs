@@ -18,7 +18,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use fastrand::Rng;
-use overlay::config::{Config, HttpPort, Newcomer, ProcessConfig};
+use overlay::config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay::node::Node;
 use overlay::node::membership::key_file;
 use overlay::node::runtime::environment::Environment;
@@ -37,8 +37,8 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
 
-use crate::membership::simulation::{PORT, SimulatedNetwork, config_of, environment, seeds, simulator};
-use crate::support::client::{read, sql};
+use crate::membership::simulation::{PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator};
+use crate::support::client::{collect_result, sql};
 use crate::support::cluster::{Cluster, Setup, ingest};
 
 /// The configured nodes, in the order of succession.
@@ -46,17 +46,17 @@ const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 const NAMES: [&str; 2] = ["fire", "smoke"];
 /// Two days of each team.
 pub const DAYS: [u8; 4] = [18, 19, 22, 23];
-const TROUBLE: Duration = Duration::from_secs(40);
+const FAULT_PERIOD: Duration = Duration::from_secs(40);
 
 /// The day of August 2020 and the hour of a row.
 type Key = (u8, u8);
 type Rows = BTreeMap<Key, u8>;
 type Datasets = BTreeMap<&'static str, Rows>;
 
-/// Returns a parsed directory with one row. They are shared by all seeds, since parsing dominates their cost.
+/// Returns a parsed directory with one row. All seeds share these directories, since parsing dominates their cost.
 pub fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
     static PARSING: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
-    let (root, _turn) = (directory.join(format!("{day}-{hour}-{value}")), PARSING.lock());
+    let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSING.lock());
     if !root.exists() {
         fs::create_dir_all(root.join(format!("data/202008{day}"))).unwrap();
         let row = format!("41.5,-124.2,2020-08-{day}T{hour:02}:00,PM2.5,17.3,UG/M3,18,{value},2,Site,Agency,6,8406\n");
@@ -82,15 +82,15 @@ pub enum Outcome {
 }
 
 impl Write {
-    fn draw(random: &mut Rng) -> Write {
-        let first = random.usize(..4) / 3;
+    fn draw(rng: &mut Rng) -> Write {
+        let first = rng.usize(..4) / 3;
         let (name, to) = (NAMES[first], NAMES[1 - first]);
-        match random.u8(..12) {
+        match rng.u8(..12) {
             0 => Write::Remove { name },
             1 => Write::Rename { name, to },
             kind => {
-                let key = (DAYS[random.usize(..4)], random.u8(..4));
-                Write::Add { name, key, value: random.u8(..2), replace: kind == 2 }
+                let key = (DAYS[rng.usize(..4)], rng.u8(..4));
+                Write::Add { name, key, value: rng.u8(..2), replace: kind == 2 }
             }
         }
     }
@@ -156,17 +156,17 @@ pub struct World {
     config: Arc<Config>,
     pub uploads: PathBuf,
     totals: Arc<Mutex<Totals>>,
-    /// Makes a node drain and restart, by its host.
+    /// Per host, a flag that makes the node drain and restart.
     restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
 }
 
 impl World {
     pub fn new(prepared: &Cluster, state: &Path, seed: u64, totals: &Arc<Mutex<Totals>>) -> World {
-        let mut text = prepared.text.clone();
+        let mut text = prepared.config_json.clone();
         (text["replicas"], text["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
         let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
-        let uploads = prepared.folder().join("uploads");
-        World { seed, config: config_of(text, state), uploads, totals: Arc::clone(totals), restarts }
+        let uploads = prepared.dir().join("uploads");
+        World { seed, config: simulated_config(text, state), uploads, totals: Arc::clone(totals), restarts }
     }
 
     fn start(&self) -> Sim<'static> {
@@ -189,15 +189,15 @@ impl World {
         loop {
             let mut node = match Node::start(Arc::clone(&self.config), &id, environment.clone()).await {
                 Ok(node) => node,
-                // The tasks of the previous start release the directory and the port a moment after it.
+                // The tasks of the previous run release the directory and the port slightly later.
                 Err(_) => {
                     sleep(Duration::from_millis(100)).await;
                     continue;
                 }
             };
             while !self.restarts[host].swap(false, Ordering::Relaxed) {
-                if let Ok(ended) = timeout(Duration::from_millis(100), node.run()).await {
-                    return Ok(ended.map(drop)?);
+                if let Ok(outcome) = timeout(Duration::from_millis(100), node.run()).await {
+                    return Ok(outcome.map(drop)?);
                 }
             }
             node.drain(Duration::from_secs(1)).await;
@@ -210,7 +210,7 @@ impl World {
         let mut addresses: Vec<String> = HOSTS.iter().chain(&["n"]).map(|host| format!("{host}:{PORT}")).collect();
         addresses.rotate_left(first);
         let key = key_file::read(&self.config).unwrap().unwrap();
-        Client::among(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key)
+        Client::with_candidates(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key)
     }
 
     pub fn directory(&self, host: &str) -> PathBuf {
@@ -241,11 +241,11 @@ impl World {
         }
     }
 
-    /// Joins as node N, serves for a while, and leaves. Its directory is deleted as soon as the cluster lets it go.
+    /// Joins as node N, serves for a while, and leaves. Its directory is deleted as soon as it has left.
     async fn join_and_leave(self, environment: Environment) -> turmoil::Result {
-        let (mut random, client) = (Rng::with_seed(self.seed), self.client(0));
-        sleep(Duration::from_millis(random.u64(1_000..15_000))).await;
-        let team = Some(["green", "pink"][random.usize(..2)].into());
+        let (mut rng, client) = (Rng::with_seed(self.seed), self.client(0));
+        sleep(Duration::from_millis(rng.u64(1_000..15_000))).await;
+        let team = Some(["green", "pink"][rng.usize(..2)].into());
         let offer = JoinOffer {
             id: None,
             admitted_ms: 0,
@@ -270,13 +270,13 @@ impl World {
             neighbors: welcome.neighbors,
             holds_data: true,
         };
-        let newcomer = Newcomer { process: &process, state_dir: &self.config.state_dir, data: None };
-        let mut config = Config::of_newcomer(&welcome.agreed, newcomer)?;
+        let newcomer = JoiningProcess { process: &process, state_dir: &self.config.state_dir, data: None };
+        let mut config = Config::from_shared_json(&welcome.shared_config, newcomer)?;
         (config.limits.threads, config.clients_insecure) = (1, true);
         let mut node = Node::start(Arc::new(config), &welcome.id, environment).await?;
         let leaving = async {
             loop {
-                sleep(Duration::from_millis(random.u64(500..15_000))).await;
+                sleep(Duration::from_millis(rng.u64(500..15_000))).await;
                 let _ = client.at_leader(async |node| node.members().leave(&welcome.id).await).await;
             }
         };
@@ -290,16 +290,16 @@ impl World {
     }
 
     async fn write_and_check(self, timeline: Timeline) -> turmoil::Result {
-        let mut random = Rng::with_seed(self.seed + 1);
+        let mut rng = Rng::with_seed(self.seed + 1);
         let mut possible = BTreeSet::from([Datasets::new()]);
         let mut is_settled = false;
-        while turmoil::elapsed() < TROUBLE || !is_settled {
-            let (write, client) = (Write::draw(&mut random), self.client(0));
+        while turmoil::elapsed() < FAULT_PERIOD || !is_settled {
+            let (write, client) = (Write::draw(&mut rng), self.client(0));
             let applied: Vec<_> = possible.iter().map(|datasets| write.apply(datasets.clone())).collect();
             let either: BTreeSet<_> = applied.iter().map(|(after, _)| after).chain(&possible).cloned().collect();
             timeline.lock().push(either.clone());
-            let patience = Duration::from_millis(if random.u8(..6) == 0 { random.u64(..1_500) } else { 120_000 });
-            let outcome = timeout(patience, write.send(&client, &self.uploads, ChangeId(random.u64(1..)))).await;
+            let write_timeout = Duration::from_millis(if rng.u8(..6) == 0 { rng.u64(..1_500) } else { 120_000 });
+            let outcome = timeout(write_timeout, write.send(&client, &self.uploads, ChangeId(rng.u64(1..)))).await;
             let at = turmoil::elapsed();
             is_settled = matches!(outcome, Ok(Ok(_)));
             match outcome {
@@ -320,7 +320,7 @@ impl World {
                 }
             }
             timeline.lock().push(possible.clone());
-            sleep(Duration::from_millis(random.u64(..1_000))).await;
+            sleep(Duration::from_millis(rng.u64(..1_000))).await;
         }
         for name in NAMES {
             let rows = self.rows_eventually(name).await;
@@ -333,50 +333,50 @@ impl World {
     }
 
     async fn read_and_check(self, timeline: Timeline) -> turmoil::Result {
-        let mut random = Rng::with_seed(self.seed + 2);
-        while turmoil::elapsed() < TROUBLE {
-            let (name, begun) = (NAMES[random.usize(..4) / 3], timeline.lock().len() - 1);
+        let mut rng = Rng::with_seed(self.seed + 2);
+        while turmoil::elapsed() < FAULT_PERIOD {
+            let (name, first_state) = (NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
             if let Ok(rows) = rows_of(&self.client(0), name).await {
-                let (allowed, at) = (&timeline.lock()[begun..], turmoil::elapsed());
+                let (allowed, at) = (&timeline.lock()[first_state..], turmoil::elapsed());
                 let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
                 assert!(was_current, "{at:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
                 self.totals.lock().reads += 1;
             }
-            sleep(Duration::from_millis(random.u64(..600))).await;
+            sleep(Duration::from_millis(rng.u64(..600))).await;
         }
         Ok(())
     }
 
     async fn append_on_all_sides(self) -> turmoil::Result {
-        let mut random = Rng::with_seed(self.seed + 1);
+        let mut rng = Rng::with_seed(self.seed + 1);
         let mut keys: Vec<Key> = DAYS.iter().flat_map(|day| (0..24).map(|hour| (*day, hour))).collect();
-        random.shuffle(&mut keys);
+        rng.shuffle(&mut keys);
         let (mut acknowledged, mut attempted) = (BTreeSet::new(), BTreeSet::new());
-        for key in keys.into_iter().take_while(|_| turmoil::elapsed() < TROUBLE) {
+        for key in keys.into_iter().take_while(|_| turmoil::elapsed() < FAULT_PERIOD) {
             let (write, client) =
-                (Write::Add { name: "fire", key, value: 0, replace: false }, self.client(random.usize(..3)));
+                (Write::Add { name: "fire", key, value: 0, replace: false }, self.client(rng.usize(..3)));
             attempted.insert(key);
-            match timeout(Duration::from_secs(8), write.send(&client, &self.uploads, ChangeId(random.u64(1..)))).await {
+            match timeout(Duration::from_secs(8), write.send(&client, &self.uploads, ChangeId(rng.u64(1..)))).await {
                 Ok(Ok(_)) => drop(acknowledged.insert(key)),
                 Ok(Err(failure)) if failure.reason == Some(Reason::DatasetConflict) => {
-                    drop(self.resolve(&mut random).await)
+                    drop(self.resolve(&mut rng).await)
                 }
                 _ => {}
             }
-            sleep(Duration::from_millis(random.u64(..1_000))).await;
+            sleep(Duration::from_millis(rng.u64(..1_000))).await;
         }
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
-        self.resolve(&mut random).await?;
+        self.resolve(&mut rng).await?;
         let found: BTreeSet<Key> = self.rows_eventually("fire").await.unwrap_or_default().into_keys().collect();
         assert!(acknowledged.is_subset(&found), "lost: {:?}", acknowledged.difference(&found));
         assert!(found.is_subset(&attempted), "{found:?}");
         Ok(())
     }
 
-    async fn resolve(&self, random: &mut Rng) -> Result<(), Failure> {
+    async fn resolve(&self, rng: &mut Rng) -> Result<(), Failure> {
         let edit = DatasetEdit::Resolve { keep: None, replace: false };
-        match self.client(0).edit_dataset("fire", &edit, ChangeId(random.u64(1..))).await {
+        match self.client(0).edit_dataset("fire", &edit, ChangeId(rng.u64(1..))).await {
             Ok(_) => self.totals.lock().conflicts += 1,
             Err(failure) if failure.reason == Some(Reason::Dataset) => {}
             Err(failure) => return Err(failure),
@@ -401,8 +401,9 @@ impl World {
 async fn rows_of(client: &Client, name: &str) -> Result<Option<Rows>, Failure> {
     let text =
         format!("SELECT CAST(date_part('day', utc) AS INT), CAST(date_part('hour', utc) AS INT), aqi FROM {name}");
-    let answer = match read(client, QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await {
-        Ok(answer) => answer,
+    let result = match collect_result(client, QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await
+    {
+        Ok(result) => result,
         Err(failure) if failure.kind == FailureKind::InvalidArgument => {
             assert!(!failure.message.contains(&format!("{name}@A")), "{name} is in conflict: {failure:?}");
             return Ok(None);
@@ -413,8 +414,8 @@ async fn rows_of(client: &Client, name: &str) -> Result<Option<Rows>, Failure> {
         let fields: Vec<u8> = row.split('|').map(|field| field.parse().unwrap()).collect();
         ((fields[0], fields[1]), fields[2])
     };
-    let rows: Rows = answer.rows.iter().map(parse).collect();
-    assert_eq!(rows.len(), answer.rows.len(), "a key occurs twice: {:?}", answer.rows);
+    let rows: Rows = result.rows.iter().map(parse).collect();
+    assert_eq!(rows.len(), result.rows.len(), "a key occurs twice: {:?}", result.rows);
     Ok(Some(rows))
 }
 
@@ -447,11 +448,11 @@ fn split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
     }
 }
 
-fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
+fn run_seed(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
     fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
     let (world, has_splits) = (World::new(prepared, state.path(), seed, totals), seed % 3 == 2);
-    let (mut sim, mut random) = (world.start(), Rng::with_seed(seed + 3));
+    let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
     let joiner = (world.clone(), environment(!seed));
     sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
     if has_splits {
@@ -463,10 +464,10 @@ fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
     }
     run_for(&mut sim, 3_000);
     HOSTS.iter().for_each(|host| copy_tree(&world.directory(host), &world.backup(host)));
-    while sim.elapsed() < TROUBLE - Duration::from_secs(8) {
-        run_for(&mut sim, random.u64(1_500..5_000));
-        let host = if random.bool() { "a" } else { HOSTS[random.usize(..6)] };
-        let fault = random.u8(..if has_splits { 8 } else { 4 });
+    while sim.elapsed() < FAULT_PERIOD - Duration::from_secs(8) {
+        run_for(&mut sim, rng.u64(1_500..5_000));
+        let host = if rng.bool() { "a" } else { HOSTS[rng.usize(..6)] };
+        let fault = rng.u8(..if has_splits { 8 } else { 4 });
         if std::env::var_os("OVERLAY_SEEDS").is_some_and(|seeds| seeds == *seed.to_string()) {
             println!("{:?}: fault {fault} at {host}", sim.elapsed());
         }
@@ -480,12 +481,12 @@ fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
                 if fault > 1 {
                     world.lose_disk(host, fault == 3);
                 }
-                run_for(&mut sim, random.u64(100..7_000));
+                run_for(&mut sim, rng.u64(100..7_000));
                 // Clients reach the node before its links are up.
                 let others = || HOSTS.iter().filter(|other| **other != host);
                 sim.bounce(host);
                 others().for_each(|other| sim.hold(host, *other));
-                run_for(&mut sim, random.u64(..1_500));
+                run_for(&mut sim, rng.u64(..1_500));
                 others().for_each(|other| sim.release(host, *other));
             }
             _ => {
@@ -500,7 +501,7 @@ fn play(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
                     side.iter().for_each(|host| world.lose_disk(host, fault == 7));
                     side.iter().for_each(|host| sim.bounce(*host));
                 }
-                run_for(&mut sim, random.u64(8_000..14_000));
+                run_for(&mut sim, rng.u64(8_000..14_000));
                 late.for_each(|host| sim.bounce(*host));
                 split(&sim, &side, false);
             }
@@ -517,15 +518,15 @@ pub fn prepared() -> Cluster {
 fn no_fault_loses_an_acknowledged_write() {
     let (prepared, totals) = (prepared(), Arc::<Mutex<Totals>>::default());
     let (seeds, failed) = (Mutex::new(seeds(0..6)), Mutex::new(Vec::new()));
-    let player = || {
+    let run_seeds = || {
         while let Some(seed) = { seeds.lock().next() } {
-            if std::panic::catch_unwind(AssertUnwindSafe(|| play(&prepared, seed, &totals))).is_err() {
+            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&prepared, seed, &totals))).is_err() {
                 eprintln!("seed {seed} failed");
                 failed.lock().push(seed);
             }
         }
     };
-    std::thread::scope(|scope| [scope.spawn(player), scope.spawn(player)].map(|player| player.join().unwrap()));
+    std::thread::scope(|scope| [scope.spawn(run_seeds), scope.spawn(run_seeds)].map(|thread| thread.join().unwrap()));
     println!("{:?}", totals.lock());
     assert!(failed.lock().is_empty(), "replay one with OVERLAY_SEEDS=SEED: {:?}", failed.lock());
     assert!(totals.lock().acknowledged > 0);

@@ -1,7 +1,9 @@
-//! One node's replica of the catalog, and how two replicas converge.
+//! One node's replica of the catalog, and the merge rules by which replicas converge.
+//!
+//! An entry *includes* a change if the change is in its version vector.
 //!
 //! Invariants:
-//! - No entry of a dataset includes another. Several entries are the results of concurrent changes.
+//! - No entry of a dataset includes another. A dataset has several entries only after concurrent changes.
 //! - The proposal, if there is one, includes every committed entry of the datasets that it changes. Otherwise it is
 //!   discarded, so a change that was never committed cannot cause a conflict.
 
@@ -16,19 +18,20 @@ use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
-/// Tombstones retained; beyond this the oldest is dropped. A node that was offline since then would restore its dataset.
+/// The maximum number of tombstones. Beyond it, the oldest is dropped, and a node that has been offline since that
+/// removal would restore the dataset.
 pub(super) const TOMBSTONES_MAX: usize = 10_000;
-/// Patches in one message to a neighbour, in bytes. The rest follow in the next message.
+/// The maximum size of the patches in one message to a neighbor, in bytes. The rest follow in the next message.
 const EXCHANGED_BYTES_MAX: usize = 8 << 20;
 
-/// All datasets that were added, by name. Clones share their entries.
+/// All datasets added at run time, by name. Clones share their entries.
 #[derive(Debug, Clone, Default)]
 pub struct DatasetCatalog {
     /// Committed entries, sorted by node and stamp.
     entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
     /// The entry that each dataset's last change replaced: the base of the patch for a node that is one change behind.
     replaced: BTreeMap<String, Arc<DatasetEntry>>,
-    /// Held in memory only, and invisible to queries.
+    /// The uncommitted change, if any. It is held only in memory and is invisible to queries.
     proposal: Option<Proposal>,
 }
 
@@ -36,7 +39,7 @@ pub struct DatasetCatalog {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Proposal(pub(super) Vec<(String, Arc<DatasetEntry>)>);
 
-/// Orders proposals. Of two, a node retains the later one.
+/// Orders proposals. When a node receives two, it retains the later one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId {
     /// Milliseconds of Unix time.
@@ -44,7 +47,7 @@ pub struct ProposalId {
     pub stamp: Stamp,
 }
 
-/// Describes a replica, so that a neighbour can work out what it lacks.
+/// A summary of a catalog replica, from which a neighbor determines the entries to send.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CatalogSummary {
     /// The stamps of each dataset's entries.
@@ -73,7 +76,7 @@ impl DatasetCatalog {
     pub fn present(&self) -> Vec<(&str, &DatasetEntry)> {
         let mut present = Vec::new();
         for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
-            match settled(entries) {
+            match effective_entry(entries) {
                 Some(entry) => present.push((name, entry)),
                 None => present.extend(entries.iter().map(|entry| (name, &**entry))),
             }
@@ -86,7 +89,7 @@ impl DatasetCatalog {
     pub fn tables(&self) -> Vec<(String, &DatasetVersion)> {
         let mut tables = Vec::new();
         for (name, entries) in self.iter() {
-            if let Some(entry) = settled(entries) {
+            if let Some(entry) = effective_entry(entries) {
                 tables.extend(entry.versions.iter().rev().enumerate().map(|(age, version)| match age {
                     0 => (name.to_owned(), version),
                     _ => (format!("{name}@{}", version.number), version),
@@ -131,9 +134,10 @@ impl DatasetCatalog {
         self.proposal.as_ref()
     }
 
-    /// Retains `proposal` unless it is outdated or a later one is retained. Returns whether it did.
+    /// Stores `proposal` unless it is outdated or a later one is already stored. Returns whether it was stored.
     pub fn propose(&mut self, proposal: Proposal) -> bool {
-        let is_accepted = self.is_open(&proposal) && self.proposal.as_ref().is_none_or(|own| own.id() < proposal.id());
+        let is_accepted =
+            self.is_committable(&proposal) && self.proposal.as_ref().is_none_or(|own| own.id() < proposal.id());
         if is_accepted {
             self.proposal = Some(proposal);
         }
@@ -155,11 +159,11 @@ impl DatasetCatalog {
     }
 
     /// Returns whether `proposal` can still be committed without a conflict.
-    fn is_open(&self, proposal: &Proposal) -> bool {
-        let fits = |(name, entry): &(String, Arc<DatasetEntry>)| {
+    fn is_committable(&self, proposal: &Proposal) -> bool {
+        let is_compatible = |(name, entry): &(String, Arc<DatasetEntry>)| {
             self.includes(name, &entry.stamp) || self.entries(name).iter().all(|own| entry.clock.includes(&own.stamp))
         };
-        !self.has_committed(proposal) && proposal.0.iter().all(fits)
+        !self.has_committed(proposal) && proposal.0.iter().all(is_compatible)
     }
 
     fn includes(&self, name: &str, stamp: &Stamp) -> bool {
@@ -182,7 +186,7 @@ impl DatasetCatalog {
             self.replaced.remove(name);
             self.drop_old_tombstones();
         }
-        self.proposal = self.proposal.take().filter(|proposal| self.is_open(proposal));
+        self.proposal = self.proposal.take().filter(|proposal| self.is_committable(proposal));
         true
     }
 
@@ -218,16 +222,16 @@ impl DatasetCatalog {
             bytes += patch.encoded_bytes();
             is_first || bytes <= EXCHANGED_BYTES_MAX
         };
-        // A later entry that is unknown here may include this one. The neighbour sends its entry first.
-        let is_lacked = |name: &str, entry: &DatasetEntry| {
+        // The neighbor may have a later entry, unknown here, that includes this one. Wait for it to send that entry.
+        let is_missing = |name: &str, entry: &DatasetEntry| {
             let may_include = |stamp: &Stamp| {
                 *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
             };
             !theirs.stamps.get(name).is_some_and(|stamps| stamps.iter().any(may_include))
         };
         let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
-        let lacked = all.filter(|(name, entry)| is_lacked(name, entry));
-        lacked.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
+        let missing = all.filter(|(name, entry)| is_missing(name, entry));
+        missing.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
     }
 
     /// Returns the patches of the proposal, unless the neighbour has it or a later one, or has committed changes to its
@@ -236,8 +240,9 @@ impl DatasetCatalog {
         let is_known = |(name, _): &(String, Arc<DatasetEntry>)| {
             theirs.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
         };
-        let is_lacked = |proposal: &&Proposal| Some(proposal.id()) > theirs.proposal && proposal.0.iter().all(is_known);
-        let entries = self.proposal.iter().filter(is_lacked).flat_map(|proposal| &proposal.0);
+        let is_missing =
+            |proposal: &&Proposal| Some(proposal.id()) > theirs.proposal && proposal.0.iter().all(is_known);
+        let entries = self.proposal.iter().filter(is_missing).flat_map(|proposal| &proposal.0);
         entries.map(|(name, entry)| self.patch(name, entry, theirs)).collect()
     }
 
@@ -266,7 +271,8 @@ impl DatasetCatalog {
         patch.apply(patch.base.as_ref().and_then(|base| self.find(&patch.name, base))).map(Arc::new)
     }
 
-    /// Merges a committed entry. Returns false if it is known, malformed, or based on an entry that is not here.
+    /// Merges a committed entry. Returns false if the entry is already included or malformed, or if its base is
+    /// missing.
     pub fn merge_patch(&mut self, patch: &EntryPatch) -> bool {
         !self.includes(&patch.name, &patch.stamp)
             && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
@@ -320,9 +326,9 @@ pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Ve
     entries.into_iter().map(name).collect()
 }
 
-/// Returns the entry that represents a dataset, or `None` if it is unknown or in conflict. Concurrent changes with the
-/// same result are not a conflict.
-pub(super) fn settled(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
+/// Returns the entry that represents a dataset, or `None` if the dataset is unknown or in conflict. Concurrent changes
+/// with identical results are not a conflict.
+pub(super) fn effective_entry(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
     let latest = entries.iter().max_by_key(|entry| &entry.stamp)?;
     entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.is_same(latest)).then_some(latest)
 }

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::version_vector::{Stamp, VersionVector};
 use crate::routing::KnownPartition;
 
-/// Receipts retained per dataset. A retry is recognised unless this many later changes to the dataset precede it.
+/// The number of receipts retained per dataset. A retry is no longer recognized after this many later changes.
 pub(super) const RECEIPTS_MAX: usize = 256;
 
-/// A dataset as one change left it.
+/// The state of a dataset after one change.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DatasetEntry {
     /// The change that produced this entry.
@@ -20,39 +20,41 @@ pub struct DatasetEntry {
     /// All changes that this entry includes, `stamp` among them.
     pub clock: VersionVector,
     pub changed_by: NodeId,
-    /// Milliseconds of Unix time on `changed_by`. Never decides whether a committed change is retained.
+    /// The time of the change on `changed_by`, in Unix milliseconds. It never decides whether a committed change is
+    /// retained.
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
-    /// Ascending; the last is current. Empty in a tombstone, which keeps older entries from restoring a removed dataset.
+    /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
+    /// entries from restoring a removed dataset.
     pub versions: Vec<DatasetVersion>,
-    /// Oldest first.
+    /// The receipts of recent changes, oldest first.
     pub receipts: Vec<Receipt>,
 }
 
-/// The rows of a dataset between two writes.
+/// An immutable snapshot of a dataset's partitions.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct DatasetVersion {
-    /// Counted from 1.
+    /// The version number, starting at 1.
     pub number: u32,
-    /// Milliseconds of Unix time.
+    /// The creation time, in Unix milliseconds.
     pub made_at: u64,
-    /// One per day, sorted by date.
+    /// One partition per day, sorted by date.
     pub partitions: Vec<DatasetPartition>,
 }
 
-/// One day of a dataset.
+/// One partition of a dataset version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DatasetPartition {
     pub known: KnownPartition,
-    /// The team that stores it, if one was specified; otherwise the date decides.
+    /// The team that stores the partition, if one was specified. Otherwise the date determines the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
-    /// The change that wrote it. `None` before it is written, and in catalogs of earlier releases.
+    /// The change that wrote the partition. `None` before it is written, and in catalogs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
 }
 
-/// Identifies a write across retries. The client draws it at random.
+/// Identifies a write across retries. The client chooses it at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ChangeId(pub u64);
@@ -61,7 +63,7 @@ pub struct ChangeId(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     pub change: ChangeId,
-    /// All zero unless the write was an addition.
+    /// The effect of the write. All counts are zero unless the write was an addition.
     pub summary: ChangeSummary,
 }
 
@@ -93,19 +95,19 @@ impl ChangeSummary {
 }
 
 impl DatasetPartition {
-    /// Returns its number of rows.
+    /// Returns the number of rows, or 0 if it is unknown.
     pub fn rows(&self) -> u64 {
         self.known.stats.as_ref().map_or(0, |stats| stats.rows)
     }
 
-    /// Returns whether both have the same rows and team, whichever change wrote them.
+    /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.
     pub(super) fn is_same(&self, other: &DatasetPartition) -> bool {
         self.known.id == other.known.id && self.team == other.team
     }
 
-    /// Returns an upper bound on its size in a message, in bytes.
+    /// Returns an upper bound on the encoded size of the partition's metadata, in bytes.
     pub(super) fn encoded_bytes(&self) -> usize {
-        // Id, team, stamp and the bounds of seven columns.
+        // Covers the id, the team, the stamp and the bounds of seven columns.
         const FIXED_BYTES: usize = 320;
         let parameters = self.known.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
         FIXED_BYTES + parameters.map(|name| name.len() + 4).sum::<usize>()
@@ -155,7 +157,7 @@ impl DatasetEntry {
         self.current().map_or(&[], |version| &version.partitions)
     }
 
-    /// Returns whether both have the same tags and current partitions, whatever their histories.
+    /// Returns whether both entries have the same tags and current partitions, regardless of their histories.
     pub(super) fn is_same(&self, other: &DatasetEntry) -> bool {
         let (ours, theirs) = (self.current_partitions(), other.current_partitions());
         self.tags == other.tags && ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(a, b)| a.is_same(b))

@@ -1,7 +1,7 @@
 //! The replicated catalog of datasets that are added at run time.
 //!
 //! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then commits
-//! it; `docs/consistency.md` describes the protocol. During a split each side has a Leader, so two writes can be
+//! it; `docs/design/consistency.md` describes the protocol. During a split each side has a Leader, so two writes can be
 //! concurrent. The [`version_vector`] detects that, and both results are retained until an operator resolves them.
 //!
 //! - [`entry`]: the state of one dataset after a change.
@@ -20,7 +20,7 @@ pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, ProposalId, side_nam
 pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 pub use patch::{EntryPatch, VersionPatch};
 pub use version_vector::{Stamp, VersionVector, WriterId};
-pub use writes::{Addition, Author, DatasetFault};
+pub use writes::{Addition, Author, DatasetError};
 
 #[cfg(test)]
 mod tests;

@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 use super::version_vector::Stamp;
 
-/// Partitions in all retained versions of all datasets, counted once per version: two versions of the largest catalog.
+/// The maximum number of partitions in all retained versions of all datasets, counted once per version. It allows two
+/// versions of the largest catalog.
 pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
 
-/// An entry, relative to the entry `base` of the same dataset.
+/// An entry, encoded relative to an earlier entry `base` of the same dataset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EntryPatch {
     pub name: String,
@@ -23,20 +24,21 @@ pub struct EntryPatch {
     pub changed_by: NodeId,
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
-    /// One for each retained version.
+    /// One patch for each retained version.
     pub versions: Vec<VersionPatch>,
     /// The receipts that the base does not have.
     pub receipts: Vec<Receipt>,
 }
 
-/// A version, relative to another version.
+/// A version, encoded relative to another version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VersionPatch {
     pub number: u32,
     pub made_at: u64,
-    /// The number of the preceding version in this patch, or else of a version of the base. `None` starts empty.
+    /// The number of the version to start from: the preceding version in this patch, or else a version of the base.
+    /// `None` starts from an empty version.
     pub from: Option<u32>,
-    /// Each replaces the partition of its date.
+    /// The new partitions. Each replaces the partition with the same date.
     pub written: Vec<DatasetPartition>,
     pub removed: Vec<PartitionId>,
 }
@@ -87,7 +89,8 @@ impl EntryPatch {
                 None => None,
             };
             let version = patch.apply(from);
-            // A short patch can repeat a large version many times. Resolving a conflict can exceed the write limit.
+            // Limit the decoded size, because a short patch can repeat a large version many times. The limit has
+            // headroom because resolving a conflict can exceed the write limit.
             partitions += version.partitions.len();
             if partitions > 4 * RETAINED_PARTITIONS_MAX {
                 return None;
@@ -97,9 +100,9 @@ impl EntryPatch {
         entry.versions.is_sorted_by(|a, b| a.number < b.number).then_some(entry)
     }
 
-    /// Returns an upper bound on its size in a message, in bytes.
+    /// Returns an upper bound on the encoded size of the patch, in bytes.
     pub(super) fn encoded_bytes(&self) -> usize {
-        // A stamp, a receipt, a tag or a partition id.
+        // An upper bound for one stamp, receipt, tag or partition id.
         const ITEM_BYTES: usize = 128;
         let removed: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
         let written = self.versions.iter().flat_map(|version| &version.written);

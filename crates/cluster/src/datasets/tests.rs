@@ -12,9 +12,13 @@ use crate::routing::KnownPartition;
 
 /// Returns the partition of the `day`th day after 31 July 2020.
 fn day(day: i64, digest: u128) -> DatasetPartition {
-    let id = PartitionId { date: Date::of_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
-    let known =
-        KnownPartition { id, dataset: Default::default(), csv_bytes: 99, stats: Some(PartitionStats::of_rows(10)) };
+    let id = PartitionId { date: Date::from_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
+    let known = KnownPartition {
+        id,
+        dataset: Default::default(),
+        csv_bytes: 99,
+        stats: Some(PartitionStats::from_row_count(10)),
+    };
     DatasetPartition { known, team: None, stamp: None }
 }
 
@@ -32,24 +36,24 @@ fn show<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> Strin
 struct Replica {
     catalog: DatasetCatalog,
     journal: Vec<EntryPatch>,
-    by: Author,
+    author: Author,
 }
 
 impl Replica {
     fn new(node: &str) -> Replica {
         let change = ChangeId(u64::from(node.as_bytes()[0] - b'A') << 16);
-        let by = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
-        Replica { catalog: DatasetCatalog::default(), journal: Vec::new(), by }
+        let author = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
+        Replica { catalog: DatasetCatalog::default(), journal: Vec::new(), author }
     }
 
-    /// Starts a process on `node` from a copy of this one's disk.
+    /// Starts a process on `node` from a copy of this replica's journal.
     fn restarted(&self, node: &str, process: u64) -> Replica {
         let journal: Vec<EntryPatch> = serde_json::from_str(&serde_json::to_string(&self.journal).unwrap()).unwrap();
         let mut catalog = DatasetCatalog::default();
         assert!(journal.iter().all(|patch| catalog.merge_patch(patch)));
         assert!(catalog.iter().map(stamps).eq(self.catalog.iter().map(stamps)));
         let (node, change) = (node.into(), ChangeId(process << 32));
-        Replica { catalog, journal, by: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
+        Replica { catalog, journal, author: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
     }
 
     fn set(&mut self, next: DatasetCatalog) {
@@ -59,14 +63,14 @@ impl Replica {
 
     fn commit(
         &mut self,
-        write: impl FnOnce(&DatasetCatalog, &Author) -> Result<Proposal, DatasetFault>,
-    ) -> Result<ChangeSummary, DatasetFault> {
-        self.by.change.0 += 1;
-        self.set(self.catalog.with_committed(&write(&self.catalog, &self.by)?));
-        Ok(self.catalog.receipt(self.by.change).unwrap().summary.clone())
+        write: impl FnOnce(&DatasetCatalog, &Author) -> Result<Proposal, DatasetError>,
+    ) -> Result<ChangeSummary, DatasetError> {
+        self.author.change.0 += 1;
+        self.set(self.catalog.with_committed(&write(&self.catalog, &self.author)?));
+        Ok(self.catalog.receipt(self.author.change).unwrap().summary.clone())
     }
 
-    fn add(&mut self, name: &str, partitions: Vec<DatasetPartition>) -> Result<ChangeSummary, DatasetFault> {
+    fn add(&mut self, name: &str, partitions: Vec<DatasetPartition>) -> Result<ChangeSummary, DatasetError> {
         self.commit(|catalog, by| catalog.add(name, addition(partitions), by))
     }
 
@@ -133,8 +137,8 @@ fn writes_create_versions_and_retain_the_previous_one() {
     a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
     assert_eq!(a.tables(), "smoke [3:1] smoke@2 [1:1 2:2 3:1]");
     assert_eq!(a.catalog.get("smoke").unwrap().unwrap().tags, tags("west 2020"));
-    assert_eq!(a.catalog.rename("fire", "x", &a.by), Err(DatasetFault::Unknown("fire".into())));
-    assert_eq!(a.catalog.conflict("smoke", None), Err(DatasetFault::Settled("smoke".into())));
+    assert_eq!(a.catalog.rename("fire", "x", &a.author), Err(DatasetError::Unknown("fire".into())));
+    assert_eq!(a.catalog.conflict("smoke", None), Err(DatasetError::NoConflict("smoke".into())));
     a.commit(|catalog, by| catalog.remove("smoke", by)).unwrap();
     assert_eq!((a.tables(), a.catalog.iter().count()), (String::new(), 2), "both names have a tombstone");
 }
@@ -149,8 +153,8 @@ fn write_after_a_restore_conflicts_with_the_lost_history() {
     restored.add("fire", vec![day(5, 1)]).unwrap();
     d.sync(&mut restored);
     assert_eq!(d.tables(), "fire@A [1:1 2:1 3:1] fire@A.2 [1:1 2:1 4:1 5:1]");
-    assert_eq!(d.add("fire", vec![]), Err(DatasetFault::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
-    assert!(matches!(d.catalog.conflict("fire", Some("C")), Err(DatasetFault::UnknownSide { .. })));
+    assert_eq!(d.add("fire", vec![]), Err(DatasetError::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
+    assert!(matches!(d.catalog.conflict("fire", Some("C")), Err(DatasetError::UnknownSide { .. })));
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn resolving_merges_only_days_that_both_sides_rewrote() {
 }
 
 #[test]
-fn concurrent_changes_with_the_same_result_are_no_conflict() {
+fn concurrent_changes_with_equal_results_do_not_conflict() {
     let (mut a, mut d) = pair();
     for replica in [&mut a, &mut d] {
         replica.add("fire", vec![day(3, 1)]).unwrap();
@@ -185,7 +189,7 @@ fn concurrent_changes_with_the_same_result_are_no_conflict() {
 fn proposal_is_invisible_and_yields_to_a_committed_change() {
     let (mut a, mut d) = pair();
     let mut successor = d.restarted("B", 2);
-    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.by).unwrap();
+    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.author).unwrap();
     assert!(a.catalog.propose(proposal.clone()));
     successor.pull(&a);
     assert_eq!((successor.catalog.proposal(), successor.tables().as_str()), (Some(&proposal), "fire [1:1 2:1]"));
@@ -211,8 +215,8 @@ fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
     }
 }
 
-/// Plays writes on all sides of splits, lost and late messages, and restores from old backups. The model tracks each
-/// change's complete history.
+/// Simulates writes on all sides of splits, lost and delayed messages, and restores from old backups. The reference
+/// model tracks the complete history of each change.
 #[test]
 fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
     const NODES: [&str; 4] = ["A", "B", "C", "D"];
@@ -224,11 +228,11 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
         let mut histories: BTreeMap<(&str, Stamp), BTreeSet<Stamp>> = BTreeMap::new();
         let mut sides = [0; 4];
         for step in 1..120 {
-            let (one, other) = (random.usize(..4), random.usize(..4));
+            let (index, other) = (random.usize(..4), random.usize(..4));
             match random.u8(..10) {
                 0 => sides = [0; 4].map(|_| random.usize(..2)),
                 1..=3 => {
-                    let (name, replica) = (["fire", "smoke"][random.usize(..2)], &mut replicas[one]);
+                    let (name, replica) = (["fire", "smoke"][random.usize(..2)], &mut replicas[index]);
                     let parents = replica.catalog.entries(name).iter().map(|entry| entry.stamp.clone());
                     let history =
                         parents.flat_map(|stamp| histories[&(name, stamp.clone())].iter().cloned().chain([stamp]));
@@ -244,17 +248,17 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
                         assert!(histories.insert((name, stamp), history).is_none(), "seed {seed}: a stamp is reused");
                     }
                 }
-                4 => snapshots.push(replicas[one].clone()),
-                5 => replicas[one].pull(random.choice(&snapshots).unwrap()),
+                4 => snapshots.push(replicas[index].clone()),
+                5 => replicas[index].pull(random.choice(&snapshots).unwrap()),
                 6 => {
-                    // Its current state survives elsewhere, as an acknowledged change would.
-                    let restored = random.choice(&snapshots).unwrap().restarted(NODES[one], step);
-                    let survivor = std::mem::replace(&mut replicas[one], restored);
+                    // Keep the replaced state on another replica, as replication would for an acknowledged change.
+                    let restored = random.choice(&snapshots).unwrap().restarted(NODES[index], step);
+                    let survivor = std::mem::replace(&mut replicas[index], restored);
                     replicas.push(survivor);
                 }
-                _ if sides[one] == sides[other] => {
+                _ if sides[index] == sides[other] => {
                     let sender = replicas[other].clone();
-                    replicas[one].pull(&sender);
+                    replicas[index].pull(&sender);
                 }
                 _ => {}
             }
@@ -269,7 +273,7 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
             assert_eq!(other.catalog.digest(), hub.catalog.digest(), "seed {seed}");
         }
         for name in ["fire", "smoke"] {
-            let changes = || histories.iter().filter(|((of, _), _)| *of == name);
+            let changes = || histories.iter().filter(|((dataset, _), _)| *dataset == name);
             let latest =
                 changes().map(|((_, stamp), _)| stamp).filter(|stamp| !changes().any(|(_, past)| past.contains(stamp)));
             let found: BTreeSet<&Stamp> = hub.catalog.entries(name).iter().map(|entry| &entry.stamp).collect();
@@ -296,9 +300,9 @@ fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     let (mut a, last) = (Replica::new("A"), PARTITIONS_MAX as i64 - 1);
     a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
     a.add("fire", vec![day(last, 2)]).unwrap();
-    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetFault::Full(_))));
+    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
     let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
-    assert!(matches!(a.catalog.add("fire", third_version, &a.by), Err(DatasetFault::Full(_))));
+    assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(DatasetError::LimitExceeded(_))));
     a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }
@@ -317,7 +321,7 @@ fn legacy(count: usize, versions: serde_json::Value) -> Replica {
 #[test]
 fn limits_datasets_and_drops_the_oldest_tombstone() {
     let mut full = legacy(DATASETS_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
-    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetFault::Full(_))));
+    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetError::LimitExceeded(_))));
     assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
 
     let mut removed = legacy(TOMBSTONES_MAX, serde_json::json!([]));

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use overlay_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Writers recorded per dataset. Beyond this the least recent is dropped. A state that only the dropped writer produced
-/// then appears concurrent, so the cost is a conflict and never a lost change.
+/// The maximum number of writers recorded per dataset. Beyond it, the least recent writer is dropped. A state produced
+/// by that writer then appears concurrent, which can cause a conflict but never loses a change.
 const WRITERS_MAX: usize = 1000;
 
 /// Identifies a writer: a sequence of changes in which each includes the previous one.
 ///
-/// A state directory can be restored from a backup or cloned without any trace of it, and would then reuse counters. So
-/// the id is never stored: each process draws a new one.
+/// A state directory can be cloned or restored from a backup undetectably, and a node using it would reuse counters.
+/// The id is therefore never reused: each process generates a new one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WriterId(Arc<str>);
@@ -58,7 +58,7 @@ impl VersionVector {
         self.0.iter().map(|(writer, counter)| Stamp { counter: *counter, writer: writer.clone() })
     }
 
-    /// Returns whether the change is included.
+    /// Returns whether the vector includes the change identified by `stamp`.
     pub fn includes(&self, stamp: &Stamp) -> bool {
         self.0.get(&stamp.writer).is_some_and(|counter| *counter >= stamp.counter)
     }

@@ -1,9 +1,12 @@
-//! SWIM (Das, Gupta and Motivala, 2002), by the crate `foca`. In each interval a member probes one other. Without an
-//! answer it asks three more to try; then it suspects it, and says so with its next datagrams. A member that hears of
-//! the suspicion refutes it; else it is down. So what a member sends does not grow with their number, and one bad path
-//! kills nobody.
+//! A failure detector based on SWIM (Das, Gupta and Motivala, 2002), implemented with the `foca` crate.
 //!
-//! It is told who the members are, and does not know where: addresses, the socket and the key are the node's.
+//! In each interval, a member probes one other member. If there is no response, it requests indirect probes from three
+//! more members. If those fail too, it marks the target as suspect and piggybacks the suspicion on its next datagrams.
+//! A suspected member that receives the suspicion refutes it; otherwise it is declared down. As a result, the traffic
+//! per member does not grow with the cluster size, and one faulty path cannot get a member declared down.
+//!
+//! The detector identifies members by id only. The caller supplies the membership and manages addresses, the socket and
+//! the cluster key.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -20,28 +23,30 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
-/// With its signature a datagram fits into the 1,280 bytes that every path of IPv6 carries.
+/// The maximum payload size. With its signature, a datagram fits in the IPv6 minimum MTU of 1,280 bytes.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
-/// Intervals from a member's last word until it is suspected, as a rule: 1.6 until somebody probes it (e ÷ (e − 1), by
-/// the paper), and one for the probe.
+/// The typical number of probe intervals from a member's failure until it is suspected: 1.6 until it is first probed (e
+/// / (e − 1), from the paper) plus one for the probe, rounded up.
 pub const SUSPECTED_AFTER_PROBES: u32 = 3;
-/// Members that are remembered, those that are down among them. With more, no datagram is read until some are forgotten.
+/// The maximum number of tracked members, including those that are down. At the limit, datagrams are dropped until some
+/// members expire.
 const MEMBERS_MAX: usize = 10_000;
-/// How long a member is remembered as down, so that a late word does not bring it back.
-const DOWN_KEPT: Duration = Duration::from_secs(3600);
+/// The time for which a member is remembered as down, so that a delayed message cannot revive it.
+const DOWN_RETENTION: Duration = Duration::from_secs(3600);
 
-/// How often, and how patiently; see [`overlay::config::MembershipConfig`].
+/// The intervals and timeouts of the failure detector. The node derives them from its `MembershipConfig`.
 #[derive(Debug, Clone, Copy)]
 pub struct ProbeSettings {
     pub probe_interval: Duration,
-    /// From a member's last word; more than [`SUSPECTED_AFTER_PROBES`] intervals.
+    /// The time from a member's last message until it is declared down. Must exceed [`SUSPECTED_AFTER_PROBES`]
+    /// intervals.
     pub down_after: Duration,
     pub gossip_interval: Duration,
     pub gossip_fanout: NonZeroUsize,
     pub anti_entropy_interval: Duration,
 }
 
-/// What probes say of a member, this node's and those of others.
+/// The state of a member according to the probes of this node and of other members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeVerdict {
     Alive,
@@ -49,13 +54,14 @@ pub enum ProbeVerdict {
     Down,
 }
 
-/// One life of a member. Down is for ever, so one that was taken for dead goes on as the next.
+/// The SWIM identity of a member. Being down is permanent for an identity, so a member that was wrongly declared down
+/// continues under a new one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct MemberIdentity {
     id: NodeId,
-    /// Counts its starts.
+    /// Incremented each time the member starts.
     incarnation: u64,
-    /// Counts how often it came back without one.
+    /// Incremented each time the member rejoins without restarting.
     renewal: u32,
 }
 
@@ -81,24 +87,25 @@ impl Identity for MemberIdentity {
     }
 }
 
-/// That of one member. After each call, [`FailureDetector::next_datagram`] has what is to be sent.
+/// The failure detector of one member. After each call, drain the outgoing datagrams with
+/// [`FailureDetector::next_datagram`].
 pub struct FailureDetector {
     swim: Foca<MemberIdentity, PostcardCodec, SmallRng, NoCustomBroadcast>,
     output: AccumulatingRuntime<MemberIdentity>,
-    /// A few, and one for each member that is suspected or down.
+    /// Pending timers: a few periodic ones, plus one for each member that is suspect or down.
     timers: BTreeMap<Moment, Vec<Timer<MemberIdentity>>>,
 }
 
 impl FailureDetector {
-    /// Knows nobody yet.
+    /// Creates a detector that tracks no other members yet.
     pub fn new(me: &NodeId, incarnation: u64, settings: &ProbeSettings, seed: u64) -> FailureDetector {
         let every = |frequency, num_members| Some(PeriodicParams { frequency, num_members });
         let config = foca::Config {
             probe_period: settings.probe_interval,
-            // The probe by others takes two round trips.
+            // An indirect probe takes two more round trips.
             probe_rtt: settings.probe_interval / 3,
             suspect_to_down_after: settings.down_after.saturating_sub(settings.probe_interval * SUSPECTED_AFTER_PROBES),
-            remove_down_after: Some(DOWN_KEPT),
+            remove_down_after: Some(DOWN_RETENTION),
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).unwrap() },
             notify_down_members: true,
             periodic_gossip: every(settings.gossip_interval, settings.gossip_fanout),
@@ -111,73 +118,76 @@ impl FailureDetector {
         FailureDetector { swim, output: AccumulatingRuntime::new(), timers: BTreeMap::new() }
     }
 
-    /// A member has started, for the so-manieth time; this one too, if it had lost count. It is probed from now on. Of
-    /// a start that is known, nothing changes.
+    /// Registers an incarnation of a member and starts probing it. Does nothing if the incarnation is already known.
+    ///
+    /// `member` may be this node, if it had lost its incarnation counter.
     pub fn introduce(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
         let member = MemberIdentity::at_start(member, incarnation);
-        let done = if member.id != self.swim.identity().id {
+        let result = if member.id != self.swim.identity().id {
             self.swim.apply_many([Member::alive(member)].into_iter(), false, &mut self.output)
         } else if member.win_addr_conflict(self.swim.identity()) {
             self.swim.change_identity(member, &mut self.output)
         } else {
             Ok(())
         };
-        self.conclude(done, now);
+        self.finish_step(result, now);
     }
 
-    /// Speaks to a member that seems to be there, in this start, although it is suspected or down. If it is, both are
-    /// alive to each other after a few datagrams.
-    pub fn recall(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
-        // A newcomer may have the name of one that has left, and counts its starts anew.
-        let is_namesake = |known: &&MemberIdentity| known.id == *member && known.incarnation > incarnation;
-        let namesake = self.swim.iter_membership_state().map(Member::id).find(is_namesake).cloned();
-        if let Some(namesake) = namesake {
-            let done = self.swim.handle_timer(Timer::RemoveDown(namesake), &mut self.output);
-            self.conclude(done, now);
+    /// Contacts a member that is suspect or down although this incarnation appears to be running. If it is running,
+    /// both nodes consider each other alive after a few datagrams.
+    pub fn reconnect(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
+        // A new node may reuse the id of one that has left, and its incarnation counter starts over.
+        let is_previous_owner = |known: &&MemberIdentity| known.id == *member && known.incarnation > incarnation;
+        let previous_owner = self.swim.iter_membership_state().map(Member::id).find(is_previous_owner).cloned();
+        if let Some(previous_owner) = previous_owner {
+            let result = self.swim.handle_timer(Timer::RemoveDown(previous_owner), &mut self.output);
+            self.finish_step(result, now);
         }
         self.repeat_suspicion(member);
-        let done = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
-        self.conclude(done, now);
+        let result = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
+        self.finish_step(result, now);
     }
 
-    /// Takes a datagram in. One that cannot be read is dropped.
+    /// Processes a received datagram. Malformed datagrams are dropped.
     pub fn receive(&mut self, datagram: &[u8], now: Moment) {
         if self.swim.iter_membership_state().len() < MEMBERS_MAX {
             let readdressed = self.readdressed(datagram);
-            let done = self.swim.handle_data(readdressed.as_deref().unwrap_or(datagram), &mut self.output);
-            self.conclude(done, now);
+            let result = self.swim.handle_data(readdressed.as_deref().unwrap_or(datagram), &mut self.output);
+            self.finish_step(result, now);
         }
     }
 
-    /// Does what is due. Datagrams that wait come first, or this member's own pause is taken for the others' silence.
+    /// Fires the timers that are due. Process pending datagrams first; otherwise a pause of this process is mistaken
+    /// for a failure of other members.
     pub fn advance(&mut self, now: Moment) {
         while let Some(due) = self.timers.first_entry().filter(|first| *first.key() <= now) {
             for timer in due.remove() {
                 if !self.was_refuted(&timer) {
-                    let done = self.swim.handle_timer(timer, &mut self.output);
-                    self.conclude(done, now);
+                    let result = self.swim.handle_timer(timer, &mut self.output);
+                    self.finish_step(result, now);
                 }
             }
         }
     }
 
-    /// Tells some others that this member ends. Nothing is to be received or done after it.
+    /// Notifies some other members that this member is leaving. The detector must not receive datagrams or be advanced
+    /// afterwards.
     pub fn leave(&mut self, now: Moment) {
-        let done = self.swim.leave_cluster(&mut self.output);
-        self.conclude(done, now);
+        let result = self.swim.leave_cluster(&mut self.output);
+        self.finish_step(result, now);
     }
 
-    /// When [`FailureDetector::advance`] has something to do.
+    /// Returns the time at which [`FailureDetector::advance`] should next be called.
     pub fn next_due(&self) -> Option<Moment> {
         self.timers.keys().next().copied()
     }
 
-    /// What is to be sent, and to whom. It may get lost, come twice, or late.
+    /// Returns the next outgoing datagram and its recipient. The protocol tolerates loss, duplication and delay.
     pub fn next_datagram(&mut self) -> Option<(NodeId, Bytes)> {
         self.output.to_send().map(|(to, datagram)| (to.id, datagram))
     }
 
-    /// Of all other members that it has heard of.
+    /// Returns the verdict for every other tracked member.
     pub fn verdicts(&self) -> impl Iterator<Item = (&NodeId, ProbeVerdict)> {
         let others = self.swim.iter_membership_state().filter(|member| member.id().id != self.swim.identity().id);
         others.map(|member| {
@@ -190,13 +200,13 @@ impl FailureDetector {
         })
     }
 
-    /// Tells a member that it is suspected here, if so. Only it can refute that, and gossip is passed on so many times
-    /// only: what was said behind its back during a split would stay for ever.
+    /// Notifies a member if this node suspects it. Only the member itself can refute a suspicion, and gossip is
+    /// retransmitted a limited number of times, so a suspicion raised during a split could otherwise persist forever.
     fn repeat_suspicion(&mut self, member: &NodeId) -> Option<()> {
         let suspect =
             self.swim.iter_members().find(|known| known.id().id == *member && known.state() == State::Suspect)?;
         let (src, dst) = (self.swim.identity().clone(), suspect.id().clone());
-        // As foca lays it out: the header, the number of updates, the updates.
+        // Follow foca's wire format: the header, the number of updates, then the updates.
         let (header, mut datagram) = (Header { src, src_incarnation: 0, dst, message: Message::Gossip }, Vec::new());
         PostcardCodec.encode_header(&header, &mut datagram).ok()?;
         datagram.extend(1_u16.to_be_bytes());
@@ -205,12 +215,14 @@ impl FailureDetector {
         Some(())
     }
 
-    /// A datagram for an earlier life of this member, as one for this life. foca would drop it, and two members that come
-    /// back at the same time would never hear each other again: `findings/foca-simultaneous-renewal.sh`.
+    /// Rewrites a datagram that is addressed to an earlier identity of this member so that it targets the current one.
+    ///
+    /// foca would drop the datagram, so two members that renew their identities simultaneously would never reconnect.
+    /// See `findings/foca-simultaneous-renewal.sh`.
     fn readdressed(&self, mut datagram: &[u8]) -> Option<Vec<u8>> {
         let header: Header<MemberIdentity> = PostcardCodec.decode_header(&mut datagram).ok()?;
         let me = Some(self.swim.identity()).filter(|me| me.id == header.dst.id && me.win_addr_conflict(&header.dst))?;
-        // That the earlier one is down is no news; who says so is.
+        // The earlier identity is already known to be down; only the sender's identity is new information.
         let message = if header.message == Message::TurnUndead { Message::Gossip } else { header.message };
         let mut readdressed = Vec::new();
         PostcardCodec.encode_header(&Header { dst: me.clone(), message, ..header }, &mut readdressed).ok()?;
@@ -218,23 +230,23 @@ impl FailureDetector {
         Some(readdressed)
     }
 
-    /// foca would tell a member that it is down although it has refuted in time:
-    /// `findings/foca-down-after-refutation.sh`.
+    /// Returns whether the timer belongs to a suspicion that has been refuted. foca would still notify the member that
+    /// it is down; see `findings/foca-down-after-refutation.sh`.
     fn was_refuted(&self, timer: &Timer<MemberIdentity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         self.swim.iter_members().any(|member| member.id() == member_id && member.incarnation() > *incarnation)
     }
 
-    fn conclude(&mut self, done: Result<(), foca::Error>, now: Moment) {
-        // In a new life foca probes nobody until it is given news, which may be none.
-        let woken = self.swim.apply_many(std::iter::empty(), false, &mut self.output);
-        if let Err(error) = done.and(woken) {
-            tracing::debug!(%error, "a step of the failure detector was left out");
+    fn finish_step(&mut self, result: Result<(), foca::Error>, now: Moment) {
+        // After an identity change, foca stops probing until it applies a list of updates, even an empty one.
+        let resumed = self.swim.apply_many(std::iter::empty(), false, &mut self.output);
+        if let Err(error) = result.and(resumed) {
+            tracing::debug!(%error, "skipped a failure detector step because of an error");
         }
         while let Some((after, timer)) = self.output.to_schedule() {
             self.timers.entry(now + after).or_default().push(timer);
         }
-        // They do not tell of suspicions; the list of members does.
+        // Discard notifications: unlike the member list, they do not report suspicions.
         while self.output.to_notify().is_some() {}
     }
 }

@@ -1,11 +1,11 @@
-//! What a member is, and why. There are two witnesses: probes, and the links of the overlay.
+//! Derives the state of a member from two independent sources: SWIM probes and the link graph.
 //!
-//! Invariant: a member is down only if both miss it. So one that is too busy to serve is not dead, nor is one behind a
-//! firewall that lets no datagram through.
+//! Invariant: a member is down only if both sources indicate a failure. A member that is too busy to serve requests, or
+//! whose datagrams are blocked by a firewall, is therefore not declared down.
 
 use super::ProbeVerdict;
 
-/// How a member stands.
+/// The liveness state of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberState {
     Joining,
@@ -16,7 +16,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// The word for it.
+    /// Returns the name used in status output.
     pub fn name(self) -> &'static str {
         match self {
             MemberState::Joining => "joining",
@@ -27,26 +27,26 @@ impl MemberState {
         }
     }
 
-    /// Whether its process is taken to have ended.
+    /// Returns whether the member's process is considered to have stopped.
     pub fn has_ended(self) -> bool {
         matches!(self, MemberState::Down | MemberState::Left)
     }
 }
 
-/// What is known of a member.
+/// The observations from which a member's state is derived.
 #[derive(Debug, Clone, Copy)]
 pub struct Evidence {
-    /// `None`: it is not probed.
+    /// The verdict of the failure detector, or `None` if the member is not being probed.
     pub probes: Option<ProbeVerdict>,
-    /// Whether links lead to it that both their ends report.
+    /// Whether a path of links, each reported by both ends, leads to the member.
     pub is_reachable: bool,
-    /// Whether the last that it said is that it ends.
+    /// Whether the member's last announcement reported that it is shutting down.
     pub is_draining: bool,
-    /// Whether it has been a member, in this node's life, for too short a time to have spoken.
+    /// Whether this process learned of the member too recently to expect a message from it.
     pub is_new: bool,
 }
 
-/// A state, and its reason in words.
+/// A member's state with a human-readable explanation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Liveness {
     pub state: MemberState,
@@ -54,25 +54,25 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// What a node thinks of itself.
-    pub const OWN: Liveness = Liveness { state: MemberState::Alive, reason: "it is this node" };
-    /// And of one that has only just become a member.
-    pub const UNHEARD: Liveness = Liveness { state: MemberState::Joining, reason: "it was not heard yet" };
+    /// The liveness that a node reports for itself.
+    pub const OWN: Liveness = Liveness { state: MemberState::Alive, reason: "this is the reporting node" };
+    /// The liveness of a new member from which no message has been received.
+    pub const NO_CONTACT: Liveness = Liveness { state: MemberState::Joining, reason: "no message received yet" };
 
-    /// What follows from the evidence.
-    pub fn of(evidence: Evidence) -> Liveness {
+    /// Derives the liveness of a member from the evidence.
+    pub fn from_evidence(evidence: Evidence) -> Liveness {
         use MemberState::{Alive, Down, Joining, Left, Suspect};
         let (state, reason) = match (evidence.probes, evidence.is_reachable) {
-            (Some(ProbeVerdict::Alive), true) => (Alive, "it answers probes"),
-            (Some(ProbeVerdict::Alive), false) if evidence.is_new => (Joining, "no link leads to it yet"),
-            (Some(ProbeVerdict::Alive), false) => (Alive, "it has missed no probe, but no link leads to it"),
-            (Some(ProbeVerdict::Suspect), _) => (Suspect, "it has missed a probe"),
-            (Some(ProbeVerdict::Down), _) | (None, false) if evidence.is_draining => (Left, "it said that it ends"),
-            (Some(ProbeVerdict::Down), true) => (Suspect, "links lead to it, but it answers no probes over UDP"),
-            (Some(ProbeVerdict::Down), false) => (Down, "it answers no probes, and no link leads to it"),
-            (None, true) => (Joining, "it has announced itself, and was not probed yet"),
-            (None, false) if evidence.is_new => return Liveness::UNHEARD,
-            (None, false) => (Down, "nothing is heard of it"),
+            (Some(ProbeVerdict::Alive), true) => (Alive, "responds to probes"),
+            (Some(ProbeVerdict::Alive), false) if evidence.is_new => (Joining, "not reachable over links yet"),
+            (Some(ProbeVerdict::Alive), false) => (Alive, "responds to probes but is not reachable over links"),
+            (Some(ProbeVerdict::Suspect), _) => (Suspect, "missed a probe"),
+            (Some(ProbeVerdict::Down), _) | (None, false) if evidence.is_draining => (Left, "announced its shutdown"),
+            (Some(ProbeVerdict::Down), true) => (Suspect, "reachable over links but does not respond to UDP probes"),
+            (Some(ProbeVerdict::Down), false) => (Down, "does not respond to probes and is not reachable over links"),
+            (None, true) => (Joining, "announced itself but has not been probed yet"),
+            (None, false) if evidence.is_new => return Liveness::NO_CONTACT,
+            (None, false) => (Down, "no messages received"),
         };
         Liveness { state, reason }
     }

@@ -1,9 +1,10 @@
-//! Who is alive.
+//! Determines which members are alive.
 //!
-//! [`failure_detector`] probes members with datagrams, by SWIM; [`member_state`] says what a member is, from that and
-//! from whether links lead to it. Which links there are, and what a member holds, is [`crate::routing`]'s.
+//! - [`failure_detector`]: probes members with datagrams, using the SWIM protocol.
+//! - [`member_state`]: combines the probe results with reachability over links.
 //!
-//! Plain code: datagrams, the time and a seed go in, datagrams and verdicts come out.
+//! Links and stored partitions are tracked by [`crate::routing`]. This module performs no I/O: it takes datagrams, the
+//! time and a seed, and returns datagrams and verdicts.
 
 pub mod failure_detector;
 pub mod member_state;

@@ -1,4 +1,4 @@
-//! Failure detectors on a network that loses, doubles and delays datagrams as a seed says.
+//! Simulates failure detectors on a seeded network that drops, duplicates and delays datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -18,7 +18,7 @@ const SETTINGS: ProbeSettings = ProbeSettings {
     anti_entropy_interval: Duration::from_secs(30),
 };
 const STEP: Duration = Duration::from_millis(20);
-/// The heads of IPv4 and UDP, and the signature.
+/// The size of the IPv4 header, the UDP header and the signature.
 const OVERHEAD_BYTES: usize = 20 + 8 + 32;
 
 fn id(number: usize) -> NodeId {
@@ -27,8 +27,8 @@ fn id(number: usize) -> NodeId {
 
 struct Network {
     members: BTreeMap<NodeId, FailureDetector>,
-    on_the_way: Vec<(Moment, NodeId, Bytes)>,
-    /// From whom to whom nothing gets through.
+    in_flight: Vec<(Moment, NodeId, Bytes)>,
+    /// The (sender, recipient) pairs between which all datagrams are dropped.
     cuts: BTreeSet<(NodeId, NodeId)>,
     lost_percent: u8,
     bytes: usize,
@@ -37,7 +37,7 @@ struct Network {
 }
 
 impl Network {
-    fn of(count: usize, seed: u64) -> Network {
+    fn new(count: usize, seed: u64) -> Network {
         let mut random = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (0..count).map(id).collect();
         let start = |me: &NodeId| {
@@ -47,13 +47,13 @@ impl Network {
             (me.clone(), detector)
         };
         let members = ids.iter().map(start).collect();
-        let (on_the_way, cuts) = Default::default();
-        Network { members, on_the_way, cuts, lost_percent: 0, bytes: 0, random, now: Moment::START }
+        let (in_flight, cuts) = Default::default();
+        Network { members, in_flight, cuts, lost_percent: 0, bytes: 0, random, now: Moment::START }
     }
 
     fn step(&mut self) {
         self.now += STEP;
-        for (_, to, datagram) in self.on_the_way.extract_if(.., |(at, ..)| *at <= self.now) {
+        for (_, to, datagram) in self.in_flight.extract_if(.., |(at, ..)| *at <= self.now) {
             if let Some(member) = self.members.get_mut(&to) {
                 member.receive(&datagram, self.now);
             }
@@ -66,7 +66,7 @@ impl Network {
                     continue;
                 }
                 for _ in 0..=u8::from(self.random.u8(..100) < self.lost_percent) {
-                    self.on_the_way.push((self.now + STEP * self.random.u32(..3), to.clone(), datagram.clone()));
+                    self.in_flight.push((self.now + STEP * self.random.u32(..3), to.clone(), datagram.clone()));
                 }
             }
         }
@@ -76,27 +76,28 @@ impl Network {
         (0..seconds * 50).for_each(|_| self.step());
     }
 
-    /// How many verdicts of those that run are this one.
-    fn count(&self, wanted: ProbeVerdict) -> usize {
-        self.members.values().flat_map(FailureDetector::verdicts).filter(|(_, verdict)| *verdict == wanted).count()
+    /// Counts how often the running members hold this verdict.
+    fn count(&self, expected: ProbeVerdict) -> usize {
+        self.members.values().flat_map(FailureDetector::verdicts).filter(|(_, verdict)| *verdict == expected).count()
     }
 
-    /// Whole seconds until all who run are alive to each other, and all others down; at most 120.
-    fn seconds_to_agree(&mut self) -> usize {
+    /// Returns the seconds (at most 120) until every running member considers running members alive and all others
+    /// down.
+    fn seconds_to_converge(&mut self) -> usize {
         let differ = |_: &usize| {
             self.run(1);
-            let right = |id| if self.members.contains_key(id) { ProbeVerdict::Alive } else { ProbeVerdict::Down };
-            self.members.values().flat_map(FailureDetector::verdicts).any(|(id, verdict)| verdict != right(id))
+            let expected = |id| if self.members.contains_key(id) { ProbeVerdict::Alive } else { ProbeVerdict::Down };
+            self.members.values().flat_map(FailureDetector::verdicts).any(|(id, verdict)| verdict != expected(id))
         };
         (1..120).take_while(differ).count() + 1
     }
 
-    /// As a node does every second with those that links lead to.
-    fn recall(&mut self) {
+    /// Contacts suspect and down members, as a node does every second for members that are reachable over links.
+    fn reconnect(&mut self) {
         for member in self.members.values_mut() {
             let missed = member.verdicts().filter(|(_, verdict)| *verdict != ProbeVerdict::Alive);
             let missed: Vec<NodeId> = missed.map(|(id, _)| id.clone()).collect();
-            missed.iter().for_each(|id| member.recall(id, 1, self.now));
+            missed.iter().for_each(|id| member.reconnect(id, 1, self.now));
         }
     }
 
@@ -107,33 +108,33 @@ impl Network {
 }
 
 #[test]
-fn a_dead_member_is_down_for_all_within_ten_seconds() {
+fn all_members_detect_a_crash_within_ten_seconds() {
     for seed in 0..100 {
-        let mut network = Network::of(6, seed);
+        let mut network = Network::new(6, seed);
         network.run(3);
         network.members.remove(&id(2));
-        let took = network.seconds_to_agree();
+        let took = network.seconds_to_converge();
         assert!((4..=10).contains(&took), "{took} s, seed {seed}");
     }
 }
 
 #[test]
-fn who_leaves_is_not_waited_for() {
-    let mut network = Network::of(6, 1);
+fn graceful_leave_is_detected_without_timeout() {
+    let mut network = Network::new(6, 1);
     network.run(3);
     let mut leaving = network.members.remove(&id(2)).unwrap();
     leaving.leave(network.now);
     while let Some((to, datagram)) = leaving.next_datagram() {
-        network.on_the_way.push((network.now, to, datagram));
+        network.in_flight.push((network.now, to, datagram));
     }
-    assert!(network.seconds_to_agree() <= 2);
+    assert!(network.seconds_to_converge() <= 2);
 }
 
 #[test]
-fn lost_datagrams_a_bad_path_and_a_short_silence_kill_nobody() {
+fn transient_faults_never_mark_a_member_down() {
     let mut suspicions = 0;
     for seed in 0..50 {
-        let mut network = Network::of(6, seed);
+        let mut network = Network::new(6, seed);
         network.lost_percent = 5;
         for second in 0..30 {
             match second % 10 {
@@ -145,27 +146,27 @@ fn lost_datagrams_a_bad_path_and_a_short_silence_kill_nobody() {
             assert_eq!(network.count(ProbeVerdict::Down), 0, "after {second} s, seed {seed}");
         }
     }
-    assert!(suspicions > 0, "there was nothing to refute");
+    assert!(suspicions > 0, "the simulation raised no suspicions");
 }
 
 #[test]
-fn sides_of_a_split_find_each_other_again() {
+fn members_reconnect_after_a_split() {
     for seed in 0..50 {
-        let (mut network, side) = (Network::of(6, seed), 1 + seed as usize % 3);
+        let (mut network, side) = (Network::new(6, seed), 1 + seed as usize % 3);
         network.split(side);
         network.run(15);
         assert_eq!(network.count(ProbeVerdict::Down), 2 * side * (6 - side), "seed {seed}");
         network.cuts.clear();
-        network.recall();
-        let took = network.seconds_to_agree();
+        network.reconnect();
+        let took = network.seconds_to_converge();
         assert!(took <= 10, "{took} s, seed {seed}");
     }
 }
 
 #[test]
-fn no_suspicion_outlasts_its_cause() {
+fn suspicions_clear_after_the_network_heals() {
     for seed in 0..300 {
-        let mut network = Network::of(6, seed);
+        let mut network = Network::new(6, seed);
         for _ in 0..4 {
             network.split(1 + seed as usize % 3);
             let is_one_way = network.random.bool();
@@ -173,7 +174,7 @@ fn no_suspicion_outlasts_its_cause() {
             (0..network.random.u32(..400)).for_each(|_| network.step());
             network.cuts.clear();
             for _ in 0..10 {
-                network.recall();
+                network.reconnect();
                 network.run(1);
             }
             assert_eq!(network.count(ProbeVerdict::Alive), 6 * 5, "seed {seed}");
@@ -182,38 +183,39 @@ fn no_suspicion_outlasts_its_cause() {
 }
 
 #[test]
-fn a_newcomer_may_have_the_name_of_one_that_is_down() {
-    let mut network = Network::of(4, 1);
+fn new_member_can_reuse_id_of_down_member() {
+    let mut network = Network::new(4, 1);
     network.members.values_mut().for_each(|member| member.introduce(&id(9), 5, Moment::START));
     network.run(20);
-    network.members.values_mut().for_each(|member| member.recall(&id(9), 1, network.now));
+    network.members.values_mut().for_each(|member| member.reconnect(&id(9), 1, network.now));
     network.members.insert(id(9), FailureDetector::new(&id(9), 1, &SETTINGS, 1));
-    assert!(network.seconds_to_agree() <= 2);
+    assert!(network.seconds_to_converge() <= 2);
 }
 
 #[test]
-fn rubbish_is_dropped() {
-    let mut network = Network::of(3, 1);
+fn drops_malformed_datagrams() {
+    let mut network = Network::new(3, 1);
     for _ in 0..10_000 {
-        let mut rubbish = vec![0; network.random.usize(..1_500)];
-        network.random.fill(&mut rubbish);
-        network.on_the_way.push((network.now, id(0), rubbish.into()));
+        let mut malformed = vec![0; network.random.usize(..1_500)];
+        network.random.fill(&mut malformed);
+        network.in_flight.push((network.now, id(0), malformed.into()));
     }
-    assert_eq!(network.seconds_to_agree(), 1);
+    assert_eq!(network.seconds_to_converge(), 1);
 }
 
-/// `OVERLAY_MEMBERS` says how many the most are.
+/// Set `OVERLAY_MEMBERS` to change the size of the larger cluster.
 #[test]
-fn what_a_member_sends_does_not_grow_with_their_number() {
-    let most = std::env::var("OVERLAY_MEMBERS").map_or(100, |text| text.parse().expect("a number"));
-    let sent = [most / 10, most].map(|count| {
-        let mut network = Network::of(count, 1);
+fn traffic_per_member_does_not_grow_with_cluster_size() {
+    let members_max =
+        std::env::var("OVERLAY_MEMBERS").map_or(100, |text| text.parse().expect("OVERLAY_MEMBERS must be a number"));
+    let sent = [members_max / 10, members_max].map(|count| {
+        let mut network = Network::new(count, 1);
         network.run(60);
         let quiet = std::mem::take(&mut network.bytes) / count / 60;
         (0..count.div_ceil(100)).for_each(|dead| drop(network.members.remove(&id(dead))));
-        let took = network.seconds_to_agree();
+        let took = network.seconds_to_converge();
         let (dead, busy) = (count - network.members.len(), network.bytes / count / took);
-        println!("{count} members send {quiet} B/s each; {dead} die: all know after {took} s, at {busy} B/s");
+        println!("{count} members send {quiet} B/s each; {dead} crashes detected by all after {took} s, at {busy} B/s");
         assert!(quiet <= 1024 && took <= 30);
         quiet
     });

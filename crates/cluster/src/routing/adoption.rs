@@ -1,65 +1,72 @@
-//! When a node that is cut off from the Leader makes a link of its own, to whom, and when it gives that link up.
+//! Link adoption: opens a temporary link when a node is cut off from the Leader, and closes it when it is no longer
+//! needed.
 //!
-//! A node that has heard nothing new of the Leader for [`SILENCE`], or has no link at all for [`ISOLATED_FOR`],
-//! *adopts* a link: to the Leader, else to the first other node that takes it. One does if without the asker it reaches
-//! somebody, itself included, who comes before the asker in succession ([`super::succession`]): the Leader, or who is
-//! about to take its place. The first in succession is taken by anybody: it asks when it is alone. An adopted link that brings no news of the Leader is given up for the next candidate; after
-//! a round without success there is a pause, which doubles. Once configured links have led to the Leader for
-//! [`GIVE_UP_AFTER`], the adopted link goes.
+//! A node *adopts* a link after [`LEADER_TIMEOUT`] without contact to the Leader, or after [`ISOLATION_TIMEOUT`]
+//! without any link. It tries the Leader first and then the other candidates in order. A candidate accepts if, without
+//! passing through the requester, it can reach a node (possibly itself) that precedes the requester in the
+//! [succession](super::succession). That node is the Leader or is about to take over. Any candidate accepts the first
+//! node in the succession, which requests a link when it is isolated.
 //!
-//! Plain state: dialling, timers and the neighbours' answers are the node's.
+//! If an adopted link does not restore contact to the Leader, the node closes it and tries the next candidate. After an
+//! unsuccessful round, it backs off exponentially. Once configured links have reached the Leader for [`RELEASE_AFTER`],
+//! it closes the adopted link.
 //!
-//! Invariant: at most one adopted link per node at any time, so at most one per configured node in the whole overlay.
-//! Argument that it comes to rest: links are given up only when the Leader is silent (then they are of no use) or when
-//! configured links have reached it for a while. Those are judged by the links that both ends announce, adopted ones
-//! left out; so giving an adopted link up never takes away what the judgement rests on, neither here nor elsewhere.
+//! This module is a state machine. The caller opens connections, runs timers and handles responses.
+//!
+//! Invariant: each node has at most one adopted link, so the cluster has at most one per configured node.
+//!
+//! The process stabilizes because a link is closed in only two cases: it does not reach the Leader and is useless, or
+//! configured links have reached the Leader for a while. The second test considers only links that both ends announce
+//! and ignores adopted ones. Closing an adopted link therefore cannot change its outcome on any node.
 
 use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
 
-/// How long the Leader may be silent: three exchanges over a link. Less takes a busy Leader for a lost one.
-pub const SILENCE: Duration = Duration::from_secs(3);
-/// How long a node is without any link before it looks for one: long enough for a neighbour that is only started again.
-pub const ISOLATED_FOR: Duration = Duration::from_secs(1);
-/// How long configured links must have led to the Leader before the adopted one goes: a link that flaps is not worth a
-/// change of every path.
-pub const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
-/// The first pause after a round of candidates none of which helped, and the longest.
+/// The time without contact after which the Leader counts as unreachable: three exchanges over a link. A shorter
+/// timeout would mistake a busy Leader for a failed one.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time without any link after which a node adopts one. It is long enough for a neighbor to restart.
+pub const ISOLATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which configured links must reach the Leader before the adopted link is closed. The delay prevents a
+/// flapping link from repeatedly changing all routes.
+pub const RELEASE_AFTER: Duration = Duration::from_secs(5);
+/// The initial and the maximum delay after a round in which no candidate restored contact.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
-/// What a node knows when it decides.
+/// A node's current connectivity to the Leader.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaderContact {
-    /// When a neighbour answered last from which links lead on to the Leader; `None` if there is none.
+    /// The time of the last response from a neighbor that has a route to the Leader, or `None` if there is no such
+    /// neighbor.
     pub leader_at: Option<Moment>,
-    /// Whether links of the configuration that both ends report lead to the Leader.
+    /// Whether configured links, each reported by both ends, lead to the Leader.
     pub configured_path: bool,
-    /// Whether no neighbour answers.
+    /// Whether no neighbor is responding.
     pub is_isolated: bool,
 }
 
-/// What to do now.
+/// The action that the caller should take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdoptionStep {
-    /// Nothing.
-    Rest,
-    /// Make a link to this node; call [`Adoption::ended`] if that fails or the link ends.
+    /// Do nothing.
+    Wait,
+    /// Open a link to this node. Call [`Adoption::on_link_closed`] if the attempt fails or the link closes.
     Adopt(NodeId),
-    /// End the adopted link to this node.
-    GiveUp { node: NodeId, why: &'static str },
+    /// Close the adopted link to this node.
+    Release { node: NodeId, reason: &'static str },
 }
 
-/// The state of one node's adoption.
+/// The link adoption state of one node.
 #[derive(Debug)]
 pub struct Adoption {
-    /// The Leader first, then in the order in which they are tried.
+    /// The nodes to try, in order, starting with the Leader.
     candidates: Vec<NodeId>,
-    /// Which candidate is next.
+    /// The index of the next candidate.
     next: usize,
-    /// No attempt before this.
+    /// The earliest time of the next attempt.
     not_before: Moment,
     backoff: Duration,
     leader_at: Moment,
@@ -69,8 +76,10 @@ pub struct Adoption {
 }
 
 impl Adoption {
-    /// A node that has adopted nothing, at its start. `candidates` are all configured nodes but itself and those it has
-    /// links to anyway, the Leader first. Without candidates (or with `adopt_links` false) it never adopts.
+    /// Creates the state of a node that has no adopted link.
+    ///
+    /// `candidates` are all configured nodes except this node and its configured neighbors, starting with the Leader.
+    /// The node never adopts a link if there are no candidates or `adopt_links` is false.
     pub fn new(candidates: Vec<NodeId>, now: Moment) -> Adoption {
         Adoption {
             candidates,
@@ -84,63 +93,63 @@ impl Adoption {
         }
     }
 
-    /// Replaces the candidates after the topology has changed, and starts a new round without a pause.
+    /// Replaces the candidates after a topology change. If they differ, a new round starts without delay.
     pub fn set_candidates(&mut self, candidates: Vec<NodeId>, now: Moment) {
         if self.candidates != candidates {
             (self.candidates, self.next, self.not_before, self.backoff) = (candidates, 0, now, BACKOFF_MIN);
         }
     }
 
-    /// What to do now; to be asked a few times a second.
-    pub fn step(&mut self, now: Moment, heard: LeaderContact) -> AdoptionStep {
-        self.leader_at = heard.leader_at.map_or(self.leader_at, |at| at.max(self.leader_at));
-        self.isolated_since = if heard.is_isolated { self.isolated_since.or(Some(now)) } else { None };
-        let is_isolated = self.isolated_since.is_some_and(|since| now.since(since) >= ISOLATED_FOR);
-        let is_silent = is_isolated || now.since(self.leader_at) >= SILENCE;
-        self.configured_since = if heard.configured_path { self.configured_since.or(Some(now)) } else { None };
+    /// Returns the next action. Call this several times per second.
+    pub fn step(&mut self, now: Moment, contact: LeaderContact) -> AdoptionStep {
+        self.leader_at = contact.leader_at.map_or(self.leader_at, |at| at.max(self.leader_at));
+        self.isolated_since = if contact.is_isolated { self.isolated_since.or(Some(now)) } else { None };
+        let is_isolated = self.isolated_since.is_some_and(|since| now.since(since) >= ISOLATION_TIMEOUT);
+        let is_cut_off = is_isolated || now.since(self.leader_at) >= LEADER_TIMEOUT;
+        self.configured_since = if contact.configured_path { self.configured_since.or(Some(now)) } else { None };
         let Some((node, since)) = self.adopted.clone() else {
-            return if is_silent && now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Rest };
+            return if is_cut_off && now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Wait };
         };
-        if !is_silent {
+        if !is_cut_off {
             self.backoff = BACKOFF_MIN;
         }
-        let why = if is_silent && now.since(since) >= SILENCE {
-            "it brings no news of the leader"
-        } else if self.configured_since.is_some_and(|since| now.since(since) >= GIVE_UP_AFTER) {
-            "configured links lead to the leader again"
+        let reason = if is_cut_off && now.since(since) >= LEADER_TIMEOUT {
+            "the link does not reach the Leader"
+        } else if self.configured_since.is_some_and(|since| now.since(since) >= RELEASE_AFTER) {
+            "configured links reach the Leader again"
         } else {
-            return AdoptionStep::Rest;
+            return AdoptionStep::Wait;
         };
-        if is_silent {
-            self.failed(now);
+        if is_cut_off {
+            self.skip_candidate(now);
         } else {
             self.next = 0;
         }
         self.adopted = None;
-        AdoptionStep::GiveUp { node, why }
+        AdoptionStep::Release { node, reason }
     }
 
-    /// The adopted link to this node could not be made, or has ended.
-    pub fn ended(&mut self, node: &NodeId, now: Moment) {
+    /// Records that the adopted link to `node` could not be opened or has closed.
+    pub fn on_link_closed(&mut self, node: &NodeId, now: Moment) {
         if self.adopted.as_ref().is_some_and(|(adopted, _)| adopted == node) {
             self.adopted = None;
-            self.failed(now);
+            self.skip_candidate(now);
         }
     }
 
-    /// The node that the adopted link leads to, made or in the making.
+    /// Returns the peer of the adopted link, which may still be connecting.
     pub fn adopted(&self) -> Option<&NodeId> {
         self.adopted.as_ref().map(|(node, _)| node)
     }
 
     fn adopt_next(&mut self, now: Moment) -> AdoptionStep {
-        let Some(node) = self.candidates.get(self.next).cloned() else { return AdoptionStep::Rest };
+        let Some(node) = self.candidates.get(self.next).cloned() else { return AdoptionStep::Wait };
         self.adopted = Some((node.clone(), now));
         AdoptionStep::Adopt(node)
     }
 
-    /// On to the next candidate, after the last one with a pause.
-    fn failed(&mut self, now: Moment) {
+    /// Advances to the next candidate, and backs off after the last one.
+    fn skip_candidate(&mut self, now: Moment) {
         self.next += 1;
         if self.next >= self.candidates.len() {
             self.next = 0;

@@ -1,4 +1,4 @@
-//! Whole overlays in steps of a quarter second: who is cut off finds a way, and all of it is undone again.
+//! Tests link adoption, including simulations of entire clusters in steps of 250 ms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::routing::graph::tests::random_connected;
 
 const TICK: Duration = Duration::from_millis(250);
 
-fn heard(leader_at: u64, configured_path: bool) -> LeaderContact {
+fn contact(leader_at: u64, configured_path: bool) -> LeaderContact {
     LeaderContact {
         leader_at: Some(Moment::after(Duration::from_millis(leader_at))),
         configured_path,
@@ -23,52 +23,64 @@ fn at(ms: u64) -> Moment {
 }
 
 #[test]
-fn three_seconds_of_silence_and_the_leader_is_adopted() {
+fn adopts_leader_after_three_seconds_without_contact() {
     let mut adoption = Adoption::new(vec!["A".into(), "C".into()], at(0));
-    assert_eq!(adoption.step(at(2_900), heard(0, false)), AdoptionStep::Rest);
-    assert_eq!(adoption.step(at(3_500), heard(1_000, false)), AdoptionStep::Rest, "there was news since");
-    assert_eq!(adoption.step(at(4_000), heard(1_000, false)), AdoptionStep::Adopt("A".into()));
-    assert_eq!(adoption.step(at(4_250), heard(1_000, false)), AdoptionStep::Rest, "one at a time");
-    assert_eq!(adoption.step(at(5_000), heard(4_900, false)), AdoptionStep::Rest);
-    // A configured path counts from when it is there, and from anew when it was away.
-    assert_eq!(adoption.step(at(6_000), heard(5_900, true)), AdoptionStep::Rest);
-    assert_eq!(adoption.step(at(10_000), heard(9_900, false)), AdoptionStep::Rest);
-    assert_eq!(adoption.step(at(10_250), heard(9_900, true)), AdoptionStep::Rest);
-    assert_eq!(adoption.step(at(15_000), heard(14_900, true)), AdoptionStep::Rest);
-    let why = "configured links lead to the leader again";
-    assert_eq!(adoption.step(at(15_250), heard(14_900, true)), AdoptionStep::GiveUp { node: "A".into(), why });
-    assert_eq!(adoption.step(at(16_000), heard(15_900, true)), AdoptionStep::Rest);
+    assert_eq!(adoption.step(at(2_900), contact(0, false)), AdoptionStep::Wait);
+    assert_eq!(
+        adoption.step(at(3_500), contact(1_000, false)),
+        AdoptionStep::Wait,
+        "recent contact resets the timeout"
+    );
+    assert_eq!(adoption.step(at(4_000), contact(1_000, false)), AdoptionStep::Adopt("A".into()));
+    assert_eq!(adoption.step(at(4_250), contact(1_000, false)), AdoptionStep::Wait, "at most one adopted link");
+    assert_eq!(adoption.step(at(5_000), contact(4_900, false)), AdoptionStep::Wait);
+    // The release delay starts when a configured path appears, and restarts after an interruption.
+    assert_eq!(adoption.step(at(6_000), contact(5_900, true)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(10_000), contact(9_900, false)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(10_250), contact(9_900, true)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(15_000), contact(14_900, true)), AdoptionStep::Wait);
+    let reason = "configured links reach the Leader again";
+    assert_eq!(adoption.step(at(15_250), contact(14_900, true)), AdoptionStep::Release { node: "A".into(), reason });
+    assert_eq!(adoption.step(at(16_000), contact(15_900, true)), AdoptionStep::Wait);
 }
 
 #[test]
-fn who_has_no_link_at_all_waits_for_a_second_only() {
+fn isolated_node_adopts_after_one_second() {
     let mut adoption = Adoption::new(vec!["A".into()], at(0));
-    let isolated = |leader_at| LeaderContact { is_isolated: true, ..heard(leader_at, false) };
-    assert_eq!(adoption.step(at(1_000), isolated(900)), AdoptionStep::Rest);
-    assert_eq!(adoption.step(at(1_750), heard(900, false)), AdoptionStep::Rest, "it was there for a moment");
-    assert_eq!(adoption.step(at(2_000), isolated(900)), AdoptionStep::Rest);
+    let isolated = |leader_at| LeaderContact { is_isolated: true, ..contact(leader_at, false) };
+    assert_eq!(adoption.step(at(1_000), isolated(900)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(1_750), contact(900, false)), AdoptionStep::Wait, "a link was briefly up");
+    assert_eq!(adoption.step(at(2_000), isolated(900)), AdoptionStep::Wait);
     assert_eq!(adoption.step(at(3_000), isolated(900)), AdoptionStep::Adopt("A".into()));
 }
 
 #[test]
-fn who_does_not_help_is_left_for_the_next_and_pauses_grow() {
+fn tries_next_candidate_and_backs_off_exponentially() {
     let mut adoption = Adoption::new(vec!["A".into(), "C".into()], at(0));
-    assert_eq!(adoption.step(at(3_000), heard(0, false)), AdoptionStep::Adopt("A".into()));
-    adoption.ended(&"C".into(), at(3_100));
-    assert_eq!(adoption.step(at(3_100), heard(0, false)), AdoptionStep::Rest, "that was not the adopted one");
-    adoption.ended(&"A".into(), at(3_200));
-    assert_eq!(adoption.step(at(3_250), heard(0, false)), AdoptionStep::Adopt("C".into()));
-    // C takes the link, but nothing comes over it.
-    assert_eq!(adoption.step(at(6_000), heard(0, false)), AdoptionStep::Rest);
-    let why = "it brings no news of the leader";
-    assert_eq!(adoption.step(at(6_250), heard(0, false)), AdoptionStep::GiveUp { node: "C".into(), why });
+    assert_eq!(adoption.step(at(3_000), contact(0, false)), AdoptionStep::Adopt("A".into()));
+    adoption.on_link_closed(&"C".into(), at(3_100));
+    assert_eq!(
+        adoption.step(at(3_100), contact(0, false)),
+        AdoptionStep::Wait,
+        "the closed link was not the adopted one"
+    );
+    adoption.on_link_closed(&"A".into(), at(3_200));
+    assert_eq!(adoption.step(at(3_250), contact(0, false)), AdoptionStep::Adopt("C".into()));
+    // C accepts the link, but the link does not reach the Leader.
+    assert_eq!(adoption.step(at(6_000), contact(0, false)), AdoptionStep::Wait);
+    let reason = "the link does not reach the Leader";
+    assert_eq!(adoption.step(at(6_250), contact(0, false)), AdoptionStep::Release { node: "C".into(), reason });
     let mut now = 6_250;
     for pause in [1_000, 2_000, 4_000, 8_000, 8_000] {
-        assert_eq!(adoption.step(at(now + pause - 250), heard(0, false)), AdoptionStep::Rest, "{pause} ms of pause");
+        assert_eq!(
+            adoption.step(at(now + pause - 250), contact(0, false)),
+            AdoptionStep::Wait,
+            "backoff of {pause} ms"
+        );
         now += pause;
         for candidate in ["A", "C"] {
-            assert_eq!(adoption.step(at(now), heard(0, false)), AdoptionStep::Adopt(candidate.into()));
-            adoption.ended(&candidate.into(), at(now));
+            assert_eq!(adoption.step(at(now), contact(0, false)), AdoptionStep::Adopt(candidate.into()));
+            adoption.on_link_closed(&candidate.into(), at(now));
         }
     }
 }
@@ -78,11 +90,11 @@ fn without_candidates_nothing_is_adopted() {
     let mut adoption = Adoption::new(Vec::new(), at(0));
     assert_eq!(
         adoption.step(at(60_000), LeaderContact { leader_at: None, configured_path: false, is_isolated: false }),
-        AdoptionStep::Rest
+        AdoptionStep::Wait
     );
 }
 
-/// Nodes on a random graph, each with its own adoption; news of the Leader crosses any number of links in one step.
+/// A simulated cluster on a random graph. Contact with the Leader propagates over any number of links in one step.
 struct World {
     leader: NodeId,
     configured: Graph,
@@ -106,7 +118,7 @@ impl World {
     }
 
     fn live(&self, graph: &Graph) -> Graph {
-        graph.among(&|node| !self.dead.contains(node))
+        graph.subgraph(&|node| !self.dead.contains(node))
     }
 
     fn all_links(&self) -> Graph {
@@ -118,7 +130,7 @@ impl World {
     fn tick(&mut self) {
         self.now += TICK;
         let (links, configured) = (self.all_links(), self.live(&self.configured));
-        let hear = if self.dead.contains(&self.leader) { BTreeSet::new() } else { links.reachable(&self.leader) };
+        let connected = if self.dead.contains(&self.leader) { BTreeSet::new() } else { links.reachable(&self.leader) };
         let mut nodes = std::mem::take(&mut self.nodes);
         for (node, (adoption, leader_at)) in &mut nodes {
             if self.dead.contains(node) {
@@ -126,27 +138,27 @@ impl World {
                 *adoption = Adoption::new(adoption.candidates.clone(), self.now);
                 continue;
             }
-            if hear.contains(node) {
+            if connected.contains(node) {
                 *leader_at = self.now;
             }
-            let heard = LeaderContact {
+            let leader_contact = LeaderContact {
                 leader_at: Some(*leader_at),
                 configured_path: configured.reachable(node).contains(&self.leader),
                 is_isolated: links.neighbors(node).next().is_none(),
             };
-            match adoption.step(self.now, heard) {
-                AdoptionStep::Rest => {}
-                AdoptionStep::GiveUp { node: other, .. } => {
-                    drop(self.adopted.remove(node).filter(|held| *held == other))
+            match adoption.step(self.now, leader_contact) {
+                AdoptionStep::Wait => {}
+                AdoptionStep::Release { node: other, .. } => {
+                    drop(self.adopted.remove(node).filter(|peer| *peer == other))
                 }
                 AdoptionStep::Adopt(other) => {
-                    let without_asker = links.among(&|hop| hop != node);
-                    let takes = !self.dead.contains(&other)
-                        && (other == self.leader || without_asker.reachable(&other).contains(&self.leader));
-                    if takes {
+                    let without_requester = links.subgraph(&|hop| hop != node);
+                    let accepts = !self.dead.contains(&other)
+                        && (other == self.leader || without_requester.reachable(&other).contains(&self.leader));
+                    if accepts {
                         self.adopted.insert(node.clone(), other);
                     } else {
-                        adoption.ended(&other, self.now);
+                        adoption.on_link_closed(&other, self.now);
                     }
                 }
             }
@@ -161,10 +173,10 @@ impl World {
 }
 
 #[test]
-fn whoever_is_cut_off_hears_the_leader_again_and_it_is_all_given_up() {
+fn cut_off_nodes_reconnect_and_release_links_after_recovery() {
     let first = std::env::var("OVERLAY_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = first.map_or(0..300, |seed: u64| seed..seed + 1);
-    let mut adopted_ever = 0;
+    let mut adopted_total = 0;
     for seed in seeds {
         let mut random = fastrand::Rng::with_seed(seed);
         let size = random.usize(3..=9);
@@ -176,18 +188,21 @@ fn whoever_is_cut_off_hears_the_leader_again_and_it_is_all_given_up() {
         let mut world = World::new(configured, leader.clone());
         for round in 0..3 {
             world.dead = all.iter().filter(|node| **node != leader && random.u8(..) < 70).cloned().collect();
-            // Silence, and one probe of each candidate.
+            // Allow time for the timeout and for one attempt per candidate.
             for _ in 0..80 {
                 world.tick();
             }
             assert_eq!(world.cut_off(), [], "seed {seed}, round {round}: {:?} dead", world.dead);
-            adopted_ever += world.adopted.len();
+            adopted_total += world.adopted.len();
             world.dead.clear();
             for _ in 0..80 {
                 world.tick();
             }
-            assert!(world.adopted.is_empty(), "seed {seed}, round {round}: {:?} kept", world.adopted);
+            assert!(world.adopted.is_empty(), "seed {seed}, round {round}: {:?} not released", world.adopted);
         }
     }
-    assert!(first.is_some() || adopted_ever > 200, "{adopted_ever} links were adopted: the test tests nothing");
+    assert!(
+        first.is_some() || adopted_total > 200,
+        "only {adopted_total} links were adopted, too few for a meaningful test"
+    );
 }

@@ -1,22 +1,27 @@
-//! What every node last said of itself: the link-state database. It decides whether an announcement is news (and so is
-//! flooded on) and for how long it counts; sending and timers are the node's, who is alive is [`crate::liveness`]'s.
+//! The link-state database: the latest announcement of every node.
 //!
-//! A node announces itself when something has changed, and else never. What it said counts while links lead to it, and
-//! a little longer; then it is forgotten, until they do again. Neighbours compare a digest of all that counts, so what
-//! got lost comes a second later (anti-entropy).
+//! This module decides whether a received announcement is new, and must therefore be flooded, and when it expires. The
+//! caller sends messages and runs timers. Failure detection is handled by [`crate::liveness`].
 //!
-//! A node numbers its announcements: (incarnation, sequence), and the incarnation grows at each start. An announcement
-//! replaces all that its origin said before. The list of what a node knows is long and rarely changes; so most
-//! announcements carry its digest only, and the list is kept if the digest is the same.
+//! A node sends an announcement only when its state changes. The announcement remains valid while the node is reachable
+//! over links, plus a grace period. It then expires until the node is reachable again. Neighbors compare a digest of
+//! all valid announcements, so a lost update is repaired about a second later (anti-entropy).
 //!
-//! Invariants: per origin the numbers accepted only grow, also past its death, so an old copy still in flight never
-//! revives a node. Each announcement is passed on at most twice by each node (once without the list, once with it), so
-//! flooding ends on any graph. Only configured origins are kept: that, and the transport's message limit, is the bound.
+//! Announcements are ordered by (incarnation, sequence), where the incarnation increases at each start. Each
+//! announcement replaces all earlier ones from its origin. A node's list of known partitions is long and rarely
+//! changes, so most announcements carry only its digest, and the receiver keeps its stored list if the digest matches.
 //!
-//! Nodes believe each other: whoever is configured and reachable is believed in what it says, of others too. What is
-//! guarded against is a fault, not an attack: a wrong number must not silence a node for good. A node that is told a
-//! later number of itself than it gave counts on from there, and its own word stands again within a second or two.
-//! Numbers beyond [`incarnation_max`], from where nobody could count on, are refused by `transport`.
+//! Invariants:
+//! - The accepted numbers of an origin only increase, even after it has failed, so a delayed message cannot revive a
+//!   node.
+//! - Each node forwards an announcement at most twice (without the list and with it), so flooding terminates on any
+//!   graph.
+//! - Only configured origins are stored. Together with the transport's message size limit, this bounds memory use.
+//!
+//! Nodes trust each other, including the announcements that they relay. The protocol guards against faults, not
+//! attacks: a wrong number must not silence a node permanently. A node that receives a higher number for itself than it
+//! has issued continues from that number, so its announcements are accepted again within a second or two. The transport
+//! layer rejects numbers above [`incarnation_max`], from which a node could not continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,35 +35,35 @@ use xxhash_rust::xxh3::Xxh3;
 use super::inventory::{UNLISTED, toggled};
 use super::{Graph, KnownPartition, Placement};
 
-/// A clock that was never set is taken to be later than this: the second in which 2020 began.
+/// The lower bound for the current Unix time, in case the clock was never set: the start of 2020.
 const UNIX_SECONDS_MIN: u64 = 1_577_836_800;
-/// How much later the clocks of other hosts may be, in seconds.
-const CLOCKS_DIFFER_MAX: u64 = 86_400;
+/// The maximum time by which the clock of another host may be ahead, in seconds.
+const CLOCK_SKEW_SECONDS_MAX: u64 = 86_400;
 
-/// The highest incarnation that is believed at this time: nobody starts more than once a second since 1970.
+/// Returns the highest plausible incarnation, assuming that no node has started more than once per second since 1970.
 ///
-/// The bound moves on, so a node that counts on from the highest number which somebody claimed for it is heard a second
-/// later, however often that is claimed. With one that stands still it would never be heard again.
+/// The bound increases with time. A node that continues from a falsely claimed maximum is therefore accepted again one
+/// second later, however often the claim is repeated. A fixed bound would silence it permanently.
 pub fn incarnation_max(unix_time: Duration) -> u64 {
-    unix_time.as_secs().max(UNIX_SECONDS_MIN).saturating_add(CLOCKS_DIFFER_MAX)
+    unix_time.as_secs().max(UNIX_SECONDS_MIN).saturating_add(CLOCK_SKEW_SECONDS_MAX)
 }
 
-/// How far a node has come.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It serves, but has no placement to load yet.
+    /// The node serves requests but has not received a placement yet.
     Waiting,
-    /// It loads partitions, and answers for those it holds.
+    /// The node is loading partitions and serves those that are already loaded.
     Loading,
-    /// It holds what the placement asks of it.
+    /// The node stores all partitions that the placement assigns to it.
     Ready,
-    /// It finishes what it has and takes nothing new.
+    /// The node finishes its current work and accepts no new work.
     Draining,
 }
 
 impl NodeState {
-    /// The word for it.
+    /// Returns the name used in status output.
     pub fn name(self) -> &'static str {
         match self {
             NodeState::Waiting => "waiting",
@@ -69,65 +74,65 @@ impl NodeState {
     }
 }
 
-/// How busy a node is.
+/// The CPU load of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Load {
-    /// Queries and scans running.
+    /// The number of running queries and scans.
     pub active: u32,
-    /// Work that waits: queries for a permit, zones and plans for a core.
+    /// The amount of waiting work: queries waiting for a permit, and zones and plans waiting for a core.
     pub queued: u32,
-    /// Cores that it uses for them; 0 if unknown.
+    /// The number of cores available for this work, or 0 if unknown.
     pub capacity: u32,
-    /// Mean time that its last pieces of work kept a core busy, in milliseconds; 0 if unknown.
+    /// The mean CPU time of recent jobs, in milliseconds, or 0 if unknown.
     pub service_ms: f32,
 }
 
 impl Load {
-    /// Whether less is to be done than it has cores. Not if it has not told how many.
-    pub fn has_room(&self) -> bool {
+    /// Returns whether the node has fewer jobs than cores. Returns false if its core count is unknown.
+    pub fn has_idle_core(&self) -> bool {
         self.active.saturating_add(self.queued) < self.capacity
     }
 }
 
-/// All that a node says of itself.
+/// The complete state that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Announcement {
     pub origin: NodeId,
-    /// Counts the starts of the node; kept on its disk.
+    /// Incremented each time the node starts. Persisted on its disk.
     pub incarnation: u64,
-    /// Counts the announcements of this incarnation.
+    /// Incremented with each announcement of this incarnation.
     pub sequence: u64,
-    /// A random number of the process: a node that has lost its disk gives the same numbers again.
+    /// A random number that identifies the process, because a node that has lost its disk reuses incarnations.
     pub nonce: u64,
     pub state: NodeState,
-    /// Where it listens; for people to see, since nodes go by the configuration.
+    /// The listen address. For display only; nodes connect to the configured address.
     pub address: Arc<str>,
-    /// The UDP port at which it is probed; `None`: that with the number of the port at which it is dialled.
+    /// The UDP port for probes, or `None` if it has the same number as the node's TCP port.
     pub gossip_port: Option<u16>,
-    /// The peers it hears. A link counts when both ends report it.
+    /// The peers to which the node has a live link. A link is valid only if both ends report it.
     pub links: Vec<NodeId>,
-    /// Those of them that it reaches over a Unix socket; for people to see.
+    /// The subset of `links` that use a Unix socket. For display only.
     pub socket_links: Vec<NodeId>,
-    /// `known_digest` of the list, or `UNLISTED` while the node has not read its files.
+    /// The digest of `known`, or `UNLISTED` until the node has listed its files.
     pub known_digest: u64,
-    /// What it has the files of, by id, days of other teams and of none included; `None` means "as before, see the
-    /// digest".
+    /// The partitions whose files the node has, sorted by id, including those that belong to another team or to none.
+    /// `None` means that the list was omitted and is identified by `known_digest`.
     pub known: Option<Arc<Vec<KnownPartition>>>,
-    /// What it can scan right now, ascending.
+    /// The partitions that the node can scan now, sorted by id.
     pub holds: Arc<Vec<PartitionId>>,
-    /// Those of them that it reads from disk for every scan; for people to see.
+    /// The subset of `holds` that is read from disk for every scan. For display only.
     pub on_disk: Arc<Vec<PartitionId>>,
-    /// Partitions whose copy it has set aside as damaged, and not made again yet; for people to see.
+    /// The partitions whose corrupt replica was quarantined and not yet rebuilt. For display only.
     pub quarantined: Arc<Vec<PartitionId>>,
-    /// Partitions of data sets that were added of which it has a file, held or not: others can have it.
+    /// The partitions of added datasets for which the node has a file, loaded or not. Other nodes can fetch them.
     pub copies: Arc<Vec<PartitionId>>,
-    /// Digest of what all nodes should know alike: data sets that were added, and nodes that joined.
+    /// A digest of the state that all nodes replicate: the dataset catalog and the member table.
     pub shared_digest: u64,
-    /// Its load at rest. How busy it is travels with replies, see [`super::live_load`].
+    /// The node's load when idle. The current load is sent with scan responses; see [`super::live_load`].
     pub load: Load,
-    /// Below its state folder, to within a fifth; 0 if unknown. For people to see.
+    /// The free space in the state directory, accurate to 20%, or 0 if unknown. For display only.
     pub disk_bytes_free: u64,
-    /// Where partitions should be; only the Leader says so.
+    /// The placement of partitions. Only the Leader publishes one.
     pub placement: Option<Arc<Placement>>,
     pub sync: SyncReport,
 }
@@ -137,13 +142,13 @@ pub struct Announcement {
 pub struct SyncReport {
     /// Changes whenever the node starts, resumes after a pause, or begins to lead. Terms are not ordered.
     pub term: u64,
-    /// The term of the Leader that it follows; 0 if it has not heard that node.
+    /// The term of the Leader that the node follows, or 0 if it has no announcement from that Leader.
     pub leader_term: u64,
-    /// Digest of the partition lists that it has stored for all members.
+    /// A digest of the partition lists that the node has stored for all members.
     pub lists_digest: u64,
-    /// The members that it considers down.
+    /// The members that the node considers down.
     pub down: Vec<NodeId>,
-    /// Whether it has failed to write its dataset catalog to disk.
+    /// Whether the node has failed to write its dataset catalog to disk.
     pub is_catalog_unstored: bool,
 }
 
@@ -162,95 +167,99 @@ impl Announcement {
         self
     }
 
-    /// Announcements of one origin are ordered by this.
+    /// Returns the (incarnation, sequence) pair that orders the announcements of one origin.
     pub fn number(&self) -> (u64, u64) {
         (self.incarnation, self.sequence)
     }
 
-    /// Whether there is a list, and it is not here.
-    pub fn lacks_known(&self) -> bool {
+    /// Returns whether the origin has a partition list that this announcement omits.
+    pub fn lacks_partition_list(&self) -> bool {
         self.known.is_none() && self.known_digest != UNLISTED
     }
 }
 
-/// What an announcement was to this node.
+/// The outcome of receiving an announcement, which determines the caller's next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Novelty {
-    /// News: flood it, as it came, to every neighbour but the sender.
+pub enum ReceiveOutcome {
+    /// The announcement is new. Flood it unchanged to every neighbor except the sender.
     Fresh,
-    /// News, but the list behind its digest is not here: flood it all the same, and ask the sender for the full one.
-    NeedsKnown,
-    /// Nothing new: drop it.
+    /// The announcement is new, but its partition list is missing. Flood it, and request the list from the sender.
+    NeedsPartitionList,
+    /// The announcement is a duplicate or outdated. Drop it.
     Stale,
-    /// Its origin is not configured: drop it.
+    /// The origin is not a configured member. Drop the announcement.
     Unconfigured,
-    /// It is a later announcement of this very node than it made itself: either its incarnation counter was lost (start
-    /// again above the number given) or a second process runs under its id. Do not flood it.
+    /// The announcement has this node's id but is newer than any that this node has issued. Either the node lost its
+    /// incarnation counter and must continue above `incarnation`, or a second process is using its id. Do not flood it.
     Impostor { incarnation: u64 },
 }
 
-/// The newest announcement of each node, this node's own included.
+/// The latest announcement of each node, including this node.
 #[derive(Debug)]
 pub struct Announcements {
     me: NodeId,
     configured: BTreeSet<NodeId>,
-    forget_after: Duration,
-    last: BTreeMap<NodeId, LastWord>,
-    /// Counts the changes of what [`Announcements::graph`] gives.
+    expire_after: Duration,
+    latest: BTreeMap<NodeId, StoredAnnouncement>,
+    /// Incremented whenever the result of [`Announcements::graph`] may have changed.
     graph_version: u64,
 }
 
 #[derive(Debug)]
-struct LastWord {
+struct StoredAnnouncement {
     announcement: Announcement,
-    reach: Reach,
+    reachability: Reachability,
 }
 
-/// Whether links lead to a node.
+/// Whether a path of links leads to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reach {
-    Within,
-    OutSince(Moment),
-    Forgotten,
+enum Reachability {
+    Reachable,
+    UnreachableSince(Moment),
+    Expired,
 }
 
 impl Announcements {
-    /// Hears nobody yet; `announce` before the first `receive`, or old copies of this node's own words look like an
-    /// impostor's. `configured` are the only ids accepted; `forget_after` is how long the word of a node counts to
-    /// which no link leads: time to adopt one.
-    pub fn new(me: NodeId, configured: BTreeSet<NodeId>, forget_after: Duration) -> Announcements {
-        Announcements { me, configured, forget_after, last: BTreeMap::new(), graph_version: 0 }
+    /// Creates an empty database that accepts announcements from the `configured` nodes.
+    ///
+    /// `expire_after` is the time for which the announcement of an unreachable node remains valid. It should allow the
+    /// node to adopt a link.
+    ///
+    /// Call `announce` before the first `receive`; otherwise this node's own old announcements appear to come from an
+    /// impostor.
+    pub fn new(me: NodeId, configured: BTreeSet<NodeId>, expire_after: Duration) -> Announcements {
+        Announcements { me, configured, expire_after, latest: BTreeMap::new(), graph_version: 0 }
     }
 
-    /// Only these are heard from now on; nothing is kept of others.
+    /// Sets the nodes whose announcements are accepted, and discards the announcements of all others.
     pub fn configure(&mut self, members: BTreeSet<NodeId>) {
-        self.last.retain(|node, _| members.contains(node));
+        self.latest.retain(|node, _| members.contains(node));
         self.configured = members;
         self.graph_version += 1;
     }
 
-    /// Returns whether announcements of this node are accepted.
+    /// Returns whether announcements from `origin` are accepted.
     pub fn accepts(&self, origin: &NodeId) -> bool {
         self.configured.contains(origin)
     }
 
-    /// Replaces what this node says of itself, and gives what to flood: the list of the known goes along only if it
-    /// changed. `own.known` must be the list (or `None` with `UNLISTED`).
+    /// Replaces this node's announcement and returns the message to flood, which includes the partition list only if
+    /// the list has changed. `own.known` must contain the list, or be `None` if the digest is `UNLISTED`.
     pub fn announce(&mut self, own: Announcement, now: Moment) -> Announcement {
-        assert_eq!(own.origin, self.me, "a node announces itself only");
-        let before = self.get(&self.me).map(|said| said.known_digest);
+        assert_eq!(own.origin, self.me, "a node can announce only itself");
+        let before = self.get(&self.me).map(|previous| previous.known_digest);
         let mut to_flood = own.clone();
         if before == Some(own.known_digest) {
             to_flood.known = None;
         }
-        self.keep(own, now);
+        self.store(own, now);
         to_flood
     }
 
-    /// Takes an announcement from a neighbour, of whichever origin.
-    pub fn receive(&mut self, mut announcement: Announcement, now: Moment) -> Novelty {
+    /// Processes an announcement that a neighbor sent or relayed.
+    pub fn receive(&mut self, mut announcement: Announcement, now: Moment) -> ReceiveOutcome {
         if !self.configured.contains(&announcement.origin) {
-            return Novelty::Unconfigured;
+            return ReceiveOutcome::Unconfigured;
         }
         let newest = self.newest(&announcement.origin);
         if announcement.origin == self.me {
@@ -258,21 +267,25 @@ impl Announcements {
                 announcement.incarnation < mine.incarnation
                     || (announcement.nonce == mine.nonce && announcement.number() <= mine.number())
             });
-            return if is_mine { Novelty::Stale } else { Novelty::Impostor { incarnation: announcement.incarnation } };
+            return if is_mine {
+                ReceiveOutcome::Stale
+            } else {
+                ReceiveOutcome::Impostor { incarnation: announcement.incarnation }
+            };
         }
-        let before = self.last.get_mut(&announcement.origin).map(|heard| &mut heard.announcement);
+        let before = self.latest.get_mut(&announcement.origin).map(|entry| &mut entry.announcement);
         if newest.is_some_and(|newest| announcement.number() <= newest) {
-            // The one thing an equal announcement can still bring is the list that was asked for.
-            if let Some(held) = before
-                && held.number() == announcement.number()
-                && held.lacks_known()
-                && held.known_digest == announcement.known_digest
+            // An announcement with an equal number is useful only if it carries the missing partition list.
+            if let Some(stored) = before
+                && stored.number() == announcement.number()
+                && stored.lacks_partition_list()
+                && stored.known_digest == announcement.known_digest
                 && announcement.known.is_some()
             {
-                held.known = announcement.known;
-                return Novelty::Fresh;
+                stored.known = announcement.known;
+                return ReceiveOutcome::Fresh;
             }
-            return Novelty::Stale;
+            return ReceiveOutcome::Stale;
         }
         if let Some(before) = before
             && announcement.known.is_none()
@@ -280,67 +293,84 @@ impl Announcements {
         {
             announcement.known = before.known.take();
         }
-        let received = if announcement.lacks_known() { Novelty::NeedsKnown } else { Novelty::Fresh };
-        self.keep(announcement, now);
-        received
+        let outcome = if announcement.lacks_partition_list() {
+            ReceiveOutcome::NeedsPartitionList
+        } else {
+            ReceiveOutcome::Fresh
+        };
+        self.store(announcement, now);
+        outcome
     }
 
-    /// Finds out whom links lead to, after announcements were taken. Names those of them that had been forgotten.
-    pub fn find_reachable(&mut self, now: Moment) -> Vec<NodeId> {
-        let reachable = self.graph_of(|node| self.last_of(node)).reachable(&self.me);
-        let mut returned = Vec::new();
-        for (node, word) in &mut self.last {
+    /// Recomputes reachability after announcements were received. Returns the expired nodes that are reachable again.
+    pub fn update_reachability(&mut self, now: Moment) -> Vec<NodeId> {
+        let reachable = self.build_graph(|node| self.get_including_expired(node)).reachable(&self.me);
+        let mut restored = Vec::new();
+        for (node, entry) in &mut self.latest {
             if *node == self.me || reachable.contains(node) {
-                returned.extend((word.reach == Reach::Forgotten).then(|| node.clone()));
-                word.reach = Reach::Within;
-            } else if word.reach == Reach::Within {
-                word.reach = Reach::OutSince(now);
+                restored.extend((entry.reachability == Reachability::Expired).then(|| node.clone()));
+                entry.reachability = Reachability::Reachable;
+            } else if entry.reachability == Reachability::Reachable {
+                entry.reachability = Reachability::UnreachableSince(now);
             }
         }
-        self.graph_version += returned.len() as u64;
-        returned
+        self.graph_version += restored.len() as u64;
+        restored
     }
 
-    /// Whether links led to the node when that was found out last.
+    /// Returns whether `node` was reachable at the last [`Announcements::update_reachability`].
     pub fn is_reachable(&self, node: &NodeId) -> bool {
-        self.last.get(node).is_some_and(|word| word.reach == Reach::Within)
+        self.latest.get(node).is_some_and(|entry| entry.reachability == Reachability::Reachable)
     }
 
-    /// Forgets nodes to which no link leads, if they have ended or it is for longer than `forget_after`, and names
-    /// them. Never forgets this node.
+    /// Expires the announcements of unreachable nodes that have stopped or have been unreachable for longer than
+    /// `expire_after`. Returns those nodes. This node's own announcement never expires.
     pub fn expire(&mut self, now: Moment, has_ended: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
-        let mut forgotten = Vec::new();
-        for (node, word) in &mut self.last {
-            if matches!(word.reach, Reach::OutSince(since) if now.since(since) > self.forget_after || has_ended(node)) {
-                word.reach = Reach::Forgotten;
-                forgotten.push(node.clone());
+        let mut expired = Vec::new();
+        for (node, entry) in &mut self.latest {
+            if matches!(entry.reachability, Reachability::UnreachableSince(since) if now.since(since) > self.expire_after || has_ended(node))
+            {
+                entry.reachability = Reachability::Expired;
+                expired.push(node.clone());
             }
         }
-        self.graph_version += forgotten.len() as u64;
-        forgotten
+        self.graph_version += expired.len() as u64;
+        expired
     }
 
-    /// The announcement of a node that counts, with its list if that is here.
+    /// Returns the announcement of `node` unless it has expired. It includes the partition list if that was received.
     pub fn get(&self, node: &NodeId) -> Option<&Announcement> {
-        self.last.get(node).filter(|word| word.reach != Reach::Forgotten).map(|word| &word.announcement)
+        self.latest
+            .get(node)
+            .filter(|entry| entry.reachability != Reachability::Expired)
+            .map(|entry| &entry.announcement)
     }
 
-    /// The newest one, whether it counts or not.
-    pub fn last_of(&self, node: &NodeId) -> Option<&Announcement> {
-        self.last.get(node).map(|word| &word.announcement)
+    /// Returns the latest announcement of `node`, even if it has expired.
+    pub fn get_including_expired(&self, node: &NodeId) -> Option<&Announcement> {
+        self.latest.get(node).map(|entry| &entry.announcement)
     }
 
-    /// All that count, by id; this node's own included.
+    /// Iterates over all valid announcements in id order, including this node's.
     pub fn iter(&self) -> impl Iterator<Item = &Announcement> {
-        self.last.values().filter(|word| word.reach != Reach::Forgotten).map(|word| &word.announcement)
+        self.latest
+            .values()
+            .filter(|entry| entry.reachability != Reachability::Expired)
+            .map(|entry| &entry.announcement)
     }
 
-    /// The same at two nodes that have nothing to tell each other.
+    /// Returns a digest of all valid announcements. Two nodes with equal digests have no updates to exchange.
     pub fn digest(&self) -> u64 {
         let mut digest = Xxh3::new();
-        for said in self.iter() {
-            let id = said.origin.as_str();
-            for number in [id.len() as u64, said.incarnation, said.sequence, said.nonce, said.lacks_known().into()] {
+        for announcement in self.iter() {
+            let id = announcement.origin.as_str();
+            for number in [
+                id.len() as u64,
+                announcement.incarnation,
+                announcement.sequence,
+                announcement.nonce,
+                announcement.lacks_partition_list().into(),
+            ] {
                 digest.update(&number.to_le_bytes());
             }
             digest.update(id.as_bytes());
@@ -348,28 +378,29 @@ impl Announcements {
         digest.digest()
     }
 
-    /// The announcement of a node to send to a neighbour that asked for the full one; `None` if the node is not alive
-    /// or its list is not here either.
+    /// Returns the announcement of `origin` with its partition list, for a neighbor that requested it. Returns `None`
+    /// if the announcement has expired or the list is missing here too.
     #[cfg(test)]
-    pub fn to_send_full(&self, origin: &NodeId) -> Option<Announcement> {
-        self.get(origin).filter(|announcement| !announcement.lacks_known()).cloned()
+    pub fn get_full(&self, origin: &NodeId) -> Option<Announcement> {
+        self.get(origin).filter(|announcement| !announcement.lacks_partition_list()).cloned()
     }
 
-    /// The highest (incarnation, sequence) ever accepted of a node, dead or alive. A node that comes back with less
-    /// lost its counter, and is told this number when it says hello.
+    /// Returns the highest (incarnation, sequence) ever accepted from `node`, even if it is down. A node that returns
+    /// with a lower number has lost its counter, and receives this number in the link handshake.
     pub fn newest(&self, node: &NodeId) -> Option<(u64, u64)> {
-        self.last_of(node).map(Announcement::number)
+        self.get_including_expired(node).map(Announcement::number)
     }
 
-    /// The links that both ends report, among nodes whose word counts.
+    /// Returns the graph of links that both ends report in valid announcements.
     pub fn graph(&self) -> Graph {
-        self.graph_of(|node| self.get(node))
+        self.build_graph(|node| self.get(node))
     }
 
-    fn graph_of<'a>(&self, said_by: impl Fn(&NodeId) -> Option<&'a Announcement>) -> Graph {
-        let reports = |from: &NodeId, to: &NodeId| said_by(from).is_some_and(|said| said.links.contains(to));
+    fn build_graph<'a>(&self, lookup: impl Fn(&NodeId) -> Option<&'a Announcement>) -> Graph {
+        let reports =
+            |from: &NodeId, to: &NodeId| lookup(from).is_some_and(|announcement| announcement.links.contains(to));
         let mut graph = Graph::default();
-        for announcement in self.last.keys().filter_map(&said_by) {
+        for announcement in self.latest.keys().filter_map(&lookup) {
             for peer in announcement.links.iter().filter(|peer| reports(peer, &announcement.origin)) {
                 graph.insert(Link::between(&announcement.origin, peer));
             }
@@ -377,18 +408,22 @@ impl Announcements {
         graph
     }
 
-    /// Another number than before means that [`Announcements::graph`] may be another one.
+    /// Returns a counter that changes whenever the result of [`Announcements::graph`] may have changed.
     pub fn graph_version(&self) -> u64 {
         self.graph_version
     }
 
-    fn keep(&mut self, announcement: Announcement, now: Moment) {
+    fn store(&mut self, announcement: Announcement, now: Moment) {
         let origin = announcement.origin.clone();
         if self.get(&origin).is_none_or(|before| before.links != announcement.links) {
             self.graph_version += 1;
         }
-        let reach = if origin == self.me || self.is_reachable(&origin) { Reach::Within } else { Reach::OutSince(now) };
-        self.last.insert(origin, LastWord { announcement, reach });
+        let reachability = if origin == self.me || self.is_reachable(&origin) {
+            Reachability::Reachable
+        } else {
+            Reachability::UnreachableSince(now)
+        };
+        self.latest.insert(origin, StoredAnnouncement { announcement, reachability });
     }
 }
 

@@ -1,13 +1,17 @@
-//! Who scans what, once: from a snapshot of the overlay to orders, each a path and the partitions at its end; and how
-//! a node on the way splits the orders it is handed. The strategy picks among holders and orders the hops; what a
-//! holder answers, and whether zones of it were accepted already, is not known here.
+//! Assigns each partition of a query to one replica node and a path to that node.
 //!
-//! A retry is a new assignment of what is missing, with what was tried. Each holder is asked once for a partition, and
-//! once more over another path; a holder not asked yet goes before one that was. So a partition is assigned at most
-//! twice per holder, and retries end.
+//! The *reader* is the node that requests a scan. [`assign`] turns its [`Snapshot`] of the cluster into [`Order`]s,
+//! each consisting of a path and the partitions to scan at its end. Every node on a path then uses [`split`] to
+//! separate its own work from the orders to forward. A [`Forwarding`] strategy chooses among replicas and orders the
+//! next hops. Handling responses and deduplicating zones is left to the caller.
 //!
-//! Invariants: a partition is in at most one order of an assignment; each of the others is `unassigned`. Paths use
-//! links of the snapshot between live nodes, and none that was found broken.
+//! A retry is a new assignment of the missing partitions that takes the [`FailedPaths`] into account. Each replica is
+//! tried once, and once more over a different path, with untried replicas first. A partition is therefore assigned at
+//! most twice per replica, so retries terminate.
+//!
+//! Invariants:
+//! - Each partition is either in exactly one order or in `unassigned`.
+//! - Paths use only links of the snapshot that connect live nodes and have not been found broken.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -18,38 +22,41 @@ use super::forwarding::HopCandidate;
 use super::path::shortest;
 use super::{Announcements, Forwarding, Graph, Load, NodeState, Path, Topology};
 
-/// What is known of one node.
+/// The state of one node in a [`Snapshot`].
 #[derive(Debug, Clone)]
 pub struct NodeView {
     pub team: Option<Team>,
     pub role: Role,
     pub holds: Arc<HashSet<PartitionId>>,
     pub load: Load,
-    /// Whether it may be given work and be crossed.
+    /// Whether the node may scan partitions and forward requests.
     pub alive: bool,
 }
 
-/// The overlay as the reader sees it at one moment.
+/// The reader's view of the cluster at one point in time.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    /// Who asks; it counts as alive.
+    /// The node that requests the scan. It always counts as alive.
     pub reader: NodeId,
-    /// Links that are up.
+    /// The links that are up.
     pub graph: Graph,
     pub nodes: BTreeMap<NodeId, NodeView>,
 }
 
 impl Snapshot {
-    /// What the announcements say of the members. A draining node gets no new work.
-    pub fn of(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
+    /// Builds a snapshot from the members' announcements. Draining nodes count as not alive, so they receive no new
+    /// work.
+    pub fn new(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
         let nodes = topology.members.iter().map(|(node, member)| {
-            let said = announcements.get(node);
+            let announcement = announcements.get(node);
             let view = NodeView {
                 team: Some(member.team.clone()),
                 role: member.role,
-                holds: said.map(|said| Arc::new(said.holds.iter().copied().collect())).unwrap_or_default(),
-                load: said.map(|said| said.load).unwrap_or_default(),
-                alive: said.is_some_and(|said| said.state != NodeState::Draining),
+                holds: announcement
+                    .map(|announcement| Arc::new(announcement.holds.iter().copied().collect()))
+                    .unwrap_or_default(),
+                load: announcement.map(|announcement| announcement.load).unwrap_or_default(),
+                alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
             };
             (node.clone(), view)
         });
@@ -61,119 +68,121 @@ impl Snapshot {
     }
 }
 
-/// Partitions to be scanned at the end of a path.
+/// An instruction to scan partitions on the last node of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// From the reader to the holder, both included; it stays whole at every hop.
+    /// The path from the reader to the replica node, inclusive. It is forwarded unchanged at every hop.
     pub path: Path,
-    /// By id.
+    /// The partitions to scan, sorted by id.
     pub partitions: Vec<PartitionId>,
 }
 
-/// The decision for one attempt.
+/// The orders for one attempt of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// In the order in which they are asked: at every node first its own, then branch by branch.
+    /// The orders in dispatch order: at each node, its own order first and then one branch after another.
     pub orders: Vec<Order>,
-    /// How many next hops each node keeps in flight.
+    /// The maximum number of concurrent requests from each node to its next hops.
     pub in_flight: usize,
-    /// Partitions without a live holder that can be reached and was not tried in every way.
+    /// The partitions for which no live, reachable replica remains to be tried.
     pub unassigned: Vec<PartitionId>,
 }
 
-/// What the earlier attempts of one leaf have shown. At most two paths are kept per partition and holder.
+/// The failures of a leaf's earlier attempts. At most two paths are stored per partition and replica node.
 #[derive(Debug, Clone, Default)]
 pub struct FailedPaths {
     paths: HashMap<(PartitionId, NodeId), Vec<Path>>,
-    refused: HashSet<(PartitionId, NodeId)>,
+    rejected: HashSet<(PartitionId, NodeId)>,
     broken: BTreeSet<Link>,
 }
 
 impl FailedPaths {
-    /// These orders were sent, and not answered in full. What a limit cut short is not recorded: nobody failed.
+    /// Records orders that were sent but not completed. Do not record orders that were stopped by a row limit, since
+    /// those did not fail.
     pub fn record(&mut self, orders: &[Order]) {
         for order in orders {
             for partition in &order.partitions {
-                let paths = self.paths.entry((*partition, order.path.holder().clone())).or_default();
+                let paths = self.paths.entry((*partition, order.path.destination().clone())).or_default();
                 paths.push(order.path.clone());
             }
         }
     }
 
-    /// The link failed: no path of this query uses it again.
-    pub fn broke(&mut self, link: Link) {
+    /// Marks a link as broken, so that no later path of this query uses it.
+    pub fn mark_broken(&mut self, link: Link) {
         self.broken.insert(link);
     }
 
-    /// The holder answered that it lacks the partition: another path would lead to the same answer.
-    pub fn refused(&mut self, partition: PartitionId, holder: NodeId) {
-        self.refused.insert((partition, holder));
+    /// Records that `node` reported not having the partition, so that it is not retried over another path.
+    pub fn mark_rejected(&mut self, partition: PartitionId, node: NodeId) {
+        self.rejected.insert((partition, node));
     }
 
-    /// The links found broken.
+    /// Returns the links that were marked as broken.
     pub fn broken(&self) -> &BTreeSet<Link> {
         &self.broken
     }
 }
 
-/// Assigns each of the partitions to one live holder and a path to it. `turn` is the number of the query at the
-/// Leader.
+/// Assigns each partition to one live replica node and a path to it. `query_number` is the query's sequence number on
+/// the Leader, which strategies use to rotate their choices.
 pub fn assign(
     snapshot: &Snapshot,
     partitions: &[PartitionId],
     forwarding: &dyn Forwarding,
     asynchronous: bool,
-    turn: u64,
+    query_number: u64,
     tried: &FailedPaths,
 ) -> Assignment {
     let mut routes = Routes::new(snapshot, &tried.broken);
     let mut by_path: BTreeMap<Path, Vec<PartitionId>> = BTreeMap::new();
     let mut unassigned = Vec::new();
-    // What this assignment gives to each holder: it will have that to do too.
-    let mut given: HashMap<NodeId, u32> = HashMap::new();
+    // Partitions assigned so far count toward a node's load when the next partition is assigned.
+    let mut assigned_counts: HashMap<NodeId, u32> = HashMap::new();
     for partition in partitions.iter().copied().collect::<BTreeSet<_>>() {
-        let mut fresh: Vec<(HopCandidate, Path)> = Vec::new();
-        let mut again: Vec<(HopCandidate, Path)> = Vec::new();
+        let mut untried: Vec<(HopCandidate, Path)> = Vec::new();
+        let mut retries: Vec<(HopCandidate, Path)> = Vec::new();
         for (node, view) in &snapshot.nodes {
             let key = (partition, node.clone());
-            if !snapshot.is_up(node) || !view.holds.contains(&partition) || tried.refused.contains(&key) {
+            if !snapshot.is_up(node) || !view.holds.contains(&partition) || tried.rejected.contains(&key) {
                 continue;
             }
-            let (ways, path) = match tried.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
-                [] => (&mut fresh, routes.first(node)),
-                [first] => (&mut again, routes.other_than(first)),
+            let (options, path) = match tried.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
+                [] => (&mut untried, routes.best_path(node)),
+                [first] => (&mut retries, routes.alternative_path(first)),
                 _ => continue,
             };
             if let Some(path) = path {
-                let queued = view.load.queued.saturating_add(given.get(node).copied().unwrap_or(0));
+                let queued = view.load.queued.saturating_add(assigned_counts.get(node).copied().unwrap_or(0));
                 let load = Load { queued, ..view.load };
-                ways.push((HopCandidate { node: node.clone(), load, hops: path.hops() }, path));
+                options.push((HopCandidate { node: node.clone(), load, hops: path.hops() }, path));
             }
         }
         let (candidates, paths): (Vec<HopCandidate>, Vec<Path>) =
-            if fresh.is_empty() { again } else { fresh }.into_iter().unzip();
+            if untried.is_empty() { retries } else { untried }.into_iter().unzip();
         if candidates.is_empty() {
             unassigned.push(partition);
             continue;
         }
-        let holder = forwarding.holder(turn, &candidates);
-        *given.entry(holder.node.clone()).or_default() += 1;
-        let path = paths.into_iter().find(|path| *path.holder() == holder.node);
-        by_path.entry(path.expect("the holder is one of the candidates")).or_default().push(partition);
+        let chosen = forwarding.choose_replica(query_number, &candidates);
+        *assigned_counts.entry(chosen.node.clone()).or_default() += 1;
+        let path = paths.into_iter().find(|path| *path.destination() == chosen.node);
+        by_path.entry(path.expect("the strategy chooses one of the candidates")).or_default().push(partition);
     }
     let orders = by_path.into_iter().map(|(path, partitions)| Order { path, partitions }).collect();
     Assignment {
-        orders: in_asking_order(snapshot, forwarding, turn, 0, &snapshot.reader, orders),
+        orders: in_dispatch_order(snapshot, forwarding, query_number, 0, &snapshot.reader, orders),
         in_flight: forwarding.in_flight(asynchronous),
         unassigned,
     }
 }
 
-/// The orders of the tree below `node`, which is `depth` hops from the reader: its own, then branch by branch.
-fn in_asking_order(
+/// Sorts the orders of the subtree rooted at `node`, which is `depth` hops from the reader. The node's own order comes
+/// first, followed by each branch.
+fn in_dispatch_order(
     snapshot: &Snapshot,
     forwarding: &dyn Forwarding,
-    turn: u64,
+    query_number: u64,
     depth: usize,
     node: &NodeId,
     orders: Vec<Order>,
@@ -189,88 +198,90 @@ fn in_asking_order(
     let load = |node: &NodeId| snapshot.nodes.get(node).map(|view| view.load).unwrap_or_default();
     let mut next_hops: Vec<HopCandidate> =
         branches.keys().map(|next| HopCandidate { node: next.clone(), load: load(next), hops: depth + 1 }).collect();
-    forwarding.order(turn, &mut next_hops);
+    forwarding.order(query_number, &mut next_hops);
     for next in next_hops {
         let below = branches.remove(&next.node).unwrap_or_default();
-        sorted.extend(in_asking_order(snapshot, forwarding, turn, depth + 1, &next.node, below));
+        sorted.extend(in_dispatch_order(snapshot, forwarding, query_number, depth + 1, &next.node, below));
     }
     sorted
 }
 
-/// Paths from the reader over live nodes, found once per holder.
+/// A cache of paths from the reader over live nodes.
 struct Routes<'a> {
     snapshot: &'a Snapshot,
     usable: Graph,
-    first: HashMap<NodeId, Option<Path>>,
-    other: HashMap<Path, Option<Path>>,
+    best: HashMap<NodeId, Option<Path>>,
+    alternatives: HashMap<Path, Option<Path>>,
 }
 
 impl<'a> Routes<'a> {
     fn new(snapshot: &'a Snapshot, broken: &BTreeSet<Link>) -> Routes<'a> {
-        let usable = snapshot.graph.without(broken).among(&|node| snapshot.is_up(node));
-        Routes { snapshot, usable, first: HashMap::new(), other: HashMap::new() }
+        let usable = snapshot.graph.without(broken).subgraph(&|node| snapshot.is_up(node));
+        Routes { snapshot, usable, best: HashMap::new(), alternatives: HashMap::new() }
     }
 
-    /// The best path to a holder.
-    fn first(&mut self, holder: &NodeId) -> Option<Path> {
-        if let Some(found) = self.first.get(holder) {
+    /// Returns the best path to `target`.
+    fn best_path(&mut self, target: &NodeId) -> Option<Path> {
+        if let Some(found) = self.best.get(target) {
             return found.clone();
         }
-        let found = self.search(holder, &BTreeSet::new());
-        self.first.insert(holder.clone(), found.clone());
+        let found = self.search(target, &BTreeSet::new());
+        self.best.insert(target.clone(), found.clone());
         found
     }
 
-    /// The best path to the same holder that is not this one. A path that is not this one lacks at least one of its
-    /// links; so the best of the paths that avoid one link each is the best of all.
-    fn other_than(&mut self, tried: &Path) -> Option<Path> {
-        if let Some(found) = self.other.get(tried) {
+    /// Returns the best path to the same node that differs from `tried`.
+    ///
+    /// Any other path omits at least one link of `tried`. It therefore suffices to search once without each link and
+    /// take the best result.
+    fn alternative_path(&mut self, tried: &Path) -> Option<Path> {
+        if let Some(found) = self.alternatives.get(tried) {
             return found.clone();
         }
-        let found = match self.first(tried.holder()) {
+        let found = match self.best_path(tried.destination()) {
             Some(best) if best != *tried => Some(best),
             _ => tried
                 .links()
-                .filter_map(|link| self.search(tried.holder(), &BTreeSet::from([link])))
+                .filter_map(|link| self.search(tried.destination(), &BTreeSet::from([link])))
                 .min_by_key(|path| (path.hops(), path.clone())),
         };
-        self.other.insert(tried.clone(), found.clone());
+        self.alternatives.insert(tried.clone(), found.clone());
         found
     }
 
-    fn search(&self, holder: &NodeId, avoid: &BTreeSet<Link>) -> Option<Path> {
+    fn search(&self, target: &NodeId, avoid: &BTreeSet<Link>) -> Option<Path> {
         let team_of = |node: &NodeId| self.snapshot.nodes.get(node).and_then(|view| view.team.as_ref());
-        let team = team_of(holder);
-        shortest(&self.usable, &self.snapshot.reader, holder, &|node| team.is_some() && team_of(node) == team, avoid)
+        let team = team_of(target);
+        shortest(&self.usable, &self.snapshot.reader, target, &|node| team.is_some() && team_of(node) == team, avoid)
     }
 }
 
-/// The orders of one node, split.
+/// The orders received by one node, divided into local work and work to forward.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Split {
-    /// What the node scans itself, by id.
+    /// The partitions that the node scans itself, sorted by id.
     pub own: Vec<PartitionId>,
-    /// What it passes on, in asking order.
+    /// The orders to forward, grouped by next hop, in dispatch order.
     pub branches: Vec<Branch>,
-    /// Orders whose path does not name this node; they were sent here by mistake and must be refused by name.
-    pub stray: Vec<Order>,
+    /// Misrouted orders, whose path does not contain this node. They must be rejected explicitly.
+    pub misrouted: Vec<Order>,
 }
 
-/// What one next hop is asked for.
+/// The orders to forward to one next hop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
     pub next: NodeId,
     pub orders: Vec<Order>,
 }
 
-/// Splits orders at a node of their paths. The order of branches is that of the first order of each.
+/// Splits the orders received by node `me`. Branches appear in the sequence of their first orders.
 pub fn split(me: &NodeId, orders: Vec<Order>) -> Split {
     let mut own = BTreeSet::new();
     let mut branches: Vec<Branch> = Vec::new();
-    let mut stray = Vec::new();
+    let mut misrouted = Vec::new();
     for order in orders {
         if !order.path.nodes().contains(me) {
-            stray.push(order);
+            misrouted.push(order);
             continue;
         }
         let Some(next) = order.path.next_after(me).cloned() else {
@@ -282,7 +293,7 @@ pub fn split(me: &NodeId, orders: Vec<Order>) -> Split {
             None => branches.push(Branch { next, orders: vec![order] }),
         }
     }
-    Split { own: own.into_iter().collect(), branches, stray }
+    Split { own: own.into_iter().collect(), branches, misrouted }
 }
 
 #[cfg(test)]

@@ -1,38 +1,39 @@
-//! Which links are up, as a set of unordered pairs. It answers who is next to whom and what can be reached; it does
-//! not know why a link is up (announced by both ends, configured, adopted) and picks no path.
+//! An undirected graph of links, with neighbor and reachability queries.
 //!
-//! Invariant: a link is held once whichever end is named first, and no node is linked to itself.
+//! The graph does not record whether a link is announced, configured or adopted. Paths are chosen by [`super::path`].
+//!
+//! Invariant: the graph has no duplicate links and no self-loops.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use overlay_core::{Link, NodeId};
 
-/// A set of links. A node without links is not in it.
+/// A set of links. Nodes without links are not represented.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Graph {
     neighbors: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Graph {
-    /// The nodes one hop away, in id order.
+    /// Returns the neighbors of `node` in id order.
     pub fn neighbors(&self, node: &NodeId) -> impl Iterator<Item = &NodeId> {
         self.neighbors.get(node).into_iter().flatten()
     }
 
-    /// Whether the link is up.
+    /// Returns whether the graph contains `link`.
     pub fn contains(&self, link: &Link) -> bool {
         let (low, high) = link.ends();
         self.neighbors.get(low).is_some_and(|others| others.contains(high))
     }
 
-    /// Every link once, in order.
+    /// Returns every link once, in sorted order.
     pub fn links(&self) -> impl Iterator<Item = Link> {
         self.neighbors.iter().flat_map(|(low, others)| {
             others.iter().filter(move |high| low < high).map(move |high| Link::between(low, high))
         })
     }
 
-    /// Adds a link. False if it was there, or if both ends are the same node, which is no link.
+    /// Adds a link. Returns false if the link was already present or is a self-loop, which is ignored.
     pub fn insert(&mut self, link: Link) -> bool {
         let (low, high) = link.ends();
         if low == high {
@@ -42,9 +43,9 @@ impl Graph {
         self.neighbors.entry(low.clone()).or_default().insert(high.clone())
     }
 
-    /// Takes a link away. False if it was not there.
+    /// Removes a link. Returns false if the link was not present.
     pub fn remove(&mut self, link: &Link) -> bool {
-        let was_there = self.contains(link);
+        let was_present = self.contains(link);
         let (low, high) = link.ends();
         for (end, other) in [(low, high), (high, low)] {
             if let Some(others) = self.neighbors.get_mut(end) {
@@ -54,20 +55,20 @@ impl Graph {
                 }
             }
         }
-        was_there
+        was_present
     }
 
-    /// The graph that is left when these links are down.
+    /// Returns a copy of the graph without the `broken` links.
     pub fn without(&self, broken: &BTreeSet<Link>) -> Graph {
         self.links().filter(|link| !broken.contains(link)).collect()
     }
 
-    /// The graph that is left when only these nodes are up.
-    pub fn among(&self, is_up: &dyn Fn(&NodeId) -> bool) -> Graph {
+    /// Returns the subgraph induced by the nodes that satisfy `is_up`.
+    pub fn subgraph(&self, is_up: &dyn Fn(&NodeId) -> bool) -> Graph {
         self.links().filter(|link| is_up(link.ends().0) && is_up(link.ends().1)).collect()
     }
 
-    /// Every node that can be reached, `from` itself included.
+    /// Returns all nodes that are reachable from `from`, including `from` itself.
     pub fn reachable(&self, from: &NodeId) -> BTreeSet<NodeId> {
         let mut seen = BTreeSet::from([from.clone()]);
         let mut to_visit = VecDeque::from([from]);
@@ -81,8 +82,8 @@ impl Graph {
         seen
     }
 
-    /// The nodes in groups that can reach each other, in order of each group's lowest id. Nodes named here but
-    /// without a link are groups of one.
+    /// Returns the connected components that contain `nodes`, ordered by their lowest id. A node without links forms
+    /// its own component.
     pub fn components<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<BTreeSet<NodeId>> {
         let nodes: BTreeSet<&NodeId> = nodes.into_iter().collect();
         let mut components: Vec<BTreeSet<NodeId>> = Vec::new();
@@ -111,18 +112,18 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// `"A-B A-E"` as a graph; ids hold no `-` in tests.
-    pub(crate) fn graph_of(text: &str) -> Graph {
+    /// Parses a graph such as `"A-B A-E"`. Ids must not contain `-`.
+    pub(crate) fn parse_graph(text: &str) -> Graph {
         text.split_whitespace().map(link).collect()
     }
 
-    /// `"A-B"` as a link.
+    /// Parses a link such as `"A-B"`.
     pub(crate) fn link(text: &str) -> Link {
         let (a, b) = text.split_once('-').expect("a test link has two ends");
         Link::between(&a.into(), &b.into())
     }
 
-    /// A connected graph of `nodes` nodes `a`, `b`, … with a random tree and up to `extra` more links.
+    /// Builds a connected graph on the nodes `a`, `b`, … from a random tree and up to `extra` additional links.
     pub(crate) fn random_connected(random: &mut fastrand::Rng, nodes: usize, extra: usize) -> Graph {
         let ids: Vec<NodeId> = ('a'..='z').take(nodes).map(|c| c.to_string().as_str().into()).collect();
         let mut graph = Graph::default();
@@ -138,8 +139,8 @@ pub(crate) mod tests {
     const ONE_HOST: &str = "A-B A-E B-C B-D D-E E-F";
 
     #[test]
-    fn a_link_has_no_direction() {
-        let mut graph = graph_of("B-A A-B");
+    fn links_are_undirected() {
+        let mut graph = parse_graph("B-A A-B");
         assert_eq!(graph.links().map(|l| l.to_string()).collect::<Vec<_>>(), ["A-B"]);
         assert!(!graph.insert(link("B-A")));
         assert!(!graph.insert(link("A-A")), "a node is not its own neighbor");
@@ -150,8 +151,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn neighbors_come_in_id_order_and_reach_follows_links() {
-        let graph = graph_of(ONE_HOST);
+    fn neighbors_are_sorted_and_reachability_follows_links() {
+        let graph = parse_graph(ONE_HOST);
         assert_eq!(names(graph.neighbors(&"B".into()), " "), "A C D");
         assert_eq!(names(graph.neighbors(&"X".into()), " "), "");
         assert_eq!(names(&graph.reachable(&"F".into()), " "), "A B C D E F");
@@ -163,6 +164,6 @@ pub(crate) mod tests {
             cut.components(&nodes).iter().map(|group| names(group, " ")).collect::<Vec<_>>(),
             ["A B C D", "E", "F"]
         );
-        assert_eq!(names(&graph.among(&|node| node.as_str() != "E").reachable(&"A".into()), " "), "A B C D");
+        assert_eq!(names(&graph.subgraph(&|node| node.as_str() != "E").reachable(&"A".into()), " "), "A B C D");
     }
 }

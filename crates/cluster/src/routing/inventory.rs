@@ -1,8 +1,10 @@
-//! What a node says of a partition whose files it has: the id, how much CSV it was made from, and, once somebody has
-//! counted, rows and bounds. Of days that are not its team's it says no bounds, and no digest of files that it did not
-//! read. Numbers here serve placement, pruning and estimates; they never decide which rows are right.
+//! The list of partitions whose files a node has.
 //!
-//! Invariant: equal digests of two lists mean equal lists, and no list has the digest `UNLISTED`.
+//! Each entry contains the partition id, the size of its CSV source and, once the files have been parsed, the row count
+//! and column bounds. A node reports no bounds for partitions of other teams, and no digest for files that it has not
+//! read. These numbers are used for placement, pruning and estimates, but never to decide which rows are correct.
+//!
+//! Invariant: equal digests imply equal lists, and no list has the digest [`UNLISTED`].
 
 use std::collections::BTreeSet;
 
@@ -11,22 +13,22 @@ pub use overlay_core::stats::PartitionStats;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The digest announced by a node that has not listed its files yet: it says nothing of what it knows.
+/// The digest that a node announces until it has listed its files.
 pub const UNLISTED: u64 = 0;
 
-/// Which data set of the configuration is meant, by its place there. The first is it where none is named.
+/// The index of a dataset in the configuration. Defaults to the first dataset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DatasetId(pub u32);
 
 impl DatasetId {
-    /// What belongs to this one, in a list with an entry for each data set.
-    pub fn of<T>(self, list: &[T]) -> Option<&T> {
+    /// Returns this dataset's element of a list that has one element per dataset.
+    pub fn get_in<T>(self, list: &[T]) -> Option<&T> {
         list.get(usize::try_from(self.0).ok()?)
     }
 
-    /// The entries of such a list, with their data sets.
-    pub fn each<T>(list: &[T]) -> impl Iterator<Item = (DatasetId, &T)> {
+    /// Pairs each element of a per-dataset list with its dataset id.
+    pub fn enumerate<T>(list: &[T]) -> impl Iterator<Item = (DatasetId, &T)> {
         (0..).map(DatasetId).zip(list)
     }
 
@@ -35,37 +37,37 @@ impl DatasetId {
     }
 }
 
-/// One partition whose files a node has, loaded or not.
+/// A partition whose files a node has, whether or not it is loaded.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KnownPartition {
     pub id: PartitionId,
     #[serde(default, skip_serializing_if = "DatasetId::is_first")]
     pub dataset: DatasetId,
-    /// Bytes of CSV it was made from: the weight of the partition in placement, known before it is parsed.
+    /// The size of the source CSV files, in bytes. Placement uses it as the weight because it is known before parsing.
     pub csv_bytes: u64,
-    /// `None` until the partition was parsed or its Parquet manifest read.
+    /// The statistics, or `None` until the partition has been parsed or its Parquet manifest has been read.
     pub stats: Option<PartitionStats>,
 }
 
-/// The digest under which a node announces its list. Order counts: callers list by id.
+/// Computes the digest of a partition list for announcements. The digest depends on the order, so callers sort by id.
 pub fn known_digest(known: &[KnownPartition]) -> u64 {
-    let text = serde_json::to_vec(known).expect("the list has no map with keys other than text");
-    match xxh3_64(&text) {
+    let json = serde_json::to_vec(known).expect("all map keys in the list are strings");
+    match xxh3_64(&json) {
         UNLISTED => 1,
         digest => digest,
     }
 }
 
-/// The partitions of a node when it was last heard.
+/// The partitions of a node according to its latest announcement.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// With `sequence`, the number of the announcement that this is from.
+    /// Together with `sequence`, identifies the announcement from which the inventory was taken.
     pub incarnation: u64,
     pub sequence: u64,
     pub known_digest: u64,
-    /// The partitions of configured datasets whose files it had.
+    /// The partitions of configured datasets whose files the node had.
     pub known: Vec<KnownPartition>,
-    /// The partitions that it served, ascending.
+    /// The partitions that the node served, sorted by id.
     pub holds: Vec<PartitionId>,
 }
 
@@ -78,7 +80,7 @@ pub struct ListVersion {
 }
 
 impl Inventory {
-    /// Returns the version of its list.
+    /// Returns the version of the `known` list.
     pub fn version(&self) -> ListVersion {
         ListVersion { incarnation: self.incarnation, sequence: self.sequence, digest: self.known_digest }
     }

@@ -1,12 +1,12 @@
-//! How busy nodes are right now: what they said with their last replies, and what they were ordered to do since.
+//! Estimates the current load of nodes for the forwarding strategies.
 //!
-//! A reply tells a node's load at the moment of the reply, and the reader knows what it has ordered and not yet heard of.
-//! What follows from it is the strategies'.
+//! Every scan response reports the load of its node. The estimate is the last reported load plus the partitions
+//! assigned to the node since then.
 //!
-//! A reply counts less with every moment, and after [`REPLY_COUNTS`] the node is taken to be at rest: a load passes
-//! quickly, and a node that was once busy must not be passed over for ever.
+//! A report decays linearly to the node's idle load over [`LOAD_DECAY`]. Load changes quickly, and a node that was once
+//! busy must not be avoided forever.
 //!
-//! Invariant: one entry for each node that is told of; the caller tells only of configured ones.
+//! Invariant: there is one entry per recorded node, and the caller records only configured nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,100 +16,100 @@ use overlay_core::moment::Moment;
 
 use super::Load;
 
-/// How long a reply counts, and an order without one. Higher trusts old replies; lower tries a busy node again sooner.
-pub const REPLY_COUNTS: Duration = Duration::from_secs(2);
+/// The time after which a load report, or an assignment without a response, no longer affects the estimate. A higher
+/// value trusts old reports longer; a lower value retries a busy node sooner.
+pub const LOAD_DECAY: Duration = Duration::from_secs(2);
 
-/// The newest replies.
+/// The latest load report and the outstanding assignments of each node.
 #[derive(Debug, Default)]
 pub struct LiveLoads(BTreeMap<NodeId, LoadEntry>);
 
 #[derive(Debug, Default)]
 struct LoadEntry {
-    replied: Option<(Load, Moment)>,
-    /// Partitions ordered since the last word, and when the last of them was.
-    ordered: u32,
-    ordered_at: Moment,
+    reported: Option<(Load, Moment)>,
+    /// The number of partitions assigned since the last report, and the time of the last assignment.
+    assigned: u32,
+    assigned_at: Moment,
 }
 
 impl LiveLoads {
-    /// A node said with a reply how busy it is.
-    pub fn replied(&mut self, node: &NodeId, load: Load, now: Moment) {
+    /// Records the load that `node` reported in a response.
+    pub fn record_report(&mut self, node: &NodeId, load: Load, now: Moment) {
         let entry = self.0.entry(node.clone()).or_default();
-        entry.replied = Some((load, now));
-        entry.ordered = 0;
+        entry.reported = Some((load, now));
+        entry.assigned = 0;
     }
 
-    /// A node was ordered to scan so many partitions.
-    pub fn ordered(&mut self, node: &NodeId, partitions: u32, now: Moment) {
+    /// Records that `node` was assigned `partitions` partitions to scan.
+    pub fn record_assignment(&mut self, node: &NodeId, partitions: u32, now: Moment) {
         let entry = self.0.entry(node.clone()).or_default();
-        if now.since(entry.ordered_at) >= REPLY_COUNTS {
-            entry.ordered = 0;
+        if now.since(entry.assigned_at) >= LOAD_DECAY {
+            entry.assigned = 0;
         }
-        entry.ordered = entry.ordered.saturating_add(partitions);
-        entry.ordered_at = now;
+        entry.assigned = entry.assigned.saturating_add(partitions);
+        entry.assigned_at = now;
     }
 
-    /// When a node last replied.
-    pub fn replied_at(&self, node: &NodeId) -> Option<Moment> {
-        self.0.get(node)?.replied.map(|(_, at)| at)
+    /// Returns the time of the last report from `node`.
+    pub fn reported_at(&self, node: &NodeId) -> Option<Moment> {
+        self.0.get(node)?.reported.map(|(_, at)| at)
     }
 
-    /// How busy a node is, as far as known, given its load at rest.
-    pub fn load(&self, node: &NodeId, at_rest: Load, now: Moment) -> Load {
-        let Some(entry) = self.0.get(node) else { return at_rest };
-        let said = entry.replied.map_or(at_rest, |(replied, at)| {
-            between(replied, at_rest, now.since(at).div_duration_f32(REPLY_COUNTS).min(1.0))
+    /// Estimates the current load of `node`, given its load when idle.
+    pub fn load(&self, node: &NodeId, idle: Load, now: Moment) -> Load {
+        let Some(entry) = self.0.get(node) else { return idle };
+        let decayed = entry.reported.map_or(idle, |(reported, at)| {
+            interpolate(reported, idle, now.since(at).div_duration_f32(LOAD_DECAY).min(1.0))
         });
-        let ordered = if now.since(entry.ordered_at) < REPLY_COUNTS { entry.ordered } else { 0 };
-        Load { queued: said.queued.saturating_add(ordered), ..said }
+        let assigned = if now.since(entry.assigned_at) < LOAD_DECAY { entry.assigned } else { 0 };
+        Load { queued: decayed.queued.saturating_add(assigned), ..decayed }
     }
 }
 
-/// The cores of the nodes that scan, and what they have to do.
+/// The combined core count and load of the nodes that scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cores {
-    /// Those of the node that has most. A query is on all nodes at the same time as a rule, so what keeps those of one
-    /// busy keeps all of them busy.
-    pub of_largest: usize,
+    /// The core count of the largest node. A query usually runs on all nodes concurrently, so enough queries to
+    /// saturate this node saturate all of them.
+    pub per_node_max: usize,
     count: u64,
     busy: u64,
 }
 
 impl Cores {
-    /// Of nodes with these loads. None if no node told how many it has.
-    pub fn of(loads: impl IntoIterator<Item = Load>) -> Option<Cores> {
+    /// Combines the loads of several nodes. Returns `None` if no node has reported its core count.
+    pub fn from_loads(loads: impl IntoIterator<Item = Load>) -> Option<Cores> {
         let cores = |load: Load| Cores {
-            of_largest: load.capacity as usize,
+            per_node_max: load.capacity as usize,
             count: u64::from(load.capacity),
             busy: u64::from(load.active) + u64::from(load.queued),
         };
-        loads.into_iter().filter(|load| load.capacity > 0).map(cores).reduce(Cores::and)
+        loads.into_iter().filter(|load| load.capacity > 0).map(cores).reduce(Cores::merge)
     }
 
-    /// Together with other nodes.
-    fn and(self, others: Cores) -> Cores {
+    fn merge(self, others: Cores) -> Cores {
         Cores {
-            of_largest: self.of_largest.max(others.of_largest),
+            per_node_max: self.per_node_max.max(others.per_node_max),
             count: self.count + others.count,
             busy: self.busy + others.busy,
         }
     }
 
-    /// Whether less is to be done than there are cores. Where one node has much to do and another nothing, there is
-    /// not: a query more would rather wait for the one than keep the other busy.
-    pub fn have_room(&self) -> bool {
+    /// Returns whether there are fewer jobs than cores in total. One overloaded node can outweigh an idle one, because
+    /// an additional query would wait for the overloaded node instead of using the idle one.
+    pub fn has_spare_capacity(&self) -> bool {
         self.busy < self.count
     }
 }
 
-/// The load on the way from one to the other: 0 is the one, 1 the other.
-fn between(from: Load, to: Load, part: f32) -> Load {
-    let mix = |from: f32, to: f32| from + (to - from) * part;
+/// Interpolates linearly between two loads. A `fraction` of 0 returns `from`, and 1 returns the job counts of `to`.
+fn interpolate(from: Load, to: Load, fraction: f32) -> Load {
+    let mix = |from: f32, to: f32| from + (to - from) * fraction;
     let count = |from: u32, to: u32| mix(from as f32, to as f32).round() as u32;
     Load {
         active: count(from.active, to.active),
         queued: count(from.queued, to.queued),
-        // What a node is does not pass.
+        // The core count and the service time are properties of the node and do not decay.
         capacity: from.capacity,
         service_ms: from.service_ms,
     }
@@ -131,17 +131,17 @@ mod tests {
         Moment::after(ms(at))
     }
 
-    /// A node announced `announced` and replied `replied` at the given time; so busy it counts at another.
-    fn check(announced: u32, replied: (u32, u64), looked_at: u64, expected: u32) {
+    /// Checks the estimate at `now_ms` for a node with an announced load and a later report of (load, time).
+    fn check(announced: u32, report: (u32, u64), now_ms: u64, expected: u32) {
         let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
-        live.replied(&node, busy(replied.0), at_ms(replied.1));
-        let load = live.load(&node, busy(announced), at_ms(looked_at));
-        assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, replied.0, 4));
-        assert_eq!(live.load(&"C".into(), busy(announced), at_ms(looked_at)), busy(announced), "another node");
+        live.record_report(&node, busy(report.0), at_ms(report.1));
+        let load = live.load(&node, busy(announced), at_ms(now_ms));
+        assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, report.0, 4));
+        assert_eq!(live.load(&"C".into(), busy(announced), at_ms(now_ms)), busy(announced), "another node");
     }
 
     #[test]
-    fn a_reply_fades_into_the_announcement() {
+    fn reported_load_decays_to_announced_load() {
         check(10, (90, 1_000), 1_000, 90);
         check(10, (90, 1_500), 1_500, 90);
         check(10, (90, 1_500), 2_000, 70);
@@ -152,41 +152,41 @@ mod tests {
     }
 
     #[test]
-    fn nodes_have_room_while_there_is_less_to_do_than_cores() {
+    fn capacity_is_spare_while_jobs_are_fewer_than_cores() {
         let load = |active, queued, capacity| Load { active, queued, capacity, service_ms: 0.0 };
         let check = |loads: &[Load], expected: Option<(usize, bool)>| {
-            let found = Cores::of(loads.iter().copied());
-            assert_eq!(found.map(|cores| (cores.of_largest, cores.have_room())), expected, "{loads:?}");
+            let found = Cores::from_loads(loads.iter().copied());
+            assert_eq!(found.map(|cores| (cores.per_node_max, cores.has_spare_capacity())), expected, "{loads:?}");
         };
         check(&[load(2, 0, 2), load(1, 3, 4)], Some((4, false)));
         check(&[load(2, 0, 2), load(1, 2, 4)], Some((4, true)));
         check(&[load(0, 0, 1), load(9, 9, 2)], Some((2, false)));
         check(&[load(0, 0, 1), load(1, 1, 2)], Some((2, true)));
-        // Who has not told its cores is not known to have any.
+        // Nodes that have not reported a core count are ignored.
         check(&[load(0, 0, 0), load(1, 0, 1)], Some((1, false)));
         check(&[load(0, 0, 0)], None);
         check(&[], None);
     }
 
     #[test]
-    fn what_was_ordered_counts_until_the_node_speaks() {
+    fn assignments_count_until_next_report() {
         let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
         let queued = |live: &LiveLoads, now| live.load(&"B".into(), busy(0), at_ms(now)).queued;
-        live.ordered(&node, 3, at_ms(100));
-        live.ordered(&node, 4, at_ms(110));
+        live.record_assignment(&node, 3, at_ms(100));
+        live.record_assignment(&node, 4, at_ms(110));
         assert_eq!(queued(&live, 120), 7);
-        live.replied(&node, busy(0), at_ms(130));
-        assert_eq!(queued(&live, 140), 0, "its reply tells of what it has");
-        live.ordered(&node, 5, at_ms(150));
-        assert_eq!((queued(&live, 2_149), queued(&live, 2_150)), (5, 0), "what was cancelled gets no reply");
-        live.ordered(&node, 1, at_ms(2_170));
+        live.record_report(&node, busy(0), at_ms(130));
+        assert_eq!(queued(&live, 140), 0, "a report supersedes earlier assignments");
+        live.record_assignment(&node, 5, at_ms(150));
+        assert_eq!((queued(&live, 2_149), queued(&live, 2_150)), (5, 0), "unacknowledged assignments expire");
+        live.record_assignment(&node, 1, at_ms(2_170));
         assert_eq!(queued(&live, 2_180), 1);
-        live.ordered(&node, u32::MAX, at_ms(2_170));
+        live.record_assignment(&node, u32::MAX, at_ms(2_170));
         assert_eq!(queued(&live, 2_180), u32::MAX);
     }
 
     #[test]
-    fn whatever_is_said_the_load_lies_between_the_two_words() {
+    fn estimate_stays_between_reported_and_announced_load() {
         for seed in 0..1_000 {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
@@ -196,19 +196,19 @@ mod tests {
                 now += ms(random.u64(..700));
                 if random.u8(..5) == 0 {
                     let load = busy(random.u32(..1_000));
-                    live.replied(&node, load, now);
+                    live.record_report(&node, load, now);
                     (replied, before) = (Some(load), None);
                 }
                 let load = live.load(&node, announced, now);
                 let other = replied.unwrap_or(announced);
                 let bounds = announced.active.min(other.active)..=announced.active.max(other.active);
                 assert!(bounds.contains(&load.active), "{load:?} is not in {bounds:?}, seed {seed}");
-                // Time brings it closer to what was announced, never further away.
+                // The estimate approaches the announced load monotonically.
                 let distance = load.active.abs_diff(announced.active);
                 assert!(before.is_none_or(|before| distance <= before), "{load:?}, seed {seed}");
                 before = Some(distance);
             }
-            now += REPLY_COUNTS;
+            now += LOAD_DECAY;
             assert_eq!(live.load(&node, announced, now).active, announced.active, "seed {seed}");
         }
     }

@@ -15,29 +15,30 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{MemberRole, Topology};
 
-/// Entries that are kept; beyond this the oldest removal is forgotten.
+/// The maximum number of entries. Beyond it, the oldest removal is discarded.
 const JOINED_MAX: usize = 1000;
-/// Every joined node has a link to this many nodes at the head of the succession, so the next Leader is already
-/// connected when two of them die. After that, links are adopted. Each one more costs a link per joined node.
+/// The number of nodes at the head of the succession to which every joined node has a link. With three, the next Leader
+/// is already connected after two failures; further failures require adopted links. Each additional hub costs one link
+/// per joined node.
 const HUBS: usize = 3;
-/// Set in the number of a removal, which makes it greater than any number taken from a clock.
+/// A bit set in the version of a removal, which makes it greater than any version derived from a clock.
 const FINAL: u64 = 1 << 62;
 
 /// The state of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinState {
-    /// It is given partitions.
+    /// The node is a member and is assigned partitions.
     Member,
-    /// Others take over what it holds.
+    /// The node is handing its partitions over to other members.
     Leaving,
-    /// It is no member any more, and does not come back.
+    /// The node has been removed permanently.
     Left,
-    /// The configuration decides whether it is a member. The entry only publishes its address to joined nodes.
+    /// The configuration determines whether the node is a member. The entry only publishes its address to joined nodes.
     Configured,
 }
 
-/// One entry. The order of the fields is the order in which entries are compared.
+/// An entry of the member table. Entries are compared field by field, in declaration order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JoinedNode {
     /// When the node was admitted, in Unix milliseconds. Distinguishes nodes that were given the same id. 0 for
@@ -50,7 +51,7 @@ pub struct JoinedNode {
     pub team: Team,
     pub host: String,
     pub port: u16,
-    /// Its links in addition to those to the head of the succession.
+    /// The node's links in addition to those to the head of the succession.
     pub neighbors: Vec<NodeId>,
 }
 
@@ -60,7 +61,7 @@ impl JoinedNode {
     }
 }
 
-/// The table, by id.
+/// The member table, keyed by node id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JoinedNodes(BTreeMap<NodeId, JoinedNode>);
@@ -96,25 +97,25 @@ impl JoinedNodes {
         self.0.is_empty()
     }
 
-    /// Equal digests are equal lists.
+    /// Returns a digest of the table. Equal digests imply equal tables.
     pub fn digest(&self) -> u64 {
         if self.0.is_empty() {
             return 0;
         }
-        // A map with other keys than text could not be written, and there is none.
-        serde_json::to_vec(self).map_or(0, |text| xxh3_64(&text))
+        // Serialization cannot fail because all map keys are strings.
+        serde_json::to_vec(self).map_or(0, |json| xxh3_64(&json))
     }
 
     /// Merges one entry; returns whether the table changed.
-    pub fn merge(&mut self, id: NodeId, said: JoinedNode) -> bool {
+    pub fn merge(&mut self, id: NodeId, incoming: JoinedNode) -> bool {
         match self.0.get(&id) {
-            Some(known) if *known >= said => return false,
-            _ => drop(self.0.insert(id, said)),
+            Some(existing) if *existing >= incoming => return false,
+            _ => drop(self.0.insert(id, incoming)),
         }
         if self.0.len() > JOINED_MAX {
             let left = self.0.iter().filter(|(_, node)| node.state == JoinState::Left);
-            let first = left.min_by_key(|(_, node)| node.number).map(|(id, _)| id.clone());
-            first.and_then(|id| self.0.remove(&id));
+            let oldest = left.min_by_key(|(_, node)| node.number).map(|(id, _)| id.clone());
+            oldest.and_then(|id| self.0.remove(&id));
         }
         true
     }
@@ -130,20 +131,20 @@ impl JoinedNodes {
 
     /// Writes the next version of an entry. Has no effect if that admission was removed or replaced.
     pub fn change(&mut self, id: NodeId, unix_ms: u64, node: JoinedNode) {
-        let before = self.0.get(&id).filter(|known| known.admitted_ms == node.admitted_ms);
-        if before.is_some_and(|known| known.state == JoinState::Left) {
+        let before = self.0.get(&id).filter(|existing| existing.admitted_ms == node.admitted_ms);
+        if before.is_some_and(|existing| existing.state == JoinState::Left) {
             return;
         }
-        let number = unix_ms.max(before.map_or(0, |known| known.number.saturating_add(1)));
+        let number = unix_ms.max(before.map_or(0, |existing| existing.number.saturating_add(1)));
         let number = if node.state == JoinState::Left { number | FINAL } else { number };
         self.merge(id, JoinedNode { number, ..node });
     }
 
-    /// Builds the topology of the configuration and this table.
+    /// Builds the topology from the configured topology and this table.
     ///
-    /// Joined nodes follow the configured ones in the succession, the oldest first, so that a join never changes the
+    /// Joined nodes follow the configured ones in the succession, oldest first, so that a join never changes the
     /// Leader.
-    pub fn within(&self, configured: &Topology, version: u64) -> Topology {
+    pub fn extend_topology(&self, configured: &Topology, version: u64) -> Topology {
         let mut topology = Topology { version, ..configured.clone() };
         if self.is_empty() {
             return topology;
@@ -210,22 +211,22 @@ mod tests {
     #[test]
     fn any_two_nodes_can_die_without_disconnecting_the_rest() {
         let (configured, mut joined) = (founded_by("first"), JoinedNodes::default());
-        assert_eq!((joined.within(&configured, 0), joined.digest()), (configured.clone(), 0));
+        assert_eq!((joined.extend_topology(&configured, 0), joined.digest()), (configured.clone(), 0));
         for (admitted_ms, id) in (1..).zip(["e", "d", "c", "b", "a"]) {
             joined.change(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));
         }
-        let topology = joined.within(&configured, 3);
+        let topology = joined.extend_topology(&configured, 3);
         assert_eq!(names(topology.succession(), " "), "first e d c b a");
         let ids: Vec<&NodeId> = topology.members.keys().collect();
-        for dead in ids.iter().flat_map(|one| ids.iter().map(move |other| [*one, *other])) {
+        for dead in ids.iter().flat_map(|first| ids.iter().map(move |other| [*first, *other])) {
             let alive: Vec<&NodeId> = ids.iter().copied().filter(|id| !dead.contains(id)).collect();
-            let reachable = topology.links.among(&|id| !dead.contains(&id)).reachable(alive[0]);
+            let reachable = topology.links.subgraph(&|id| !dead.contains(&id)).reachable(alive[0]);
             assert_eq!(reachable.len(), alive.len(), "without {dead:?}");
         }
         for (id, admitted_ms) in [("first", 0), ("d", 2)] {
             joined.change(id.into(), 9, node(admitted_ms, JoinState::Left));
         }
-        let topology = joined.within(&configured, 4);
+        let topology = joined.extend_topology(&configured, 4);
         assert_eq!(names(topology.succession(), " "), "e c b a");
         assert_eq!(topology.links.links().count(), 6);
     }
@@ -234,6 +235,6 @@ mod tests {
     fn reads_the_table_of_version_0_1_0() {
         let text = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
         let joined: JoinedNodes = serde_json::from_str(text).unwrap();
-        assert_eq!(names(joined.within(&founded_by("N1"), 0).succession(), " "), "N1 N2");
+        assert_eq!(names(joined.extend_topology(&founded_by("N1"), 0).succession(), " "), "N1 N2");
     }
 }

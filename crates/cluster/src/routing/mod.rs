@@ -1,7 +1,22 @@
-//! Where data are and how to get there: who is in the overlay, which links are up, who should hold and who holds each
-//! partition, and which node scans what for a query.
+//! Decides where partitions are stored and how requests reach them.
 //!
-//! Plain synchronous code: what is known, and the time, go in; a decision comes out. Nothing here talks to a network.
+//! Membership:
+//! - [`topology`]: the members, their roles and the links that should exist.
+//! - [`member_table`]: the nodes that joined at run time.
+//! - [`succession`]: the order in which nodes take over as Leader.
+//!
+//! Link-state routing:
+//! - [`announcements`]: the latest state that each node has published.
+//! - [`graph`], [`path`]: the link graph and shortest paths.
+//! - [`adoption`]: temporary links for nodes that are cut off from the Leader.
+//!
+//! Partitions and queries:
+//! - [`inventory`]: the partitions whose files a node has.
+//! - [`placement`]: the nodes that should store each partition.
+//! - [`assignment`], [`forwarding`], [`live_load`]: the replica and the path that a query uses for each partition.
+//! - [`trace`]: the messages of the route probe.
+//!
+//! The code is synchronous and performs no I/O. The caller passes in the cluster state and the time.
 
 pub mod adoption;
 pub mod announcements;
@@ -17,7 +32,7 @@ pub mod succession;
 pub mod topology;
 pub mod trace;
 
-pub use announcements::{Announcement, Announcements, Load, NodeState, Novelty};
+pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOutcome};
 pub use assignment::{Assignment, FailedPaths, Order, Snapshot};
 pub use forwarding::Forwarding;
 pub use graph::Graph;
@@ -28,6 +43,6 @@ pub use path::Path;
 pub use placement::{Placement, Replicas};
 pub use topology::{MemberRole, Topology};
 
-/// How rows and partial states come from their holders to the reader: over the links, and each node on the way passes on
-/// what is behind it.
+/// The name of the exchange method. Rows and partial aggregates travel from replica nodes to the reader along a tree of
+/// links, in which each node forwards the data of its subtree.
 pub const EXCHANGE: &str = "tree";

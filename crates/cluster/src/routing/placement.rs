@@ -1,28 +1,38 @@
-//! Where each partition should be, computed by the Leader and carried by its announcement. A member that is silent for
-//! a moment keeps its place, so that a restart moves nothing; one that is gone for longer is passed over until it is
-//! back. Who that is the caller says; making it so is the work of each node.
+//! Replica placement by rendezvous hashing with bounded load.
 //!
-//! Rendezvous hashing with bounded load. Each member of the team scores each date by a hash, and the best scores get
-//! the partition, unless a member is already at its fair share of the team's bytes. A member thus ends with less than
-//! its fair share plus one partition (with n replicas plus n: the last partitions may find all others full). The score
-//! depends on the date, not on the digest: a day that is ingested again stays where it is. Partitions are handed out in
-//! an order that is also a hash of the date, so a partition more or less shifts the bound only a little for those after
-//! it.
+//! The Leader computes the placement and publishes it in its announcement, and each node then loads its partitions. A
+//! briefly unreachable member keeps its partitions, so a restart moves no data. A member that the caller marks as
+//! `gone` is skipped until it returns.
 //!
-//! Replicas: two members *share fate* if one node's loss cuts both off from the Leader. In the tree of cut nodes two
-//! members share fate exactly if they hang from the same child of the Leader; so whichever member is taken first, if
-//! any two members do not share fate, one is left that does not share the first one's. Picking one replica after the
-//! other finds it; it is preferred over balance, as are replicas on different hosts.
+//! # Algorithm
 //!
-//! The first replica goes to a member that has the files, if one is there: the others may have to fetch theirs, and
-//! somebody has to answer meanwhile. The others go by the score alone, so that who joined later gets its share of them, and
-//! few move when members come and go.
+//! Each member of a team is scored for each date by a hash. The members with the highest scores receive the partition,
+//! except those that already store their fair share of the team's bytes. A member thus ends up with less than its fair
+//! share plus one partition (plus n partitions with n replicas, because the last partitions may find all other members
+//! full).
 //!
-//! While the members and the configured partitions stay the same, every partition keeps its holders. A write therefore
-//! moves no partition other than those that it adds.
+//! The score depends on the date and not on the digest, so a partition that is ingested again stays on its nodes.
+//! Partitions are also processed in the order of a hash of the date, so adding or removing one shifts the bound only
+//! slightly for later partitions.
 //!
-//! Invariant: the same input gives the same placement, on every host; a partition is held only by members of its team,
-//! each at most once, of which none is gone unless nobody else could hold it.
+//! # Failure domains
+//!
+//! Two members *share fate* if the loss of a single node disconnects both from the Leader. In the tree of cut nodes
+//! (articulation points), this is the case exactly if both descend from the same child of the Leader. So if any two
+//! members do not share fate, then for every choice of the first replica some member does not share its fate, and
+//! choosing replicas greedily finds that member. Avoiding shared fate and shared hosts takes priority over balance.
+//!
+//! The first replica goes to a member that already has the files, if one is available, so that it can serve queries
+//! while the others fetch theirs. The other replicas are chosen regardless of which members have the files. Members
+//! that joined later thus receive their share, and few replicas move when the membership changes.
+//!
+//! # Invariants
+//!
+//! - The same input produces the same placement on every host.
+//! - A partition is placed only on members of its team, and at most once on each.
+//! - A partition is placed on a member that is gone only if no other member could store it.
+//! - While the members and the configured partitions are unchanged, every partition stays on its nodes. A write
+//!   therefore moves no existing partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -35,50 +45,50 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::Graph;
 use super::inventory::toggled;
 
-/// On how many members each partition is kept.
+/// The replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Replicas {
-    /// On this many, at least 1, or on all members of the team if they are fewer.
+    /// This many replicas (at least 1), or one per member if the team has fewer members.
     Count(u32),
-    /// On every member of the team.
+    /// One replica on every member of the team.
     All,
 }
 
-/// One partition of the manifest, as placement sees it.
+/// The properties of a partition that affect its placement.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct ToPlace {
+pub struct PartitionToPlace {
     pub id: PartitionId,
-    /// Its weight. Known before it is parsed, which rows are not.
+    /// The weight of the partition. Unlike the row count, it is known before parsing.
     pub csv_bytes: u64,
     pub team: Team,
-    /// The nodes that have its files, alive or not.
-    pub knowers: Vec<NodeId>,
-    /// Whether a node that is alive has it, so that others can fetch it.
-    pub is_within_reach: bool,
-    /// Whether it is of a data set that was added: then no host has it with its own files.
+    /// The nodes that have the partition's files, whether or not they are alive.
+    pub nodes_with_files: Vec<NodeId>,
+    /// Whether a live node has the partition, so that other nodes can fetch it.
+    pub is_fetchable: bool,
+    /// Whether the partition belongs to a dataset that was added at run time. No host has source files for it.
     pub is_added: bool,
 }
 
-/// All that decides a placement.
+/// All inputs that determine a placement.
 #[derive(Debug, Clone)]
 pub struct PlacementInput {
-    /// Who computes it, and in which of its lives.
+    /// The node that computes the placement. `incarnation` is that node's incarnation.
     pub leader: NodeId,
     pub incarnation: u64,
-    /// From where members are reached: the first in succession, whoever leads now, so that nothing moves when another
-    /// takes over.
+    /// The node from which connectivity is analyzed. This is the first node in the succession and not the current
+    /// Leader, so that a failover moves no data.
     pub center: NodeId,
-    /// The members that hold data, alive or not.
+    /// The members that store data, whether or not they are alive.
     pub members: BTreeMap<NodeId, Team>,
-    /// Those of them that have been away for too long to be waited for.
+    /// The members that have been unreachable for so long that their replicas are placed elsewhere.
     pub gone: BTreeSet<NodeId>,
-    /// The machine of each member; members without one are taken to be on one of their own.
+    /// The host of each member. A member without an entry is assumed to have its own host.
     pub hosts: BTreeMap<NodeId, String>,
-    pub partitions: Vec<ToPlace>,
-    /// The links as configured, up or not.
+    pub partitions: Vec<PartitionToPlace>,
+    /// The configured links, whether or not they are up.
     pub graph: Graph,
     pub replicas: Replicas,
-    /// The placement in force, whichever Leader computed it.
+    /// The current placement, which may have been computed by another Leader.
     pub previous: Option<Arc<Placement>>,
     /// The partitions of a write that is waiting for its replicas.
     pub pending: BTreeSet<PartitionId>,
@@ -86,18 +96,19 @@ pub struct PlacementInput {
     pub absent: BTreeSet<NodeId>,
 }
 
-/// Who should hold what.
+/// The nodes that should store each partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub leader: NodeId,
     pub incarnation: u64,
-    /// Digest of what follows: equal versions say the same, whoever computed them.
+    /// A digest of `holders`, `homeless` and `added`. Equal versions have equal content, regardless of which Leader
+    /// computed them.
     pub version: u64,
-    /// The holders of each partition, in the order of preference.
+    /// The replica nodes of each partition, in order of preference.
     pub holders: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// Partitions that no member of their team has the files of.
+    /// The partitions that cannot be placed because no member of their team has their files.
     pub homeless: Vec<PartitionId>,
-    /// Those of data sets that were added.
+    /// The partitions of datasets that were added at run time.
     #[serde(default)]
     pub added: BTreeSet<PartitionId>,
     /// Digest of the input without the partitions of added datasets. Partitions are rebalanced when it changes.
@@ -109,20 +120,20 @@ impl Placement {
     /// Converts the placement to its difference from `base`, or back again. In a difference, an entry of `holders` that
     /// equals the one in `base` stands for its removal.
     pub fn toggled(&self, base: &Placement) -> Placement {
-        let changed = self.holders.iter().filter(|(id, holders)| base.holders.get(id) != Some(holders));
+        let changed = self.holders.iter().filter(|(id, nodes)| base.holders.get(id) != Some(nodes));
         let absent = base.holders.iter().filter(|(id, _)| !self.holders.contains_key(id));
         Placement {
             leader: self.leader.clone(),
-            holders: changed.chain(absent).map(|(id, holders)| (*id, holders.clone())).collect(),
+            holders: changed.chain(absent).map(|(id, nodes)| (*id, nodes.clone())).collect(),
             homeless: toggled(&self.homeless, &base.homeless),
             added: &self.added ^ &base.added,
             ..*self
         }
     }
 
-    /// What a node should hold, by id.
-    pub fn holds(&self, node: &NodeId) -> Vec<PartitionId> {
-        self.holders.iter().filter(|(_, holders)| holders.contains(node)).map(|(id, _)| *id).collect()
+    /// Returns the partitions that `node` should store, sorted by id.
+    pub fn partitions_on(&self, node: &NodeId) -> Vec<PartitionId> {
+        self.holders.iter().filter(|(_, nodes)| nodes.contains(node)).map(|(id, _)| *id).collect()
     }
 }
 
@@ -133,15 +144,16 @@ pub fn place(input: &PlacementInput) -> Placement {
     for team in input.members.values() {
         fair_shares.entry(team).or_insert_with(|| fair_share(input, team));
     }
-    let mut partitions: Vec<&ToPlace> = input.partitions.iter().collect();
-    // Days of several data sets stay in the order in which these are named, whatever their digests have become.
+    let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
+    // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(&[partition.id.date.days()], ""));
     let basis = basis(input);
     let previous = input.previous.as_deref().filter(|previous| previous.basis == basis);
-    let previous_holders = |partition: &ToPlace| previous.and_then(|previous| previous.holders.get(&partition.id));
-    // New partitions come last, when the load of the others is known.
-    partitions.sort_by_cached_key(|partition| previous_holders(partition).is_none());
-    let mut bytes_held: BTreeMap<&NodeId, u64> = BTreeMap::new();
+    let previous_nodes =
+        |partition: &PartitionToPlace| previous.and_then(|previous| previous.holders.get(&partition.id));
+    // Place new partitions last, when the load from the existing ones is known.
+    partitions.sort_by_cached_key(|partition| previous_nodes(partition).is_none());
+    let mut bytes_placed: BTreeMap<&NodeId, u64> = BTreeMap::new();
     let mut holders = BTreeMap::new();
     let mut homeless = Vec::new();
     for partition in partitions {
@@ -150,32 +162,33 @@ pub fn place(input: &PlacementInput) -> Placement {
             homeless.push(partition.id);
             continue;
         }
-        let wanted = match input.replicas {
+        let replica_count = match input.replicas {
             Replicas::All => eligible.len(),
             Replicas::Count(count) => eligible.len().min(count.max(1) as usize),
         };
         let fair_share = fair_shares.get(&partition.team).copied().unwrap_or(0);
-        let mut chosen: Vec<NodeId> = Vec::with_capacity(wanted);
+        let mut chosen: Vec<NodeId> = Vec::with_capacity(replica_count);
         let is_avoided = |member: &NodeId| input.absent.contains(member) && input.pending.contains(&partition.id);
-        let is_valid = |holders: &&Vec<NodeId>| {
-            holders.len() == wanted && holders.iter().all(|id| eligible.contains(id) && !is_avoided(id))
+        let is_valid = |nodes: &&Vec<NodeId>| {
+            nodes.len() == replica_count && nodes.iter().all(|id| eligible.contains(id) && !is_avoided(id))
         };
-        for holder in previous_holders(partition).filter(is_valid).into_iter().flatten() {
-            *bytes_held.entry(holder).or_default() += partition.csv_bytes;
-            chosen.push(holder.clone());
+        for node in previous_nodes(partition).filter(is_valid).into_iter().flatten() {
+            *bytes_placed.entry(node).or_default() += partition.csv_bytes;
+            chosen.push(node.clone());
         }
-        // The cut nodes that stand between the Leader and every replica chosen so far.
+        // The cut nodes whose loss would disconnect all replicas chosen so far from the Leader.
         let mut shared: Option<BTreeSet<NodeId>> = None;
-        while chosen.len() < wanted {
+        while chosen.len() < replica_count {
             let best = eligible.iter().filter(|member| !chosen.contains(member)).min_by_key(|member| {
                 let shares_fate =
                     shared.as_ref().is_some_and(|s| !s.is_empty() && !s.is_disjoint(&cut_nodes[**member]));
                 let host = input.hosts.get(**member);
                 let shares_host = host.is_some() && chosen.iter().any(|other| input.hosts.get(other) == host);
-                let must_fetch = !partition.knowers.contains(member);
-                let held = bytes_held.get(*member).copied().unwrap_or(0);
-                // Beyond every fair share, which happens where files are not everywhere, the least loaded is best.
-                let excess = if held < fair_share { 0 } else { held };
+                let must_fetch = !partition.nodes_with_files.contains(member);
+                let placed = bytes_placed.get(*member).copied().unwrap_or(0);
+                // Prefer the least loaded member if all exceed their fair share, which can happen when only some
+                // members have the files.
+                let excess = if placed < fair_share { 0 } else { placed };
                 let score = hash(&[partition.id.date.days()], member.as_str());
                 let is_first = chosen.is_empty();
                 (
@@ -188,12 +201,12 @@ pub fn place(input: &PlacementInput) -> Placement {
                     **member,
                 )
             });
-            let best = *best.expect("fewer are chosen than are eligible");
+            let best = *best.expect("an eligible member remains because the replica count is capped");
             shared = Some(match shared {
                 None => cut_nodes[best].clone(),
                 Some(shared) => &shared & &cut_nodes[best],
             });
-            *bytes_held.entry(best).or_default() += partition.csv_bytes;
+            *bytes_placed.entry(best).or_default() += partition.csv_bytes;
             chosen.push(best.clone());
         }
         holders.insert(partition.id, chosen);
@@ -220,22 +233,22 @@ fn basis(input: &PlacementInput) -> u64 {
     hasher.finish()
 }
 
-/// Who may hold it: the members of its team that are there, if they have its files or can fetch them. If none is, those
-/// that have them all the same: somebody has to be waited for.
-fn eligible<'a>(input: &'a PlacementInput, partition: &ToPlace) -> BTreeSet<&'a NodeId> {
-    let of_team = || input.members.iter().filter(|(_, team)| **team == partition.team).map(|(member, _)| member);
-    let has_files = |member: &&NodeId| partition.knowers.contains(member);
-    let is_there = |member: &&NodeId| !input.gone.contains(*member);
-    let there: BTreeSet<&NodeId> =
-        of_team().filter(is_there).filter(|member| partition.is_within_reach || has_files(member)).collect();
-    if there.is_empty() { of_team().filter(has_files).collect() } else { there }
+/// Returns the members that may store a partition: the members of its team that are not gone and that have its files or
+/// can fetch them. If there are none, returns the team members that have the files, even if they are gone.
+fn eligible<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
+    let team_members = || input.members.iter().filter(|(_, team)| **team == partition.team).map(|(member, _)| member);
+    let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
+    let is_present = |member: &&NodeId| !input.gone.contains(*member);
+    let present: BTreeSet<&NodeId> =
+        team_members().filter(is_present).filter(|member| partition.is_fetchable || has_files(member)).collect();
+    if present.is_empty() { team_members().filter(has_files).collect() } else { present }
 }
 
-/// Bytes of the team times replicas, divided by the members of the team that are there.
+/// Returns the team's total bytes times the replication factor, divided by the number of members that are not gone.
 fn fair_share(input: &PlacementInput, team: &Team) -> u64 {
-    let of_team = || input.members.iter().filter(|(_, other)| *other == team);
-    let there = of_team().filter(|(member, _)| !input.gone.contains(*member)).count();
-    let members = if there == 0 { of_team().count().max(1) } else { there } as u64;
+    let team_members = || input.members.iter().filter(|(_, other)| *other == team);
+    let present = team_members().filter(|(member, _)| !input.gone.contains(*member)).count();
+    let members = if present == 0 { team_members().count().max(1) } else { present } as u64;
     let bytes =
         input.partitions.iter().filter(|p| p.team == *team).fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
     match input.replicas {
@@ -244,17 +257,17 @@ fn fair_share(input: &PlacementInput, team: &Team) -> u64 {
     }
 }
 
-/// For each member, the nodes whose loss cuts it off from the Leader: itself, and every cut node on the way. Empty for
-/// the Leader, whose own loss ends the query anyway.
+/// Returns, for each member, the nodes whose loss disconnects it from the Leader: the member itself and every cut node
+/// between them. The Leader's set is empty, because losing the Leader ends the query anyway.
 fn cut_nodes(input: &PlacementInput) -> BTreeMap<&NodeId, BTreeSet<NodeId>> {
     let reachable = input.graph.reachable(&input.center);
     let mut cut: BTreeMap<&NodeId, BTreeSet<NodeId>> =
         input.members.keys().map(|member| (member, BTreeSet::from([member.clone()]))).collect();
     cut.insert(&input.center, BTreeSet::new());
     for lost in reachable.iter().filter(|node| **node != input.center) {
-        let left = input.graph.among(&|node| node != lost).reachable(&input.center);
+        let still_reachable = input.graph.subgraph(&|node| node != lost).reachable(&input.center);
         for (member, nodes) in &mut cut {
-            if reachable.contains(*member) && !left.contains(*member) {
+            if reachable.contains(*member) && !still_reachable.contains(*member) {
                 nodes.insert(lost.clone());
             }
         }
@@ -269,12 +282,12 @@ fn hash(numbers: &[i32], text: &str) -> u64 {
 }
 
 fn version(
-    holders: &BTreeMap<PartitionId, Vec<NodeId>>,
+    replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     homeless: &[PartitionId],
     added: &BTreeSet<PartitionId>,
 ) -> u64 {
-    let text = serde_json::to_vec(&(holders, homeless, added)).expect("partition ids are written as text");
-    xxh3_64(&text)
+    let json = serde_json::to_vec(&(replica_nodes, homeless, added)).expect("partition ids serialize as strings");
+    xxh3_64(&json)
 }
 
 #[cfg(test)]

@@ -1,21 +1,22 @@
 use overlay_core::Date;
 
-use super::super::graph::tests::graph_of;
+use super::super::graph::tests::parse_graph;
 use super::*;
 
-/// `days` partitions of team `t` from 20200801 on, of about a million bytes, known by every member.
+/// Builds an input with `days` partitions of team `t`, starting at 20200801. Each has about 1 MB, and every member has
+/// its files.
 fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas) -> PlacementInput {
     let members: BTreeMap<NodeId, Team> =
         members.split_whitespace().map(|id| (NodeId::from(id), Team::from("t"))).collect();
     let first: Date = "20200801".parse().unwrap();
     let dates = std::iter::successors(Some(first), |date| Some(date.next()));
-    let knowers: Vec<NodeId> = members.keys().cloned().collect();
-    let partitions = dates.take(days as usize).zip(0u64..).map(|(date, i)| ToPlace {
+    let nodes_with_files: Vec<NodeId> = members.keys().cloned().collect();
+    let partitions = dates.take(days as usize).zip(0u64..).map(|(date, i)| PartitionToPlace {
         id: PartitionId { date, digest: u128::from(i) },
         csv_bytes: 900_000 + (i * 7919) % 200_000,
         team: "t".into(),
-        knowers: knowers.clone(),
-        is_within_reach: true,
+        nodes_with_files: nodes_with_files.clone(),
+        is_fetchable: true,
         is_added: false,
     });
     PlacementInput {
@@ -26,7 +27,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         members,
         gone: BTreeSet::new(),
         hosts: BTreeMap::new(),
-        graph: graph_of(links),
+        graph: parse_graph(links),
         replicas,
         previous: None,
         pending: BTreeSet::new(),
@@ -35,29 +36,32 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
 }
 
 fn bytes_of(input: &PlacementInput, placement: &Placement, node: &NodeId) -> u64 {
-    let held = placement.holds(node);
-    input.partitions.iter().filter(|p| held.contains(&p.id)).map(|p| p.csv_bytes).sum()
+    let placed = placement.partitions_on(node);
+    input.partitions.iter().filter(|p| placed.contains(&p.id)).map(|p| p.csv_bytes).sum()
 }
 
 const COMPLETE: &str = "A-B A-C A-D A-E A-F A-G B-C B-D B-E B-F C-D D-E E-F";
 
 #[test]
-fn every_partition_gets_its_replicas_and_no_member_too_much() {
-    let check = |members: &str, days: u32, replicas: Replicas, each: usize| {
+fn places_all_replicas_within_load_bound() {
+    let check = |members: &str, days: u32, replicas: Replicas, expected_replicas: usize| {
         let input = input(COMPLETE, "A", members, days, replicas);
         let placement = place(&input);
-        assert_eq!(placement, place(&input), "the same twice");
+        assert_eq!(placement, place(&input), "placement must be deterministic");
         assert_eq!(placement.holders.len(), days as usize);
         assert!(placement.homeless.is_empty());
-        for (id, holders) in &placement.holders {
-            assert_eq!(holders.iter().collect::<BTreeSet<_>>().len(), holders.len(), "{id}: {holders:?}");
-            assert_eq!(holders.len(), each, "{id}: {holders:?}");
+        for (id, nodes) in &placement.holders {
+            assert_eq!(nodes.iter().collect::<BTreeSet<_>>().len(), nodes.len(), "{id}: {nodes:?}");
+            assert_eq!(nodes.len(), expected_replicas, "{id}: {nodes:?}");
         }
         let total: u64 = input.partitions.iter().map(|p| p.csv_bytes).sum();
-        let fair = total * each as u64 / input.members.len() as u64;
+        let fair = total * expected_replicas as u64 / input.members.len() as u64;
         for member in input.members.keys() {
             let bytes = bytes_of(&input, &placement, member);
-            assert!(bytes <= fair + each as u64 * 1_100_000, "{member} of {members} holds {bytes}, fair is {fair}");
+            assert!(
+                bytes <= fair + expected_replicas as u64 * 1_100_000,
+                "{member} of {members} stores {bytes} bytes; its fair share is {fair}"
+            );
         }
     };
     check("D E F", 35, Replicas::Count(1), 1);
@@ -71,39 +75,43 @@ fn every_partition_gets_its_replicas_and_no_member_too_much() {
 }
 
 #[test]
-fn only_members_of_the_team_hold_and_only_if_they_can_have_the_files() {
+fn places_only_on_team_members_that_can_obtain_the_files() {
     let mut input = input(COMPLETE, "A", "B C D", 6, Replicas::Count(2));
     input.members.insert("D".into(), "other".into());
-    input.partitions.iter_mut().for_each(|partition| partition.is_within_reach = false);
-    input.partitions[0].knowers = vec!["D".into(), "X".into()];
-    input.partitions[1].knowers = vec!["C".into(), "C".into(), "D".into()];
-    input.partitions[2].knowers = vec![];
+    input.partitions.iter_mut().for_each(|partition| partition.is_fetchable = false);
+    input.partitions[0].nodes_with_files = vec!["D".into(), "X".into()];
+    input.partitions[1].nodes_with_files = vec!["C".into(), "C".into(), "D".into()];
+    input.partitions[2].nodes_with_files = vec![];
     input.partitions[3].team = "nobody".into();
     let placement = place(&input);
     let ids: Vec<PartitionId> = input.partitions.iter().map(|p| p.id).collect();
     assert_eq!(placement.homeless, [ids[0], ids[2], ids[3]]);
     assert_eq!(placement.holders[&ids[1]], [NodeId::from("C")]);
-    assert!(placement.holds(&"D".into()).is_empty());
+    assert!(placement.partitions_on(&"D".into()).is_empty());
     assert_eq!(placement.holders[&ids[4]].len(), 2);
-    input.partitions[1].is_within_reach = true;
-    assert_eq!(place(&input).holders[&ids[1]], [NodeId::from("C"), NodeId::from("B")], "the first has the files");
+    input.partitions[1].is_fetchable = true;
+    assert_eq!(
+        place(&input).holders[&ids[1]],
+        [NodeId::from("C"), NodeId::from("B")],
+        "the first replica node has the files"
+    );
 }
 
 #[test]
-fn who_is_gone_is_passed_over_until_it_is_back() {
+fn skips_members_that_are_gone() {
     for replicas in [1, 2] {
         let before = input(COMPLETE, "A", "D E F G", 60, Replicas::Count(replicas));
         let mut without = before.clone();
         without.gone = [NodeId::from("F")].into();
-        let (placed, moved) = (place(&before), copies_moved(&before, &without));
-        let lost = placed.holds(&"F".into()).len();
+        let (placed, moved) = (place(&before), replicas_moved(&before, &without));
+        let lost = placed.partitions_on(&"F".into()).len();
         let after = place(&without);
-        assert!(after.holds(&"F".into()).is_empty());
-        assert!(after.holders.values().all(|holders| holders.len() == replicas as usize));
-        println!("{replicas} replicas: {lost} lost, {moved} made anew");
-        assert!((lost..=lost + 12).contains(&moved), "{replicas} replicas: {lost} lost, {moved} made anew");
+        assert!(after.partitions_on(&"F".into()).is_empty());
+        assert!(after.holders.values().all(|nodes| nodes.len() == replicas as usize));
+        println!("{replicas} replicas: {lost} lost, {moved} recreated");
+        assert!((lost..=lost + 12).contains(&moved), "{replicas} replicas: {lost} lost, {moved} recreated");
     }
-    // With nobody left there is nobody else to be waited for.
+    // If all members are gone, the placement does not change.
     let mut all_gone = input(COMPLETE, "A", "D E", 9, Replicas::Count(1));
     let before = place(&all_gone);
     all_gone.gone = all_gone.members.keys().cloned().collect();
@@ -111,19 +119,19 @@ fn who_is_gone_is_passed_over_until_it_is_back() {
 }
 
 #[test]
-fn replicas_are_on_different_hosts_where_there_are_some() {
+fn spreads_replicas_across_hosts() {
     let mut input = input(COMPLETE, "A", "B C D E", 40, Replicas::Count(2));
     input.hosts =
         [("B", "one"), ("C", "one"), ("D", "other"), ("E", "other")].map(|(id, host)| (id.into(), host.into())).into();
     // The other host has none of the files.
-    input.partitions.iter_mut().for_each(|partition| partition.knowers = vec!["B".into(), "C".into()]);
-    for (id, holders) in place(&input).holders {
-        assert!(input.hosts[&holders[0]] == "one" && input.hosts[&holders[1]] == "other", "{id}: {holders:?}");
+    input.partitions.iter_mut().for_each(|partition| partition.nodes_with_files = vec!["B".into(), "C".into()]);
+    for (id, nodes) in place(&input).holders {
+        assert!(input.hosts[&nodes[0]] == "one" && input.hosts[&nodes[1]] == "other", "{id}: {nodes:?}");
     }
 }
 
 #[test]
-fn a_day_that_is_ingested_again_stays_where_it_is() {
+fn reingested_partition_stays_on_its_nodes() {
     let before = input(COMPLETE, "A", "D E F", 35, Replicas::Count(1));
     let mut after = before.clone();
     for partition in &mut after.partitions {
@@ -135,7 +143,7 @@ fn a_day_that_is_ingested_again_stays_where_it_is() {
 }
 
 #[test]
-fn the_version_speaks_of_the_content_only() {
+fn version_depends_only_on_content() {
     let first = input(COMPLETE, "A", "D E F", 35, Replicas::Count(1));
     let mut later = first.clone();
     (later.leader, later.incarnation) = ("D".into(), 9);
@@ -147,7 +155,7 @@ fn the_version_speaks_of_the_content_only() {
 }
 
 #[test]
-fn replicas_do_not_share_a_cut_node_where_that_can_be_avoided() {
+fn replicas_avoid_sharing_a_cut_node() {
     let check = |links: &str, members: &str, together: &[(&str, &str)], avoidable: bool| {
         let input = input(links, "A", members, 40, Replicas::Count(2));
         let placement = place(&input);
@@ -165,78 +173,80 @@ fn replicas_do_not_share_a_cut_node_where_that_can_be_avoided() {
     check("A-B B-C", "A B C", &[("B", "C")], true);
 }
 
-/// How many copies a node must load when the members change from one set to another.
-fn copies_moved(before: &PlacementInput, after: &PlacementInput) -> usize {
+/// Counts the replicas that must be created when the input changes from `before` to `after`.
+fn replicas_moved(before: &PlacementInput, after: &PlacementInput) -> usize {
     let (before, after) = (place(before), place(after));
-    let new = |(id, holders): (&PartitionId, &Vec<NodeId>)| {
-        holders.iter().filter(|holder| !before.holders[id].contains(holder)).count()
+    let new = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
+        nodes.iter().filter(|node| !before.holders[id].contains(node)).count()
     };
     after.holders.iter().map(new).sum()
 }
 
 #[test]
-fn a_member_more_or_less_moves_little() {
+fn adding_or_removing_a_member_moves_few_replicas() {
     let members = ["B", "C", "D", "E", "F", "G"];
     for count in 2..=members.len() {
         for days in [35, 100, 400] {
             let few = input(COMPLETE, "A", &members[..count - 1].join(" "), days, Replicas::Count(1));
             let many = input(COMPLETE, "A", &members[..count].join(" "), days, Replicas::Count(1));
-            // Ideal is one member's share. The bound moves with the count and pushes some others along.
+            // Ideally only one member's share moves. The load bound changes with the member count, which displaces a
+            // few more.
             let bound = days as usize / count + days as usize / 8 + 2;
-            for (moved, what) in [(copies_moved(&few, &many), "added"), (copies_moved(&many, &few), "removed")] {
-                println!("{days} partitions, {count} members, one {what}: {moved} moved");
-                assert!(moved <= bound, "{days} partitions, {count} members, one {what}: {moved} > {bound}");
+            for (moved, change) in [(replicas_moved(&few, &many), "added"), (replicas_moved(&many, &few), "removed")] {
+                println!("{days} partitions, {count} members, one {change}: {moved} moved");
+                assert!(moved <= bound, "{days} partitions, {count} members, one {change}: {moved} > {bound}");
             }
         }
     }
 }
 
-/// Twenty nodes join a running six, ten of them leave, and five are killed: beside the copies that move, those that must,
-/// a share for each newcomer and whatever another one held. That is more than must: the first copy of a day stays with who
-/// has its files, and what these hold beyond their share moves with the number of members. Ten sets of days, so that no
-/// lucky one decides.
+/// Twenty nodes join a cluster of six, then ten of them leave and five crash. Compares the number of moved replicas
+/// with the minimum: one share per new node, plus all replicas of the departed nodes.
+///
+/// The minimum is not reached because the first replica stays on a node that has the files, and the excess of those
+/// nodes moves as the member count changes. Ten sets of dates are used to average out chance.
 #[test]
-fn copies_that_move_when_nodes_come_and_go() {
-    let (mut moved, mut least) = (0, 0);
+fn membership_churn_moves_close_to_minimum() {
+    let (mut moved, mut minimum) = (0, 0);
     for set in 0..10 {
-        let mut now = input("A-B A-E B-C B-D D-E E-F", "A", "B C D E F", 43, Replicas::Count(2));
-        for (partition, day) in now.partitions.iter_mut().zip(0..) {
+        let mut current = input("A-B A-E B-C B-D D-E E-F", "A", "B C D E F", 43, Replicas::Count(2));
+        for (partition, day) in current.partitions.iter_mut().zip(0..) {
             partition.id.date =
                 std::iter::successors(Some(partition.id.date), |date| Some(date.next())).nth(set * 50).expect("a date");
             partition.team = if day < 11 { "green" } else { "pink" }.into();
         }
-        for (id, team) in &mut now.members {
+        for (id, team) in &mut current.members {
             *team = if ["B", "C"].contains(&id.as_str()) { "green" } else { "pink" }.into();
         }
-        let held = |input: &PlacementInput, id: &NodeId| place(input).holds(id).len();
+        let replica_count = |input: &PlacementInput, id: &NodeId| place(input).partitions_on(id).len();
         let mut joined = Vec::new();
         for number in 1..=20 {
             let id = NodeId::from(format!("N{number}").as_str());
-            let size = |team: &str| now.members.values().filter(|other| other.as_str() == team).count();
+            let size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
             let (team, leader) = if size("green") <= size("pink") { ("green", "B") } else { ("pink", "E") };
-            let copies = 2 * now.partitions.iter().filter(|partition| partition.team.as_str() == team).count();
-            least += copies / (size(team) + 1);
-            let mut next = now.clone();
+            let replicas = 2 * current.partitions.iter().filter(|partition| partition.team.as_str() == team).count();
+            minimum += replicas / (size(team) + 1);
+            let mut next = current.clone();
             next.members.insert(id.clone(), team.into());
             next.graph.insert(overlay_core::Link::between(&id, &"A".into()));
             next.graph.insert(overlay_core::Link::between(&id, &leader.into()));
-            moved += copies_moved(&now, &next);
+            moved += replicas_moved(&current, &next);
             joined.push(id);
-            now = next;
+            current = next;
         }
         for (id, leaves) in joined.iter().take(15).zip((0..).map(|number| number < 10)) {
-            least += held(&now, id);
-            let mut next = now.clone();
+            minimum += replica_count(&current, id);
+            let mut next = current.clone();
             match leaves {
                 true => drop(next.members.remove(id)),
                 false => drop(next.gone.insert(id.clone())),
             }
-            moved += copies_moved(&now, &next);
-            now = next;
+            moved += replicas_moved(&current, &next);
+            current = next;
         }
     }
-    println!("{moved} copies moved, {least} had to: {:.2} times", moved as f64 / least as f64);
-    assert!(moved * 10 <= least * 18, "{moved} copies moved, {least} had to");
+    println!("{moved} replicas moved, minimum {minimum}, ratio {:.2}", moved as f64 / minimum as f64);
+    assert!(moved * 10 <= minimum * 18, "{moved} replicas moved, minimum {minimum}");
 }
 
 #[test]
@@ -258,7 +268,7 @@ fn a_write_moves_no_other_partition() {
         placement = next;
     }
     let bytes: Vec<u64> = all.members.keys().map(|member| bytes_of(&all, &placement, member)).collect();
-    assert!(bytes.iter().all(|held| held.abs_diff(bytes[0]) < 4 * 1_100_000), "{bytes:?}");
+    assert!(bytes.iter().all(|placed| placed.abs_diff(bytes[0]) < 4 * 1_100_000), "{bytes:?}");
     growing.members.insert("F".into(), "t".into());
-    assert!(place(&growing).holds(&"F".into()).len() > 100, "a new member gets its share");
+    assert!(place(&growing).partitions_on(&"F".into()).len() > 100, "a new member gets its share");
 }

@@ -1,12 +1,15 @@
-//! Who leads. The configured Leader does, and while it is away or ends, the next in succession: those that the
-//! configuration names, then team leaders, then workers, then joined nodes in the order of their admission.
+//! Leader failover by a fixed order of succession.
 //!
-//! Each node decides that for itself, by whom it hears; nobody votes, and no lease runs out. So for some seconds two
-//! nodes may lead, and during a split each side has a Leader of its own. That can give no wrong answer: every answer is
-//! held against the manifest that it was planned with, and names what is missing. What it costs is fairness: each
-//! admits queries as if it were alone.
+//! The configured Leader leads unless it is unreachable or shutting down. In that case the next node in the succession
+//! takes over: first the nodes listed in the configuration, then team leaders, then workers, then joined nodes in order
+//! of admission.
 //!
-//! Invariant: nodes that hear each other, and have for longer than a silent one counts as alive, agree.
+//! Each node determines the Leader locally from the announcements it has received. There are no elections or leases, so
+//! two nodes may lead for a few seconds, and each side of a split has its own Leader. This cannot produce a wrong
+//! result, because every result is checked against the manifest it was planned with and reports missing partitions. It
+//! does reduce fairness, because each Leader admits queries as if it were the only one.
+//!
+//! Invariant: nodes agree on the Leader once they have been connected for longer than the failure timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,11 +19,12 @@ use overlay_core::moment::Moment;
 
 use super::{Announcements, NodeState, Topology};
 
-/// For how long a node may be without any link. One whose process has ended loses them all at once; one that is there
-/// makes a broken one anew within a moment. Lower: a hiccup changes the Leader and back. Higher: clients wait longer.
+/// The time for which a node may have no links before it is skipped in the succession. A process that exits loses all
+/// its links immediately, whereas a running node quickly reopens a broken link. A lower value lets a brief interruption
+/// change the Leader twice; a higher value makes clients wait longer.
 const UNLINKED_MAX: Duration = Duration::from_secs(1);
 
-/// The nodes that lost their links, and since when. That is known much sooner than that they are silent.
+/// Tracks which nodes have lost their links, and since when. This detects a failure much sooner than a timeout.
 #[derive(Debug, Default)]
 pub struct UnlinkedNodes {
     graph_version: u64,
@@ -28,48 +32,56 @@ pub struct UnlinkedNodes {
 }
 
 impl UnlinkedNodes {
-    /// Looks at who can be reached. Of a node that cannot, somebody must be there who should have a link to it: behind
-    /// one that is gone all others are well.
-    pub fn update(&mut self, topology: &Topology, me: &NodeId, heard: &Announcements, now: Moment) {
-        if self.graph_version == heard.graph_version() {
+    /// Updates the set from the link graph. An unreachable node counts only if one of its configured neighbors is
+    /// reachable, because nodes behind a failed node may still be healthy.
+    pub fn update(&mut self, topology: &Topology, me: &NodeId, announcements: &Announcements, now: Moment) {
+        if self.graph_version == announcements.graph_version() {
             return;
         }
-        self.graph_version = heard.graph_version();
-        let reachable = heard.graph().reachable(me);
-        let is_missed = |node: &NodeId| {
+        self.graph_version = announcements.graph_version();
+        let reachable = announcements.graph().reachable(me);
+        let is_unlinked = |node: &NodeId| {
             !reachable.contains(node) && topology.links.neighbors(node).any(|neighbor| reachable.contains(neighbor))
         };
-        self.since.retain(|node, _| is_missed(node));
-        for node in topology.members.keys().filter(|node| is_missed(node)) {
+        self.since.retain(|node, _| is_unlinked(node));
+        for node in topology.members.keys().filter(|node| is_unlinked(node)) {
             self.since.entry(node.clone()).or_insert(now);
         }
     }
 
-    /// Those for which it is too long.
+    /// Returns the nodes that have had no links for at least `UNLINKED_MAX`.
     pub fn gone(&self, now: Moment) -> BTreeSet<NodeId> {
         let gone = self.since.iter().filter(|(_, since)| now.since(**since) >= UNLINKED_MAX);
         gone.map(|(node, _)| node.clone()).collect()
     }
 }
 
-/// The Leader as `me` sees it, with its incarnation; 0 if it was not heard yet. `own` is this node's incarnation,
-/// unless it is to end. `gone` do not lead, although they were heard just now. While `is_young`, nodes that were not
-/// heard yet count as there: they had no time to speak.
+/// Returns the Leader according to node `me`, with its incarnation (0 if it has not announced itself yet).
+///
+/// - `own_incarnation` is this node's incarnation, or `None` if it is shutting down.
+/// - The nodes in `gone` are skipped even if their announcements are still valid.
+/// - While `is_starting` is true, nodes without an announcement count as available, because their announcements may not
+///   have arrived yet.
 pub fn leader(
     topology: &Topology,
     me: &NodeId,
-    own: Option<u64>,
-    heard: &Announcements,
+    own_incarnation: Option<u64>,
+    announcements: &Announcements,
     gone: &BTreeSet<NodeId>,
-    is_young: bool,
+    is_starting: bool,
 ) -> Option<(NodeId, u64)> {
     topology.succession().into_iter().find_map(|node| {
-        let incarnation = match heard.get(node) {
-            _ if node == me => own,
+        let incarnation = match announcements.get(node) {
+            _ if node == me => own_incarnation,
             Some(_) if gone.contains(node) => None,
-            _ if heard.last_of(node).is_some_and(|said| said.state == NodeState::Draining) => None,
-            Some(said) => Some(said.incarnation),
-            None => is_young.then(|| heard.newest(node).map_or(0, |(incarnation, _)| incarnation)),
+            _ if announcements
+                .get_including_expired(node)
+                .is_some_and(|latest| latest.state == NodeState::Draining) =>
+            {
+                None
+            }
+            Some(announcement) => Some(announcement.incarnation),
+            None => is_starting.then(|| announcements.newest(node).map_or(0, |(incarnation, _)| incarnation)),
         };
         incarnation.map(|incarnation| (node.clone(), incarnation))
     })
@@ -82,10 +94,10 @@ mod tests {
     use overlay_core::{Link, Role};
 
     use super::*;
-    use crate::routing::announcements::Novelty;
+    use crate::routing::announcements::ReceiveOutcome;
     use crate::routing::{Announcement, Graph, Load, MemberRole};
 
-    const FORGET_AFTER: Duration = Duration::from_secs(5);
+    const EXPIRE_AFTER: Duration = Duration::from_secs(5);
 
     fn topology() -> Topology {
         let roles = [("A", Role::Worker), ("B", Role::TeamLeader), ("C", Role::Leader), ("D", Role::TeamLeader)];
@@ -93,7 +105,7 @@ mod tests {
         Topology { version: 0, members: roles.map(member).into(), links: Graph::default(), succession: Vec::new() }
     }
 
-    fn says(node: &str, state: NodeState) -> Announcement {
+    fn announcement_from(node: &str, state: NodeState) -> Announcement {
         Announcement {
             address: "".into(),
             origin: node.into(),
@@ -118,21 +130,22 @@ mod tests {
         }
     }
 
-    /// Who leads in the eyes of A, which hears these.
-    fn check(heard: &str, ending: &str, is_young: bool, own: Option<u64>, expected: &str) {
+    /// Checks which Leader node A selects after receiving announcements from the nodes in `announced`.
+    fn check(announced: &str, draining: &str, is_starting: bool, own_incarnation: Option<u64>, expected: &str) {
         let topology = topology();
-        let mut said = Announcements::new("A".into(), topology.members.keys().cloned().collect(), FORGET_AFTER);
-        for node in heard.split_whitespace() {
-            let state = if ending.contains(node) { NodeState::Draining } else { NodeState::Ready };
-            said.receive(says(node, state), Moment::START);
+        let mut announcements =
+            Announcements::new("A".into(), topology.members.keys().cloned().collect(), EXPIRE_AFTER);
+        for node in announced.split_whitespace() {
+            let state = if draining.contains(node) { NodeState::Draining } else { NodeState::Ready };
+            announcements.receive(announcement_from(node, state), Moment::START);
         }
-        let found = leader(&topology, &"A".into(), own, &said, &BTreeSet::new(), is_young);
+        let found = leader(&topology, &"A".into(), own_incarnation, &announcements, &BTreeSet::new(), is_starting);
         let shown = found.map(|(node, incarnation)| format!("{node} {incarnation}")).unwrap_or_default();
-        assert_eq!(shown, expected, "heard {heard}, ending {ending}, young {is_young}");
+        assert_eq!(shown, expected, "announced {announced}, draining {draining}, starting {is_starting}");
     }
 
     #[test]
-    fn the_first_in_succession_leads_that_is_there() {
+    fn first_available_node_in_succession_leads() {
         let order = |named: &[&str]| {
             let succession = named.iter().map(|id| NodeId::from(*id)).collect();
             let topology = Topology { succession, ..topology() };
@@ -144,38 +157,39 @@ mod tests {
         check("B C D", "C", false, Some(3), "B 7");
         check("", "", false, Some(3), "A 3");
         check("", "", false, None, "");
-        // At its start it has heard nobody yet.
+        // A node that has just started has no announcements yet.
         check("", "", true, Some(3), "C 0");
         check("B C", "C", true, Some(3), "B 7");
     }
 
-    /// Links A-B, B-C, B-D and C-D, as A sees them.
+    /// Uses the links A-B, B-C, B-D and C-D, as observed by A.
     #[test]
-    fn a_node_is_gone_that_its_neighbors_miss() {
+    fn node_is_gone_after_losing_its_links() {
         let pairs = ["AB", "BC", "BD", "CD"].map(|pair| Link::between(&pair[..1].into(), &pair[1..].into()));
         let topology = Topology { links: pairs.into_iter().collect(), ..topology() };
-        let mut heard = Announcements::new("A".into(), topology.members.keys().cloned().collect(), FORGET_AFTER);
+        let mut announcements =
+            Announcements::new("A".into(), topology.members.keys().cloned().collect(), EXPIRE_AFTER);
         let (mut unlinked, mut sequence) = (UnlinkedNodes::default(), 0);
         let mut gone = |links: [&str; 4], ms| {
             sequence += 1;
             let at = Moment::START + Duration::from_millis(ms);
             for (node, links) in ["A", "B", "C", "D"].into_iter().zip(links) {
                 let links = links.chars().map(|id| id.to_string().as_str().into()).collect();
-                let said = Announcement { links, sequence, ..says(node, NodeState::Ready) };
+                let announcement = Announcement { links, sequence, ..announcement_from(node, NodeState::Ready) };
                 match node {
-                    "A" => drop(heard.announce(said, at)),
-                    _ => assert_eq!(heard.receive(said, at), Novelty::Fresh),
+                    "A" => drop(announcements.announce(announcement, at)),
+                    _ => assert_eq!(announcements.receive(announcement, at), ReceiveOutcome::Fresh),
                 }
             }
-            unlinked.update(&topology, &"A".into(), &heard, at);
+            unlinked.update(&topology, &"A".into(), &announcements, at);
             unlinked.gone(at).iter().map(NodeId::as_str).collect::<String>()
         };
         assert_eq!(gone(["B", "ACD", "BD", "BC"], 0), "");
-        assert_eq!(gone(["B", "AD", "BD", "B"], 500), "", "C may be back in a moment");
+        assert_eq!(gone(["B", "AD", "BD", "B"], 500), "", "C may still reconnect");
         assert_eq!(gone(["B", "AD", "BD", "B"], 1_499), "");
-        assert_eq!(gone(["B", "AD", "BD", "B"], 1_500), "C", "what it said last does not count");
-        assert_eq!(gone(["B", "ACD", "B", "B"], 1_600), "", "it is back");
-        // C and D may be well.
+        assert_eq!(gone(["B", "AD", "BD", "B"], 1_500), "C", "C's stale announcement is ignored");
+        assert_eq!(gone(["B", "ACD", "B", "B"], 1_600), "", "C has reconnected");
+        // C and D are unreachable only because of B, so they may be healthy.
         assert_eq!(gone(["", "ACD", "BD", "BC"], 2_000), "");
         assert_eq!(gone(["", "ACD", "BD", "BC"], 9_000), "B");
     }

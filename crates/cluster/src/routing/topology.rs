@@ -1,8 +1,8 @@
-//! Who is in the overlay, as what, and which links there should be, whether they are up or not.
+//! The intended shape of the cluster: its members, their roles, and the links that should exist.
 //!
-//! One value of one version, from which everything that a node decides about others follows. It begins as the
-//! configuration's; what lets members come and go publishes the next version. Who is alive, and what is up,
-//! [`super::announcements`] tell.
+//! A [`Topology`] is a versioned value on which a node bases all its decisions about other nodes. The first version
+//! comes from the configuration, and each membership change publishes a new one. The nodes and links that are actually
+//! up are tracked by [`super::announcements`].
 
 use std::collections::BTreeMap;
 
@@ -10,54 +10,54 @@ use overlay_core::{Link, NodeId, Role, Team};
 
 use super::Graph;
 
-/// What a node is in the overlay.
+/// The team and role of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRole {
     pub team: Team,
     pub role: Role,
-    /// Whether it is given partitions.
+    /// Whether partitions are placed on the member.
     pub holds_data: bool,
 }
 
-/// All of them.
+/// The members and configured links of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
-    /// Counts the changes since the process began.
+    /// The number of changes since the process started.
     pub version: u64,
     pub members: BTreeMap<NodeId, MemberRole>,
     pub links: Graph,
-    /// Who leads in the Leader's place, before others; empty: nobody in particular.
+    /// The nodes that take over from the Leader ahead of all others, in order. May be empty.
     pub succession: Vec<NodeId>,
 }
 
 impl Topology {
-    /// Whether the two should be linked.
+    /// Returns whether a link between the two nodes is configured.
     pub fn are_neighbors(&self, a: &NodeId, b: &NodeId) -> bool {
         self.links.contains(&Link::between(a, b))
     }
 
-    /// Whether there is such a node, and it is of the team.
-    pub fn is_of_team(&self, node: &NodeId, team: &Team) -> bool {
+    /// Returns whether `node` is a member of `team`.
+    pub fn is_in_team(&self, node: &NodeId, team: &Team) -> bool {
         self.members.get(node).is_some_and(|member| member.team == *team)
     }
 
-    /// The nodes in the order in which they lead, see [`super::succession`]: the Leader, those that were named, and the
-    /// others by role and id.
+    /// Returns the nodes in order of [succession](super::succession): the Leader, the explicitly listed nodes, and then
+    /// the rest by role and id.
     pub fn succession(&self) -> Vec<&NodeId> {
-        let place = |node: &NodeId| self.succession.iter().position(|named| named == node).unwrap_or(usize::MAX);
+        let rank = |node: &NodeId| self.succession.iter().position(|named| named == node).unwrap_or(usize::MAX);
         let mut nodes: Vec<(&NodeId, &MemberRole)> = self.members.iter().collect();
-        nodes.sort_by_key(|(node, member)| (member.role != Role::Leader, place(node), member.role, *node));
+        nodes.sort_by_key(|(node, member)| (member.role != Role::Leader, rank(node), member.role, *node));
         nodes.into_iter().map(|(node, _)| node).collect()
     }
 
-    /// Whether the node is given partitions.
+    /// Returns whether partitions are placed on `node`.
     pub fn holds_data(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some_and(|member| member.holds_data)
     }
 
-    /// The nodes that are given partitions, and their teams.
+    /// Returns the members on which partitions are placed, with their teams.
     pub fn data_members(&self) -> BTreeMap<NodeId, Team> {
-        let holding = self.members.iter().filter(|(_, member)| member.holds_data);
-        holding.map(|(node, member)| (node.clone(), member.team.clone())).collect()
+        let members = self.members.iter().filter(|(_, member)| member.holds_data);
+        members.map(|(node, member)| (node.clone(), member.team.clone())).collect()
     }
 }

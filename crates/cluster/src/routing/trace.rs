@@ -1,6 +1,6 @@
-//! The words of the route probe: what a node on the way is asked, and the tree of hops that comes back.
+//! The messages of the route probe: the request sent along each route, and the tree of hops that is returned.
 //!
-//! Only data: `node` visits and measures.
+//! This module only defines the types. The node forwards the probe and measures the times.
 
 use std::time::Duration;
 
@@ -9,49 +9,50 @@ use serde::Serialize;
 
 use super::Order;
 
-/// What one node is asked: to visit what lies behind it on these paths.
+/// A request that a node forward the probe along the given paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceRequest {
-    /// The nodes so far, the one that was asked first.
+    /// The nodes visited so far, starting with the origin of the probe.
     pub hops: Vec<NodeId>,
-    /// Paths from the node that was asked first; each names the node that gets this.
+    /// The paths from the origin of the probe. Each contains the recipient of this request.
     pub paths: Vec<Order>,
     pub time_left: Duration,
 }
 
-/// One node of the tree.
+/// One node of the route tree.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct TraceHop {
     pub node: NodeId,
     pub role: Role,
     pub team: Team,
-    /// waiting, loading, ready or draining.
+    /// One of `waiting`, `loading`, `ready` and `draining`.
     pub state: String,
     pub partitions: u64,
     pub rows: u64,
-    /// From the arrival of the probe here to the answer, in microseconds; branches included, which run side by side.
+    /// The time from receiving the probe to responding, in microseconds. Includes the branches, which run concurrently.
     pub elapsed_us: u64,
     pub branches: Vec<TraceBranch>,
 }
 
-/// A link of the tree.
+/// One link of the route tree.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct TraceBranch {
     pub next: NodeId,
-    /// Not a link of the configuration.
+    /// Whether the link is adopted instead of configured.
     pub adopted: bool,
-    /// The call over this link less the time that the next node spent: the link itself, both ways, in microseconds.
+    /// The round-trip time of the link, in microseconds: the duration of the call minus the time spent on the next
+    /// node.
     pub link_us: u64,
-    /// What is behind it; `None` if it failed.
+    /// The subtree behind the link, or `None` if the call failed.
     pub hop: Option<TraceHop>,
-    /// Why it failed.
+    /// The error message, if the call failed.
     pub failure: Option<String>,
 }
 
-/// The tree, and who is not in it.
+/// The result of a route probe.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Trace {
     pub root: TraceHop,
-    /// Configured nodes to which no path of live links leads.
+    /// The configured nodes that are not reachable over live links.
     pub unreached: Vec<NodeId>,
 }

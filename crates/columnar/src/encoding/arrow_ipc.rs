@@ -1,4 +1,5 @@
-//! `arrow_ipc`: a message is one Arrow IPC stream (schema, dictionaries, one record batch per chunk, end mark).
+//! The `arrow_ipc` encoding. A message is one Arrow IPC stream: the schema, dictionaries, one record batch per chunk
+//! and the end-of-stream marker.
 
 use std::sync::Arc;
 
@@ -15,13 +16,13 @@ use crate::array_size::batch_bytes;
 use crate::row_slice::BlockReader;
 use crate::{Chunk, RowSlice, schema_check};
 
-/// A chunk of so many rows carries dictionaries of its own without a noticeable cost.
+/// Chunks with at least this many rows can carry their own dictionaries at negligible cost.
 const LARGE_ROWS: usize = 1_000;
 
-/// About what a column of a chunk takes beside its values: places and padding of its buffers.
+/// Approximate overhead per column of a chunk, for buffer metadata and padding.
 const COLUMN_BYTES: u64 = 200;
 
-/// The encoding.
+/// Encodes chunks as an Arrow IPC stream.
 pub struct ArrowIpc;
 
 impl Encoding for ArrowIpc {
@@ -42,40 +43,46 @@ impl Encoding for ArrowIpc {
     }
 
     fn estimate(&self, rows: &[RowSlice]) -> u64 {
-        let columns = rows.first().map_or(0, |piece| piece.schema().fields().len());
+        let columns = rows.first().map_or(0, |slice| slice.schema().fields().len());
         packing::arrow_bytes(rows) + COLUMN_BYTES * columns as u64
     }
 }
 
 impl Measure for ArrowIpc {
     fn size_of_block(&self, block: &RowBlock, _: usize) -> Option<Size> {
-        size::of_ordinary_block(block, self)
+        size::estimate_block(block, self)
     }
 }
 
 fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<ChunkMeta>), ArrowError> {
-    assert!(!chunks.is_empty(), "a message without a chunk");
-    let mut unpacked = BlockReader::of(chunks.iter().flat_map(|chunk| &chunk.pieces));
-    let pieces = chunks.iter().flat_map(|chunk| &chunk.pieces).map(|piece| unpacked.batch(piece));
-    let pieces = pieces.collect::<Result<Vec<RecordBatch>, ArrowError>>()?;
-    // Small chunks share dictionaries. Large ones that came in one piece each bring their own instead: to make one of
-    // several costs a look at every text, a second copy of a text in the message costs next to nothing.
-    let apart = chunks.iter().all(|chunk| chunk.pieces.len() == 1 && (chunk.rows() >= LARGE_ROWS || chunk.is_last));
-    let all = if apart { RecordBatch::new_empty(Arc::clone(schema)) } else { compact::join(&pieces, schema)? };
-    let bytes = pieces.iter().map(batch_bytes).sum::<u64>() as usize;
+    assert!(!chunks.is_empty(), "a message must contain at least one chunk");
+    let mut reader = BlockReader::new(chunks.iter().flat_map(|chunk| &chunk.slices));
+    let batches = chunks.iter().flat_map(|chunk| &chunk.slices).map(|slice| reader.batch(slice));
+    let batches = batches.collect::<Result<Vec<RecordBatch>, ArrowError>>()?;
+    // Small chunks share dictionaries. Large chunks that consist of one slice keep their own: merging dictionaries
+    // visits every string, whereas repeating a string in the message costs almost nothing.
+    let separate_dictionaries =
+        chunks.iter().all(|chunk| chunk.slices.len() == 1 && (chunk.rows() >= LARGE_ROWS || chunk.is_last));
+    let joined = if separate_dictionaries {
+        RecordBatch::new_empty(Arc::clone(schema))
+    } else {
+        compact::join(&batches, schema)?
+    };
+    let bytes = batches.iter().map(batch_bytes).sum::<u64>() as usize;
     let mut writer = StreamWriter::try_new(Vec::with_capacity(bytes + bytes / 8 + 4096), schema)?;
     let mut metas = Vec::with_capacity(chunks.len());
     let (mut rows_before, mut bytes_before) = (0, 0);
-    let mut pieces = pieces.iter();
+    let mut batches = batches.iter();
     for chunk in chunks {
         let rows = chunk.rows();
-        match pieces.next() {
-            Some(piece) if apart => {
+        match batches.next() {
+            Some(batch) if separate_dictionaries => {
                 let options = RecordBatchOptions::new().with_row_count(Some(rows));
-                let own = RecordBatch::try_new_with_options(Arc::clone(schema), piece.columns().to_vec(), &options)?;
-                writer.write(&compact::trim(&own)?)?;
+                let chunk_batch =
+                    RecordBatch::try_new_with_options(Arc::clone(schema), batch.columns().to_vec(), &options)?;
+                writer.write(&compact::trim(&chunk_batch)?)?;
             }
-            _ => writer.write(&compact::slice(&all, rows_before, rows)?)?,
+            _ => writer.write(&compact::slice(&joined, rows_before, rows)?)?,
         }
         rows_before += rows;
         let bytes = (writer.get_ref().len() - bytes_before) as u64;

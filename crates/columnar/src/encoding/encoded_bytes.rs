@@ -1,64 +1,63 @@
-//! The bytes of a message where they are: a block that came from somewhere else is not copied to stand beside the next.
+//! Stores a message as a list of buffers, so that already encoded blocks can be included without copying.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-/// From so many bytes on a piece stands for itself. Less is copied to its neighbours: that takes less than to keep
-/// account of it.
-const ALONE_BYTES: usize = 4 << 10;
+/// Buffers of at least this size are shared. Smaller ones are cheaper to copy than to track separately.
+const SHARED_BYTES_MIN: usize = 4 << 10;
 
-/// Bytes in pieces, which are one after the other. Cheap to clone.
+/// A byte sequence stored as consecutive buffers. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct EncodedBytes(Vec<Bytes>);
 
 impl EncodedBytes {
-    /// Bytes of all together.
+    /// Returns the total length in bytes.
     pub fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the total length is 0.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(Bytes::is_empty)
     }
 
-    /// Each piece, in order.
+    /// Iterates over the buffers in order.
     pub fn iter(&self) -> impl Iterator<Item = &Bytes> {
         self.0.iter()
     }
 
-    /// The [`super::checksum`] of all together.
+    /// Returns the [`super::checksum`] of the concatenated buffers.
     pub fn checksum(&self) -> u64 {
         match &self.0[..] {
             [] => super::checksum(&[]),
             [whole] => super::checksum(whole),
-            pieces => {
+            buffers => {
                 let mut hash = Xxh3::new();
-                pieces.iter().for_each(|piece| hash.update(piece));
+                buffers.iter().for_each(|buffer| hash.update(buffer));
                 hash.digest()
             }
         }
     }
 
-    /// All together; copied if they are several.
+    /// Returns the bytes as one contiguous buffer, copying only if there are several.
     pub fn joined(&self) -> Bytes {
         match &self.0[..] {
             [] => Bytes::new(),
             [whole] => whole.clone(),
-            pieces => pieces.concat().into(),
+            buffers => buffers.concat().into(),
         }
     }
 }
 
 impl From<Bytes> for EncodedBytes {
-    fn from(whole: Bytes) -> EncodedBytes {
-        EncodedBytes(vec![whole])
+    fn from(bytes: Bytes) -> EncodedBytes {
+        EncodedBytes(vec![bytes])
     }
 }
 
 impl From<Vec<u8>> for EncodedBytes {
-    fn from(whole: Vec<u8>) -> EncodedBytes {
-        EncodedBytes::from(Bytes::from(whole))
+    fn from(bytes: Vec<u8>) -> EncodedBytes {
+        EncodedBytes::from(Bytes::from(bytes))
     }
 }
 
@@ -68,46 +67,46 @@ impl PartialEq for EncodedBytes {
     }
 }
 
-/// Puts pieces together.
+/// A builder for [`EncodedBytes`].
 #[derive(Debug, Default)]
 pub struct EncodedBytesWriter {
-    pieces: Vec<Bytes>,
-    /// What belongs behind them.
+    buffers: Vec<Bytes>,
+    /// Copied bytes that follow the last entry of `buffers`.
     tail: Vec<u8>,
     length: usize,
 }
 
 impl EncodedBytesWriter {
-    /// Bytes that were put so far.
+    /// Returns the number of bytes appended so far.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Copies a few bytes.
+    /// Appends `bytes` by copying them.
     pub fn put(&mut self, bytes: &[u8]) {
         self.length += bytes.len();
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Puts what is there already, as it is unless it is small.
+    /// Appends `bytes` without copying, unless they are shorter than [`SHARED_BYTES_MIN`].
     pub fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < ALONE_BYTES {
+        if bytes.len() < SHARED_BYTES_MIN {
             return self.put(bytes);
         }
         self.length += bytes.len();
-        self.cut();
-        self.pieces.push(bytes.clone());
+        self.flush_tail();
+        self.buffers.push(bytes.clone());
     }
 
-    /// What was put.
+    /// Returns all appended bytes.
     pub fn finish(mut self) -> EncodedBytes {
-        self.cut();
-        EncodedBytes(self.pieces)
+        self.flush_tail();
+        EncodedBytes(self.buffers)
     }
 
-    fn cut(&mut self) {
+    fn flush_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.pieces.push(std::mem::take(&mut self.tail).into());
+            self.buffers.push(std::mem::take(&mut self.tail).into());
         }
     }
 }
@@ -117,8 +116,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_what_was_put_and_large_ones_are_shared() {
-        let large = Bytes::from((0..3 * ALONE_BYTES).map(|byte| byte as u8).collect::<Vec<_>>());
+    fn preserves_bytes_and_shares_large_buffers() {
+        let large = Bytes::from((0..3 * SHARED_BYTES_MIN).map(|byte| byte as u8).collect::<Vec<_>>());
         let small = Bytes::from_static(b"small");
         for order in ["", "p", "s", "l", "psl", "ll", "lpspl", "sss", "plplpl"] {
             let (mut writer, mut expected) = (EncodedBytesWriter::default(), Vec::new());
@@ -135,12 +134,12 @@ mod tests {
                 });
                 assert_eq!(writer.len(), expected.len());
             }
-            let pieces = writer.finish();
-            assert_eq!((pieces.len(), pieces.is_empty()), (expected.len(), expected.is_empty()), "{order}");
-            assert_eq!(pieces.joined(), expected, "{order}");
-            assert_eq!(pieces.checksum(), crate::encoding::checksum(&expected), "{order}");
-            assert_eq!(pieces, EncodedBytes::from(expected), "{order}");
-            let shared = pieces.iter().filter(|piece| piece.as_ptr() == large.as_ptr()).count();
+            let encoded = writer.finish();
+            assert_eq!((encoded.len(), encoded.is_empty()), (expected.len(), expected.is_empty()), "{order}");
+            assert_eq!(encoded.joined(), expected, "{order}");
+            assert_eq!(encoded.checksum(), crate::encoding::checksum(&expected), "{order}");
+            assert_eq!(encoded, EncodedBytes::from(expected), "{order}");
+            let shared = encoded.iter().filter(|buffer| buffer.as_ptr() == large.as_ptr()).count();
             assert_eq!(shared, order.matches('l').count(), "{order}");
         }
         assert_ne!(EncodedBytes::from(small), EncodedBytes::from(Bytes::from_static(b"other")));

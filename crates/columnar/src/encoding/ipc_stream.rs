@@ -1,4 +1,5 @@
-//! Arrow IPC streams: what a message of `arrow_ipc` is, and a column that a block has no narrower form for.
+//! Reads and writes Arrow IPC streams. They are used for `arrow_ipc` messages and for row block columns that have no
+//! more compact encoding.
 
 use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
@@ -7,16 +8,16 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::StreamWriter;
 
-use super::{DecodeError, compact, without_panic};
+use super::{DecodeError, catch_decode_panic, compact};
 use crate::array_size::batch_bytes;
 
-/// What the encoding is called.
+/// The name of the encoding.
 pub(super) const NAME: &str = "arrow_ipc";
 
-/// What every stream ends with; without it the stream was cut off.
+/// The end-of-stream marker. A stream without it is truncated.
 const END_MARK: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
-/// One batch as a stream of its own.
+/// Encodes one batch as a self-contained stream.
 pub(super) fn write_batch(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let trimmed = compact::trim(batch)?;
     let bytes = batch_bytes(&trimmed) as usize;
@@ -25,16 +26,16 @@ pub(super) fn write_batch(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     writer.into_inner()
 }
 
-/// A stream's schema and all its batches. The stream must be whole: without its end mark it was cut off.
+/// Decodes the schema and all batches of a stream. Fails if the end-of-stream marker is missing.
 ///
-/// The push decoder is used because it takes lengths from the bytes at hand; the pulling reader would first allocate
-/// whatever a damaged length says.
+/// This uses the push-based `StreamDecoder`, which works on the bytes already available. `StreamReader` would first
+/// allocate as much memory as a corrupt length field specifies.
 pub(super) fn read_stream(bytes: &[u8]) -> Result<(SchemaRef, Vec<RecordBatch>), DecodeError> {
-    without_panic(NAME, bytes, || {
+    catch_decode_panic(NAME, bytes, || {
         if !bytes.ends_with(&END_MARK) {
-            return Err(ArrowError::IpcError("the end mark is missing".to_owned()));
+            return Err(ArrowError::IpcError("the end-of-stream marker is missing".to_owned()));
         }
-        // This copy also brings the values into the alignment that makes them usable in place.
+        // The copy also aligns the values, so that they can be used in place.
         let mut rest = Buffer::from(bytes);
         let mut decoder = StreamDecoder::new();
         let mut batches = Vec::new();
@@ -42,7 +43,7 @@ pub(super) fn read_stream(bytes: &[u8]) -> Result<(SchemaRef, Vec<RecordBatch>),
             batches.extend(decoder.decode(&mut rest)?);
         }
         decoder.finish()?;
-        let schema = decoder.schema().ok_or_else(|| ArrowError::IpcError("there is no schema".to_owned()))?;
+        let schema = decoder.schema().ok_or_else(|| ArrowError::IpcError("the stream has no schema".to_owned()))?;
         Ok((schema, batches))
     })
 }

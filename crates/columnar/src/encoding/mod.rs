@@ -1,14 +1,20 @@
-//! What the bytes of a chunk look like.
+//! Wire encodings of result chunks.
 //!
-//! An encoding turns chunks into messages and back; several chunks in one message share what they can. It decides
-//! nothing about where chunks end, and does not compress: that is the connection's business. To add an encoding, write
-//! its file and its line in [`ENCODINGS`]: config check, `--help`, contract test and benches walk that table.
+//! An encoding converts chunks to messages and back. Chunks in one message share data, such as dictionaries, where
+//! possible. An encoding neither chooses chunk boundaries nor compresses; compression belongs to the connection. To add
+//! an encoding, implement [`Encoding`] and list it in [`ENCODINGS`]. Configuration validation, `--help`, the contract
+//! tests and the benchmarks all iterate over that table.
 //!
-//! What is decoded here must have passed its [`checksum`] first: arrow's reader believes the lengths it reads, and
-//! although every decoder here turns a panic into an error, damage is to be found before, not by, the decoder.
+//! Verify the [`checksum`] before decoding, because Arrow's reader trusts the lengths it reads. Every decoder converts
+//! panics to errors, but corruption should be detected before the decoder runs.
 //!
-//! Invariant: decoding what was encoded gives the same rows in the same order, one batch per chunk, and the `bytes` of
-//! a message's chunks add up to its length.
+//! Invariant: decoding an encoded message returns the same rows in the same order, as one batch per chunk, and the
+//! `bytes` of a message's chunks sum to its length.
+//!
+//! - [`arrow_ipc`], [`row_block`] and `json` implement the encodings.
+//! - [`size`] bounds the size of a chunk, and [`packing`] decides how many chunks a message contains.
+//! - [`schema`] serializes schemas, and [`encoded_bytes`] holds the buffers of a message.
+//! - `compact` and `ipc_stream` contain Arrow helpers that the encodings share.
 
 pub mod arrow_ipc;
 mod compact;
@@ -25,90 +31,97 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use bytes::Bytes;
 
-use crate::{Chunk, OtherColumns, RowSlice};
+use crate::{Chunk, ColumnMismatch, RowSlice};
 pub use encoded_bytes::EncodedBytes;
 use size::Measure;
 
-/// What a message says about one of its chunks, beside the message's bytes.
+/// Metadata for one chunk of a message, sent separately from the encoded bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkMeta {
     /// The chunk's index in its result.
     pub index: u64,
-    /// Its rows.
+    /// The number of rows.
     pub rows: u64,
-    /// No chunk follows it.
+    /// Whether this is the last chunk of the result.
     pub is_last: bool,
-    /// The bytes it adds to the message. JSON chunks are cut apart by it; an Arrow or packed chunk cannot be read
-    /// without the chunks before it in the same message.
+    /// The number of bytes that the chunk adds to the message. JSON messages are split by this length. An Arrow or
+    /// packed chunk cannot be decoded without the preceding chunks of the same message.
     pub bytes: u64,
 }
 
-/// An encoding of chunks.
+/// A wire format for chunks.
 ///
-/// Contract: decoding a message gives one batch for each chunk, also for one without rows; a message of one chunk
-/// stands alone; what is made for it, dictionaries hold only values that some row of the message uses.
+/// Implementations must guarantee that:
+/// - decoding a message returns one batch per chunk, including empty chunks;
+/// - a message with one chunk is self-contained;
+/// - dictionaries built for a message contain only values that its rows reference.
 pub trait Encoding: Measure + Send + Sync {
-    /// The name on the wire and in the configuration.
+    /// Returns the name used on the wire and in the configuration.
     fn name(&self) -> &'static str;
 
-    /// Encodes chunks of one result, in the order given. At least one chunk.
+    /// Encodes chunks of one result as a message, in the given order. `chunks` must not be empty.
     fn message(&self, chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError>;
 
-    /// Decodes a whole message: one batch with the columns of this schema for each of `metas`. The bytes must have
-    /// passed their [`checksum`].
+    /// Decodes a complete message into one batch per entry of `metas`, each with the columns of `schema`. The caller
+    /// must have verified the [`checksum`].
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError>;
 
-    /// Encodes one chunk so that it stands alone.
+    /// Encodes one chunk as a self-contained message.
     fn chunk(&self, chunk: &Chunk, schema: &SchemaRef) -> Result<Bytes, EncodeError> {
         Ok(self.message(std::slice::from_ref(chunk), schema)?.0.joined())
     }
 
-    /// Whether these chunks are only copied into their message: nothing is computed then.
-    fn passes_on(&self, _chunks: &[Chunk]) -> bool {
+    /// Returns whether these chunks are already encoded, so that building their message only copies bytes.
+    fn is_pass_through(&self, _chunks: &[Chunk]) -> bool {
         false
     }
 
-    /// About how many bytes these rows take in a message, rather too many than too few.
+    /// Estimates the encoded size of these rows in bytes, preferring to overestimate.
     fn estimate(&self, rows: &[RowSlice]) -> u64;
 }
 
-/// One line of the table of encodings.
-pub struct Line {
+/// An entry of [`ENCODINGS`].
+pub struct EncodingEntry {
     /// The name on the wire and in the configuration.
     pub name: &'static str,
-    /// Makes the encoding.
+    /// Creates the encoding.
     pub make: fn() -> Box<dyn Encoding>,
-    /// One line for `--help`.
+    /// A one-line description for `--help`.
     pub help: &'static str,
 }
 
-/// Every encoding there is.
-pub const ENCODINGS: &[Line] = &[
-    Line {
+/// All supported encodings.
+pub const ENCODINGS: &[EncodingEntry] = &[
+    EncodingEntry {
         name: "arrow_ipc",
         make: || Box::new(arrow_ipc::ArrowIpc),
         help: "Arrow IPC streams: typed, compact, read without parsing",
     },
-    Line {
+    EncodingEntry {
         name: "packed",
         make: || Box::new(row_block::message::PackedEncoding),
-        help: "for this program's own client: typed, in a fifth of the bytes of arrow_ipc",
+        help: "for Overlay's own client: typed, about a fifth of the size of arrow_ipc",
     },
-    Line { name: "json", make: || Box::new(json::JsonEncoding), help: "arrays of objects: readable by anything" },
+    EncodingEntry {
+        name: "json",
+        make: || Box::new(json::JsonEncoding),
+        help: "JSON arrays of objects: readable by any client",
+    },
 ];
 
-/// The encoding of that name; none if there is no such encoding.
+/// Returns the encoding with the given name, or `None` if there is none.
 pub fn by_name(name: &str) -> Option<Box<dyn Encoding>> {
-    ENCODINGS.iter().find(|line| line.name == name).map(|line| (line.make)())
+    ENCODINGS.iter().find(|entry| entry.name == name).map(|entry| (entry.make)())
 }
 
-/// The checksum that travels outside the bytes it covers (xxh3, 64 bits). It finds accidents, not forgeries.
+/// Returns the 64-bit XXH3 checksum of `bytes`, which is sent separately from them. It detects accidental corruption,
+/// not tampering.
 pub fn checksum(bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes)
 }
 
-/// Rows that cannot be encoded: a type the encoding does not know, or a dictionary with more values than its keys can
-/// tell apart. Trying again does not help.
+/// Rows could not be encoded, because a type is unsupported or a dictionary overflows its key type. Retrying does not
+/// help.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot encode rows as {encoding}: {source}")]
 pub struct EncodeError {
@@ -116,60 +129,60 @@ pub struct EncodeError {
     source: ArrowError,
 }
 
-/// Bytes that are not what they should be. Nothing of them is to be used; another copy may be fine.
+/// A message is malformed. None of its contents may be used, but another copy may be intact.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Not readable at all.
-    #[error("cannot read {bytes} bytes of {encoding}: {reason}")]
+    /// The bytes cannot be parsed.
+    #[error("cannot decode {bytes} bytes as {encoding}: {reason}")]
     Unreadable {
-        /// The encoding they should have.
+        /// The expected encoding.
         encoding: &'static str,
-        /// How many there are.
+        /// The length of the input in bytes.
         bytes: usize,
-        /// What the reader says.
+        /// The decoder's error message.
         reason: String,
     },
-    /// Readable, with other columns than expected.
+    /// The columns differ from the expected schema.
     #[error(transparent)]
-    OtherColumns(#[from] OtherColumns),
-    /// Readable, with another number of chunks, rows or bytes than announced.
-    #[error("{what}: {actual}, announced {expected}")]
-    OtherCount {
-        /// What was counted.
+    ColumnMismatch(#[from] ColumnMismatch),
+    /// The number of chunks, rows or bytes differs from the metadata.
+    #[error("wrong number of {what}: found {actual}, expected {expected}")]
+    CountMismatch {
+        /// The quantity that was counted.
         what: &'static str,
-        /// What was announced.
+        /// The count in the metadata.
         expected: u64,
-        /// What came.
+        /// The count in the message.
         actual: u64,
     },
 }
 
-/// Runs a reader and makes an error of its panic.
-fn without_panic<R>(
+/// Runs a decoder and converts its errors and panics to a [`DecodeError`].
+fn catch_decode_panic<R>(
     encoding: &'static str,
     bytes: &[u8],
     read: impl FnOnce() -> Result<R, ArrowError>,
 ) -> Result<R, DecodeError> {
     let unreadable = |reason| DecodeError::Unreadable { encoding, bytes: bytes.len(), reason };
-    // Nothing the reader touched outlives a panic, so there is no half-changed state to be seen.
+    // No state that the decoder modifies outlives a panic, so unwinding cannot expose broken invariants.
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(read)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(unreadable(error.to_string())),
-        Err(_) => Err(unreadable("its reader panicked".to_owned())),
+        Err(_) => Err(unreadable("the decoder panicked".to_owned())),
     }
 }
 
-/// Whether what came is what was announced.
+/// Checks that the numbers of bytes, chunks and rows match `metas`.
 fn check_counts(bytes: &[u8], batches: &[RecordBatch], metas: &[ChunkMeta]) -> Result<(), DecodeError> {
-    let same = |what, expected, actual| match expected == actual {
+    let check_count = |what, expected, actual| match expected == actual {
         true => Ok(()),
-        false => Err(DecodeError::OtherCount { what, expected, actual }),
+        false => Err(DecodeError::CountMismatch { what, expected, actual }),
     };
-    let announced = metas.iter().fold(0, |sum: u64, meta| sum.saturating_add(meta.bytes));
-    same("bytes of the message", announced, bytes.len() as u64)?;
-    same("chunks of the message", metas.len() as u64, batches.len() as u64)?;
+    let expected_bytes = metas.iter().fold(0, |sum: u64, meta| sum.saturating_add(meta.bytes));
+    check_count("bytes in the message", expected_bytes, bytes.len() as u64)?;
+    check_count("chunks in the message", metas.len() as u64, batches.len() as u64)?;
     for (batch, meta) in batches.iter().zip(metas) {
-        same("rows of a chunk", meta.rows, batch.num_rows() as u64)?;
+        check_count("rows in a chunk", meta.rows, batch.num_rows() as u64)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Rows as CSV, or with tabs for commas. A null is an empty cell and an empty text is `""`, which Arrow's writer cannot
-//! tell apart; in all else this one writes what that does.
+//! Writes rows as CSV or TSV. A null is an empty cell and an empty string is `""`, a distinction that Arrow's writer
+//! does not make. Otherwise the output matches Arrow's.
 
 use std::io::{self, Write};
 
@@ -9,84 +9,84 @@ use arrow::error::ArrowError;
 
 use super::values::formatter;
 
-/// Text that is gathered before it is written.
-const TEXT_BYTES: usize = 1 << 16;
+/// The number of bytes buffered before they are written.
+const BUFFER_BYTES: usize = 1 << 16;
 
-/// Writes rows below a header.
+/// Writes a header line followed by rows.
 pub struct CsvRows<W> {
     out: W,
-    text: String,
+    buffer: String,
     separator: char,
 }
 
 impl<W: Write> CsvRows<W> {
-    /// Writes the header, so that an answer without rows has one too.
+    /// Creates a CSV writer and writes the header immediately, so that an empty result also has one.
     pub fn new(out: W, schema: &Schema) -> io::Result<CsvRows<W>> {
         CsvRows::separated_by(',', out, schema)
     }
 
-    /// The same with another character between the cells.
+    /// Like [`CsvRows::new`], but with the given separator.
     pub fn separated_by(separator: char, mut out: W, schema: &Schema) -> io::Result<CsvRows<W>> {
-        let mut text = String::with_capacity(TEXT_BYTES);
-        for (place, field) in schema.fields().iter().enumerate() {
-            end_cell(&mut text, place, separator);
-            let start = text.len();
-            text.push_str(field.name());
-            quote(&mut text, start, separator);
+        let mut buffer = String::with_capacity(BUFFER_BYTES);
+        for (index, field) in schema.fields().iter().enumerate() {
+            end_cell(&mut buffer, index, separator);
+            let start = buffer.len();
+            buffer.push_str(field.name());
+            quote(&mut buffer, start, separator);
         }
-        text.push('\n');
-        out.write_all(text.as_bytes())?;
+        buffer.push('\n');
+        out.write_all(buffer.as_bytes())?;
         out.flush()?;
-        text.clear();
-        Ok(CsvRows { out, text, separator })
+        buffer.clear();
+        Ok(CsvRows { out, buffer, separator })
     }
 
-    /// Writes rows, and leaves none of them behind.
+    /// Writes a batch and flushes the output.
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), ArrowError> {
         let column = |column| Ok((formatter(column)?, column.logical_nulls()));
         let columns = batch.columns().iter().map(|values| column(values.as_ref()));
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
         for row in 0..batch.num_rows() {
-            for (place, (values, nulls)) in columns.iter().enumerate() {
-                end_cell(&mut self.text, place, self.separator);
-                let start = self.text.len();
+            for (index, (values, nulls)) in columns.iter().enumerate() {
+                end_cell(&mut self.buffer, index, self.separator);
+                let start = self.buffer.len();
                 let is_null = nulls.as_ref().is_some_and(|nulls| nulls.is_null(row));
                 if !is_null {
-                    values.value(row).write(&mut self.text)?;
+                    values.value(row).write(&mut self.buffer)?;
                 }
-                // Readers skip empty lines, and a row with them.
+                // Quote a lone null, because readers skip empty lines and would lose the row.
                 if !is_null || columns.len() == 1 {
-                    quote(&mut self.text, start, self.separator);
+                    quote(&mut self.buffer, start, self.separator);
                 }
             }
-            self.text.push('\n');
-            if self.text.len() >= TEXT_BYTES {
-                self.hand_on()?;
+            self.buffer.push('\n');
+            if self.buffer.len() >= BUFFER_BYTES {
+                self.write_buffer()?;
             }
         }
-        self.hand_on()?;
+        self.write_buffer()?;
         Ok(self.out.flush()?)
     }
 
-    fn hand_on(&mut self) -> io::Result<()> {
-        let written = self.out.write_all(self.text.as_bytes());
-        self.text.clear();
+    fn write_buffer(&mut self) -> io::Result<()> {
+        let written = self.out.write_all(self.buffer.as_bytes());
+        self.buffer.clear();
         written
     }
 
-    /// The place, which has everything.
+    /// Returns the underlying writer. No data remains buffered.
     pub fn into_inner(self) -> W {
         self.out
     }
 }
 
-fn end_cell(text: &mut String, place: usize, separator: char) {
-    if place > 0 {
+fn end_cell(text: &mut String, index: usize, separator: char) {
+    if index > 0 {
         text.push(separator);
     }
 }
 
-/// Puts what stands behind `start` in quotes if it has to be.
+/// Quotes the cell that begins at byte `start`, if necessary.
 fn quote(text: &mut String, start: usize, separator: char) {
     let cell = &text[start..];
     if cell.is_empty() || cell.contains(['"', separator, '\n', '\r']) {
@@ -115,28 +115,28 @@ mod tests {
     }
 
     #[test]
-    fn a_null_is_told_from_an_empty_text() {
-        let texts: StringArray = [Some(""), None, Some("x")].into_iter().collect();
-        let (_, two) = written(vec![("a", Arc::new(texts.clone())), ("b", Arc::new(texts.clone()))]);
-        assert_eq!(two, "a,b\n\"\",\"\"\n,\nx,x\n");
-        let (_, one) = written(vec![("a", Arc::new(texts))]);
-        assert_eq!(one, "a\n\"\"\n\"\"\nx\n", "no row is an empty line");
+    fn distinguishes_null_from_empty_string() {
+        let strings: StringArray = [Some(""), None, Some("x")].into_iter().collect();
+        let (_, two_columns) = written(vec![("a", Arc::new(strings.clone())), ("b", Arc::new(strings.clone()))]);
+        assert_eq!(two_columns, "a,b\n\"\",\"\"\n,\nx,x\n");
+        let (_, one_column) = written(vec![("a", Arc::new(strings))]);
+        assert_eq!(one_column, "a\n\"\"\n\"\"\nx\n", "a row must not be written as an empty line");
         let values = Arc::new(StringArray::from(vec![Some("y"), None]));
         let coded = Arc::new(DictionaryArray::<Int32Type>::try_new(vec![0, 1].into(), values).unwrap());
         let (_, coded) = written(vec![("a", Arc::clone(&coded) as ArrayRef), ("b", coded)]);
-        assert_eq!(coded, "a,b\ny,y\n,\n", "also where the null is among the texts");
+        assert_eq!(coded, "a,b\ny,y\n,\n", "a null dictionary value is also an empty cell");
     }
 
     #[test]
-    fn the_rest_is_what_arrow_writes() {
-        const PIECES: [&str; 9] = ["a", ",", "\"", "\n", "\r", " ", "#", "é", "\\"];
+    fn non_empty_values_match_arrow_writer() {
+        const FRAGMENTS: [&str; 9] = ["a", ",", "\"", "\n", "\r", " ", "#", "é", "\\"];
         for seed in 0..50 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let mut text = || (0..random.usize(1..5)).map(|_| PIECES[random.usize(..9)]).collect::<String>();
-            let texts: StringArray = (0..20).map(|_| Some(text())).collect();
+            let mut text = || (0..random.usize(1..5)).map(|_| FRAGMENTS[random.usize(..9)]).collect::<String>();
+            let strings: StringArray = (0..20).map(|_| Some(text())).collect();
             let numbers = [1.5, -0.0, f64::NAN, f64::INFINITY, 1e300, 5e-324].into_iter().cycle().take(20);
             let numbers = Float64Array::from_iter_values(numbers);
-            let (batch, ours) = written(vec![("t,\"", Arc::new(texts)), ("n", Arc::new(numbers))]);
+            let (batch, ours) = written(vec![("t,\"", Arc::new(strings)), ("n", Arc::new(numbers))]);
             let mut writer = Writer::new(Vec::new());
             writer.write(&batch).unwrap();
             assert_eq!(ours, String::from_utf8(writer.into_inner()).unwrap(), "seed {seed}");

@@ -1,7 +1,7 @@
-//! Rows as JSON: one array of objects, left open until everything is written, or an object a line.
+//! Writes rows as JSON: either one array of objects, closed after the last row, or one object per line.
 //!
-//! Arrow writes them, but for times, which read as in the other forms. JSON has no form for NaN and infinity; they
-//! become null, as nearly everywhere, and [`JsonRows::remark`] says so.
+//! Arrow encodes all values except temporal ones, which are formatted as in the other text formats. JSON cannot
+//! represent NaN or infinity. As is customary they become null, and [`JsonRows::warning`] reports it.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,36 +17,36 @@ use arrow::util::display::ArrayFormatter;
 
 use super::values::formatter;
 
-/// Writes rows as the elements of one array, or as `F` puts them.
+/// Writes rows as JSON objects in the layout `F`, by default one array.
 pub struct JsonRows<W: Write, F: JsonFormat = JsonArray> {
     writer: Writer<W, F>,
-    met: Arc<Met>,
+    issues: Arc<EncodingIssues>,
 }
 
-/// What was met on the way that the writer has no words for.
+/// Problems that the value encoders found but cannot report through Arrow's writer.
 #[derive(Debug, Default)]
-struct Met {
-    /// A number that is none, or has no end.
+struct EncodingIssues {
+    /// Whether a NaN or infinity was written as null.
     is_lossy: AtomicBool,
-    /// Why a value could not be written.
+    /// The first error from formatting a value.
     error: OnceLock<String>,
 }
 
 impl<W: Write, F: JsonFormat> JsonRows<W, F> {
     /// Creates a writer. The planner has made the column names unique.
     pub fn new(out: W) -> JsonRows<W, F> {
-        let met = Arc::default();
+        let issues = Arc::default();
         let writer = WriterBuilder::new()
             .with_explicit_nulls(true)
-            .with_encoder_factory(Arc::new(Encoders(Arc::clone(&met))))
+            .with_encoder_factory(Arc::new(Encoders(Arc::clone(&issues))))
             .build(out);
-        JsonRows { writer, met }
+        JsonRows { writer, issues }
     }
 
-    /// Writes rows.
+    /// Writes a batch.
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), ArrowError> {
         self.writer.write(batch)?;
-        self.met.error.get().map_or(Ok(()), |error| Err(ArrowError::JsonError(error.clone())))
+        self.issues.error.get().map_or(Ok(()), |error| Err(ArrowError::JsonError(error.clone())))
     }
 
     /// Closes the array.
@@ -54,23 +54,26 @@ impl<W: Write, F: JsonFormat> JsonRows<W, F> {
         self.writer.finish()
     }
 
-    /// What a reader of the rows cannot know.
-    pub fn remark(&self) -> Option<&'static str> {
-        let is_lossy = self.met.is_lossy.load(Ordering::Relaxed);
-        is_lossy.then_some("NaN and infinity are null here: JSON has no form for them; csv and arrow keep them")
+    /// Returns a warning for the user if any NaN or infinity was written as null.
+    pub fn warning(&self) -> Option<&'static str> {
+        let is_lossy = self.issues.is_lossy.load(Ordering::Relaxed);
+        is_lossy.then_some(
+            "NaN and infinity were written as null because JSON cannot represent them; the csv and arrow formats \
+             preserve them",
+        )
     }
 
-    /// The place, which has everything.
+    /// Returns the underlying writer.
     pub fn into_inner(self) -> W {
         self.writer.into_inner()
     }
 }
 
 #[derive(Debug)]
-struct Encoders(Arc<Met>);
+struct Encoders(Arc<EncodingIssues>);
 
 impl EncoderFactory for Encoders {
-    /// Sees every column, and what is within lists and objects.
+    /// Inspects a column. Arrow calls this for every column, including those nested in lists and structs.
     fn make_default_encoder<'a>(
         &self,
         _: &'a FieldRef,
@@ -81,7 +84,7 @@ impl EncoderFactory for Encoders {
             DataType::Float64 => values.as_primitive::<Float64Type>().iter().flatten().any(|value| !value.is_finite()),
             DataType::Float32 => values.as_primitive::<Float32Type>().iter().flatten().any(|value| !value.is_finite()),
             other if other.is_temporal() => {
-                let times = TimeFormat { values: formatter(values)?, text: String::new(), met: Arc::clone(&self.0) };
+                let times = TimeFormat { values: formatter(values)?, text: String::new(), issues: Arc::clone(&self.0) };
                 return Ok(Some(NullableEncoder::new(Box::new(times), values.nulls().cloned())));
             }
             _ => false,
@@ -94,17 +97,17 @@ impl EncoderFactory for Encoders {
 struct TimeFormat<'a> {
     values: ArrayFormatter<'a>,
     text: String,
-    met: Arc<Met>,
+    issues: Arc<EncodingIssues>,
 }
 
 impl Encoder for TimeFormat<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
         self.text.clear();
         if let Err(error) = self.values.value(row).write(&mut self.text) {
-            // Nobody takes an error here; the rows end with it. The first one is told.
-            let _ = self.met.error.set(error.to_string());
+            // `Encoder::encode` cannot return an error. Record the first one, so that `JsonRows::write` fails with it.
+            let _ = self.issues.error.set(error.to_string());
         }
-        // No time has a character that would have to be escaped.
+        // Temporal values contain no characters that need escaping.
         out.push(b'"');
         out.extend_from_slice(self.text.as_bytes());
         out.push(b'"');

@@ -1,5 +1,5 @@
-//! Rows as text, for people and for programs that know no Arrow: [`csv`] and [`json`], with the same words for the same
-//! value ([`values`]).
+//! Text output formats, for people and for programs without Arrow support. [`csv`] and [`json`] write rows, and
+//! [`values`] formats individual values consistently for both.
 
 pub mod csv;
 pub mod json;

@@ -1,8 +1,8 @@
-//! What a single value reads as in a table, in CSV and, if it is a time, in JSON.
+//! Formats individual values for tables and CSV, and temporal values for JSON.
 //!
-//! Times follow RFC 3339 as Arrow writes them: in their own zone with its offset, in UTC with `Z`, and without either
-//! where they have no zone. What cannot be written, such as a time far beyond the calendar, is an error and never a
-//! text in the place of a value. Intervals and durations are written as in PostgreSQL.
+//! Timestamps follow RFC 3339 as in Arrow: with the offset of their time zone, with `Z` for UTC, and with neither if
+//! they have no zone. Intervals and durations are formatted as in PostgreSQL. A value that cannot be formatted, such as
+//! an out-of-range timestamp, is an error and is never replaced by placeholder text.
 
 use std::fmt::Write;
 
@@ -16,23 +16,27 @@ use crate::interval_text::interval_text;
 
 const DAY_NANOS: i64 = 86_400_000_000_000;
 
-/// With the seconds that offsets had before there were time zones: Arrow rounds them away, and names another instant.
-const EXACT: &str = "%Y-%m-%dT%H:%M:%S%.f%::z";
+/// A timestamp format that includes the seconds of the UTC offset, which offsets had before standard time zones.
+/// Arrow's default rounds them away and thus denotes a different instant.
+const EXACT_OFFSET_FORMAT: &str = "%Y-%m-%dT%H:%M:%S%.f%::z";
 
-/// Writes the values of a column; nulls are empty.
+/// Returns a formatter for a column. Nulls are formatted as empty strings.
 pub fn formatter(column: &dyn Array) -> Result<ArrayFormatter<'_>, ArrowError> {
     let options = FormatOptions::default().with_display_error(false).with_formatter_factory(Some(&NestedFormat));
-    with(column, &options)
+    formatter_with_options(column, &options)
 }
 
-fn with<'a>(values: &'a dyn Array, options: &FormatOptions<'a>) -> Result<ArrayFormatter<'a>, ArrowError> {
+fn formatter_with_options<'a>(
+    values: &'a dyn Array,
+    options: &FormatOptions<'a>,
+) -> Result<ArrayFormatter<'a>, ArrowError> {
     let format: Box<dyn DisplayIndex + 'a> = match values.data_type() {
         DataType::Interval(_) | DataType::Duration(_) => {
             Box::new(IntervalFormat { values: as_intervals(values)?, null: options.null() })
         }
-        zoned if has_odd_offsets(zoned) => Box::new(OffsetTimes(ArrayFormatter::try_new(
+        zoned if has_named_time_zone(zoned) => Box::new(OffsetTimes(ArrayFormatter::try_new(
             values,
-            &options.clone().with_timestamp_tz_format(Some(EXACT)),
+            &options.clone().with_timestamp_tz_format(Some(EXACT_OFFSET_FORMAT)),
         )?)),
         _ => return ArrayFormatter::try_new(values, options),
     };
@@ -43,7 +47,7 @@ fn with<'a>(values: &'a dyn Array, options: &FormatOptions<'a>) -> Result<ArrayF
 /// as in PostgreSQL's difference of two timestamps.
 ///
 /// # Errors
-/// For values of another type, and for a duration of more than `i32::MAX` days.
+/// Fails for values of another type, and for a duration of more than `i32::MAX` days.
 pub fn as_intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray, ArrowError> {
     let DataType::Duration(unit) = values.data_type() else {
         return Ok(cast(values, &DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive().clone());
@@ -81,12 +85,13 @@ impl DisplayIndex for IntervalFormat<'_> {
     }
 }
 
-/// Whether these are times in a zone that has a name, and so a history.
-pub fn has_odd_offsets(data_type: &DataType) -> bool {
+/// Returns whether the type is a timestamp in a named time zone other than UTC. Historical offsets of such zones may
+/// include seconds.
+pub fn has_named_time_zone(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(_, Some(zone)) if &**zone != "UTC" && !zone.starts_with(['+', '-']))
 }
 
-/// Times with exact offsets, of which the seconds are left out where there are none.
+/// Formats timestamps with exact UTC offsets, omitting the offset's seconds if they are zero.
 struct OffsetTimes<'a>(ArrayFormatter<'a>);
 
 impl DisplayIndex for OffsetTimes<'_> {
@@ -95,14 +100,14 @@ impl DisplayIndex for OffsetTimes<'_> {
         match (exact.strip_suffix("+00:00:00"), exact.strip_suffix(":00")) {
             (Some(utc), _) => write!(out, "{utc}Z")?,
             (None, Some(short)) => out.write_str(short)?,
-            // Or a null.
+            // The offset has seconds, or the value is null.
             (None, None) => out.write_str(&exact)?,
         }
         Ok(())
     }
 }
 
-/// Within a list or an object a null has to be seen, and where a text ends.
+/// Formats values inside lists and structs, where nulls must be visible and strings must be quoted.
 #[derive(Debug)]
 struct NestedFormat;
 
@@ -113,6 +118,6 @@ impl ArrayFormatterFactory for NestedFormat {
         options: &FormatOptions<'a>,
         _: Option<&'a Field>,
     ) -> Result<Option<ArrayFormatter<'a>>, ArrowError> {
-        with(values, &options.clone().with_null("null").with_quoted_strings(true)).map(Some)
+        formatter_with_options(values, &options.clone().with_null("null").with_quoted_strings(true)).map(Some)
     }
 }

@@ -1,13 +1,15 @@
-//! The rows of a zone as a node keeps them, and as they leave it.
+//! The in-memory representation of a zone's rows.
 //!
-//! What is known of a site (its place, names, agency) and of what it measures (parameter, unit) is the same in all its
-//! rows of a day, and in the order of a partition those rows stand together. So these columns are kept once a *run* of
-//! equal rows, beside the number of the row where the run ends; time and measurements are kept once a row, as small
-//! codes ([`crate::dictionary_column`]). Of the 67 bytes of a row in the table's types about 12 stay. A row that leaves
-//! gets all its columns back, by taking the value of its run and of its code.
+//! A site's attributes (location, names, agency) and the measured parameter and unit are constant over its rows of one
+//! day, and those rows are adjacent in a partition. These columns are run-end encoded: each *run* stores one value and
+//! the row at which it ends. Timestamps and measurements are stored as one small code per row (see
+//! [`crate::dictionary_column`]). A row takes about 12 bytes instead of the 67 of the table's types. Selecting rows
+//! decodes them again.
 //!
-//! Invariant: rows come out equal to those that went in, in the schema's types. Columns for which it does not pay, as
-//! runs in another order or codes of many values, are kept as they are.
+//! Invariant: decoding returns the original rows in the schema's types. Columns that would not benefit, because the
+//! rows are in another order or have many distinct values, are stored unchanged.
+//!
+//! [`mod@compact`] chooses the encodings, and [`selection`] decodes selected rows.
 
 mod compact;
 mod selection;
@@ -28,10 +30,10 @@ use compact::compact;
 pub use compact::is_by_run;
 use selection::Selection;
 
-/// Some rows of a partition, without copying them.
+/// A zero-copy view of a range of rows in a partition.
 #[derive(Debug, Clone)]
 pub struct ZoneRows {
-    kept: Arc<SharedRows>,
+    shared: Arc<SharedRows>,
     start: usize,
     rows: usize,
 }
@@ -40,180 +42,190 @@ pub struct ZoneRows {
 #[derive(Debug)]
 struct SharedRows {
     schema: SchemaRef,
-    columns: Vec<HeldColumn>,
-    /// The row after the last of each run, ascending; empty if no column is kept by run.
+    columns: Vec<StoredColumn>,
+    /// The exclusive end row of each run, in ascending order. Empty if no column is run-end encoded.
     run_ends: Vec<u32>,
 }
 
 #[derive(Debug)]
-enum HeldColumn {
-    /// Nobody asks for it: of a partition that lies in a file only some columns are read.
+enum StoredColumn {
+    /// The column was not loaded. Only the required columns are read from a partition on disk.
     NotRead,
     ByRow(ArrayRef),
     Coded(DictionaryColumn),
     ByRun(ArrayRef),
 }
 
-/// One column of a zone, as a condition looks at it.
-pub enum ColumnOfZone<'a> {
-    /// It was not read.
-    Nothing,
-    /// A value for each row.
+/// One column of a zone in its stored encoding, for evaluating predicates.
+pub enum ZoneColumnView<'a> {
+    /// The column was not loaded.
+    NotRead,
+    /// One value per row.
     Rows(ArrayRef),
-    /// A code for each row; the zone's rows are these of the column.
+    /// One code per row. The range selects the zone's rows within the partition's column.
     Coded(&'a DictionaryColumn, Range<usize>),
-    /// A value for each run; see [`ZoneRows::runs`].
+    /// One value per run; see [`ZoneRows::rows_of_runs`].
     Runs(ArrayRef),
 }
 
-impl ColumnOfZone<'_> {
-    /// The values of the rows or runs; `None` where there are codes, or nothing.
+impl ZoneColumnView<'_> {
+    /// Returns the values of the rows or runs, or `None` if the column is dictionary-encoded or was not loaded.
     pub fn into_values(self) -> Option<ArrayRef> {
         match self {
-            ColumnOfZone::Rows(values) | ColumnOfZone::Runs(values) => Some(values),
-            ColumnOfZone::Coded(..) | ColumnOfZone::Nothing => None,
+            ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => Some(values),
+            ZoneColumnView::Coded(..) | ZoneColumnView::NotRead => None,
         }
     }
 }
 
 impl ZoneRows {
-    /// The rows of a batch as they are.
+    /// Wraps a batch without encoding it.
     pub fn plain(batch: &RecordBatch) -> ZoneRows {
-        let columns = batch.columns().iter().map(|column| HeldColumn::ByRow(Arc::clone(column))).collect();
-        ZoneRows::of(SharedRows { schema: batch.schema(), columns, run_ends: Vec::new() }, batch.num_rows())
+        let columns = batch.columns().iter().map(|column| StoredColumn::ByRow(Arc::clone(column))).collect();
+        ZoneRows::new(SharedRows { schema: batch.schema(), columns, run_ends: Vec::new() }, batch.num_rows())
     }
 
-    /// Rows of which only some columns were read, each of them with so many values. To ask for another is an error.
-    pub fn of_columns(schema: &SchemaRef, columns: Vec<Option<ArrayRef>>, rows: usize) -> ZoneRows {
-        let columns = columns.into_iter().map(|column| column.map_or(HeldColumn::NotRead, HeldColumn::ByRow)).collect();
-        ZoneRows::of(SharedRows { schema: Arc::clone(schema), columns, run_ends: Vec::new() }, rows)
+    /// Wraps a subset of the schema's columns, each with `rows` values. Selecting a column that is `None` is an error.
+    pub fn from_columns(schema: &SchemaRef, columns: Vec<Option<ArrayRef>>, rows: usize) -> ZoneRows {
+        let columns =
+            columns.into_iter().map(|column| column.map_or(StoredColumn::NotRead, StoredColumn::ByRow)).collect();
+        ZoneRows::new(SharedRows { schema: Arc::clone(schema), columns, run_ends: Vec::new() }, rows)
     }
 
-    /// The rows of a partition in fewer bytes, where that pays.
+    /// Encodes the rows of a partition, compressing each column that benefits.
     pub fn compact(batch: &RecordBatch) -> ZoneRows {
         match compact(batch) {
-            Ok(kept) => ZoneRows::of(kept, batch.num_rows()),
-            // Of a type that cannot be copied row by row: it stays as it came.
+            Ok(shared) => ZoneRows::new(shared, batch.num_rows()),
+            // A column has a type whose rows cannot be copied, so store the batch unchanged.
             Err(_) => ZoneRows::plain(batch),
         }
     }
 
-    fn of(kept: SharedRows, rows: usize) -> ZoneRows {
-        ZoneRows { kept: Arc::new(kept), start: 0, rows }
+    fn new(kept: SharedRows, rows: usize) -> ZoneRows {
+        ZoneRows { shared: Arc::new(kept), start: 0, rows }
     }
 
-    /// Some of these rows.
+    /// Returns a view of `rows` rows starting at `start`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if the range is out of bounds.
     pub fn slice(&self, start: usize, rows: usize) -> ZoneRows {
-        assert!(start + rows <= self.rows, "rows {start} and {rows} more of {}", self.rows);
-        ZoneRows { kept: Arc::clone(&self.kept), start: self.start + start, rows }
+        assert!(
+            start + rows <= self.rows,
+            "{rows} rows at offset {start} are out of bounds for a zone of {} rows",
+            self.rows
+        );
+        ZoneRows { shared: Arc::clone(&self.shared), start: self.start + start, rows }
     }
 
-    /// What the rows of the whole partition take, dictionaries included; those that several columns share count for
-    /// each.
+    /// Returns the memory used by the whole partition in bytes, including dictionaries. A dictionary shared by several
+    /// columns is counted for each.
     pub fn memory_bytes(&self) -> usize {
-        let columns = self.kept.columns.iter().map(|column| match column {
-            HeldColumn::ByRow(values) | HeldColumn::ByRun(values) => values.get_buffer_memory_size(),
-            HeldColumn::Coded(coded) => coded.memory_bytes(),
-            HeldColumn::NotRead => 0,
+        let columns = self.shared.columns.iter().map(|column| match column {
+            StoredColumn::ByRow(values) | StoredColumn::ByRun(values) => values.get_buffer_memory_size(),
+            StoredColumn::Coded(coded) => coded.memory_bytes(),
+            StoredColumn::NotRead => 0,
         });
-        columns.sum::<usize>() + size_of_val(self.kept.run_ends.as_slice())
+        columns.sum::<usize>() + size_of_val(self.shared.run_ends.as_slice())
     }
 
-    /// These rows and the next ones as one, if they follow each other in a partition.
+    /// Merges this view with `next` if they are adjacent in the same partition.
     pub fn joined(&self, next: &ZoneRows) -> Option<ZoneRows> {
-        let follows = Arc::ptr_eq(&self.kept, &next.kept) && self.start + self.rows == next.start;
+        let follows = Arc::ptr_eq(&self.shared, &next.shared) && self.start + self.rows == next.start;
         follows.then(|| ZoneRows { rows: self.rows + next.rows, ..self.clone() })
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no rows.
     pub fn is_empty(&self) -> bool {
         self.rows == 0
     }
 
-    /// The table's schema.
+    /// Returns the table's schema.
     pub fn schema(&self) -> &SchemaRef {
-        &self.kept.schema
+        &self.shared.schema
     }
 
-    /// Every row and column, in the schema's types.
+    /// Decodes all rows and columns to the schema's types.
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
-        let all: Vec<usize> = (0..self.kept.columns.len()).collect();
+        let all: Vec<usize> = (0..self.shared.columns.len()).collect();
         self.select(&all, None)
     }
 
-    /// These columns of the rows that are `kept` (`None`: of all).
-    pub fn select(&self, projection: &[usize], kept: Option<&BooleanBuffer>) -> Result<RecordBatch, ArrowError> {
-        let picked = Selection::new(self, kept);
-        let columns = projection.iter().map(|column| picked.column(&self.kept.columns[*column]));
+    /// Decodes the columns in `projection` for the rows set in `mask`, or for all rows if it is `None`.
+    pub fn select(&self, projection: &[usize], mask: Option<&BooleanBuffer>) -> Result<RecordBatch, ArrowError> {
+        let selection = Selection::new(self, mask);
+        let columns = projection.iter().map(|column| selection.column(&self.shared.columns[*column]));
         let columns = columns.collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
-        let schema = Arc::new(self.kept.schema.project(projection)?);
-        let options = RecordBatchOptions::new().with_row_count(Some(picked.count));
+        let schema = Arc::new(self.shared.schema.project(projection)?);
+        let options = RecordBatchOptions::new().with_row_count(Some(selection.count));
         RecordBatch::try_new_with_options(schema, columns, &options)
     }
 
-    /// The same rows on their way to another node, as a block.
+    /// Like [`ZoneRows::select`], but encodes the rows as a block for sending to another node.
     ///
     /// # Errors
-    /// Those of [`RowBlock::of_batch`].
-    pub fn pack(&self, projection: &[usize], kept: Option<&BooleanBuffer>) -> Result<RowBlock, EncodeError> {
-        self.select_by_run(projection, kept).map_err(row_block::unfit)?.pack()
+    /// Fails in the same cases as [`RowBlock::from_batch`].
+    pub fn pack(&self, projection: &[usize], mask: Option<&BooleanBuffer>) -> Result<RowBlock, EncodeError> {
+        self.select_by_run(projection, mask).map_err(row_block::encode_error)?.pack()
     }
 
-    /// What was kept by run stays by run, and what was kept in codes stays so.
-    fn select_by_run(&self, projection: &[usize], kept: Option<&BooleanBuffer>) -> Result<RowsByRun, ArrowError> {
-        let picked = Selection::new(self, kept);
-        let is_by_run = |column: &usize| matches!(self.kept.columns[*column], HeldColumn::ByRun(_));
-        let (places, runs) = match projection.iter().any(is_by_run) {
-            true => picked.runs_left(),
+    /// Selects rows and columns while preserving run-end and dictionary encoding.
+    fn select_by_run(&self, projection: &[usize], mask: Option<&BooleanBuffer>) -> Result<RowsByRun, ArrowError> {
+        let selection = Selection::new(self, mask);
+        let is_by_run = |column: &usize| matches!(self.shared.columns[*column], StoredColumn::ByRun(_));
+        let (run_indices, runs) = match projection.iter().any(is_by_run) {
+            true => selection.selected_runs(),
             false => (Vec::new(), Vec::new()),
         };
-        let places = UInt32Array::from(places);
-        let columns = projection.iter().map(|column| match &self.kept.columns[*column] {
-            HeldColumn::ByRun(values) => Ok(row_block::BlockColumn::Runs(take(values, &places, None)?)),
-            HeldColumn::Coded(coded) => Ok(row_block::BlockColumn::Codes(picked.placed(coded))),
-            by_row => Ok(row_block::BlockColumn::Rows(picked.column(by_row)?)),
+        let run_indices = UInt32Array::from(run_indices);
+        let columns = projection.iter().map(|column| match &self.shared.columns[*column] {
+            StoredColumn::ByRun(values) => Ok(row_block::BlockColumn::Runs(take(values, &run_indices, None)?)),
+            StoredColumn::Coded(coded) => Ok(row_block::BlockColumn::Codes(selection.dictionary_codes(coded))),
+            by_row => Ok(row_block::BlockColumn::Rows(selection.column(by_row)?)),
         });
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
-        Ok(RowsByRun { schema: Arc::new(self.kept.schema.project(projection)?), rows: picked.count, runs, columns })
+        Ok(RowsByRun {
+            schema: Arc::new(self.shared.schema.project(projection)?),
+            rows: selection.count,
+            runs,
+            columns,
+        })
     }
 
-    /// One column, to be compared.
-    pub fn column(&self, column: usize) -> ColumnOfZone<'_> {
-        match &self.kept.columns[column] {
-            HeldColumn::NotRead => ColumnOfZone::Nothing,
-            HeldColumn::ByRow(values) => ColumnOfZone::Rows(values.slice(self.start, self.rows)),
-            HeldColumn::Coded(coded) => ColumnOfZone::Coded(coded, self.start..self.start + self.rows),
-            HeldColumn::ByRun(values) => {
+    /// Returns one column without decoding it, for evaluating a predicate.
+    pub fn column(&self, column: usize) -> ZoneColumnView<'_> {
+        match &self.shared.columns[column] {
+            StoredColumn::NotRead => ZoneColumnView::NotRead,
+            StoredColumn::ByRow(values) => ZoneColumnView::Rows(values.slice(self.start, self.rows)),
+            StoredColumn::Coded(coded) => ZoneColumnView::Coded(coded, self.start..self.start + self.rows),
+            StoredColumn::ByRun(values) => {
                 let runs = self.runs();
-                ColumnOfZone::Runs(values.slice(runs.start, runs.len()))
+                ZoneColumnView::Runs(values.slice(runs.start, runs.len()))
             }
         }
     }
 
-    /// The runs that reach into these rows.
+    /// Returns the indices of the runs that overlap these rows.
     fn runs(&self) -> Range<usize> {
-        let ends = &self.kept.run_ends;
+        let ends = &self.shared.run_ends;
         let end = self.start + self.rows;
         let first = ends.partition_point(|run_end| *run_end as usize <= self.start);
-        // The last one ends with the zone or after it.
-        let whole = ends[first..].partition_point(|run_end| (*run_end as usize) < end);
-        if self.rows == 0 { first..first } else { first..(first + whole + 1).min(ends.len()) }
+        // The last overlapping run ends at or after the end of the zone.
+        let ending_inside = ends[first..].partition_point(|run_end| (*run_end as usize) < end);
+        if self.rows == 0 { first..first } else { first..(first + ending_inside + 1).min(ends.len()) }
     }
 
-    /// Of each run that reaches into these rows the rows, counted from the first of these.
+    /// Returns the row range of each overlapping run, clipped to this view and relative to its first row.
     pub fn rows_of_runs(&self) -> impl Iterator<Item = Range<usize>> + '_ {
-        let mut at = 0;
-        self.kept.run_ends[self.runs()].iter().map(move |run_end| {
-            let rows = at..(*run_end as usize - self.start).min(self.rows);
-            at = rows.end;
+        let mut offset = 0;
+        self.shared.run_ends[self.runs()].iter().map(move |run_end| {
+            let rows = offset..(*run_end as usize - self.start).min(self.rows);
+            offset = rows.end;
             rows
         })
     }
@@ -228,10 +240,10 @@ mod tests {
     use super::*;
     use crate::encoding::row_block::RowBlock;
 
-    /// A generated day, in an order in which a site's rows stand together.
-    fn day() -> RecordBatch {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("set");
+    /// Generates one partition, sorted so that each site's rows are adjacent.
+    fn sorted_partition() -> RecordBatch {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("set");
         generate(&root, &GenerateOptions { days: 1, sites: 40, ..GenerateOptions::default() }).unwrap();
         let dataset = Dataset::open(&root).unwrap();
         let date = dataset.dates(DateRange::ALL).next().unwrap();
@@ -245,25 +257,25 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_out_as_they_went_in() {
-        let batch = day();
-        let kept = ZoneRows::compact(&batch);
-        assert!(!kept.kept.run_ends.is_empty(), "a site's rows stand together");
-        assert!(kept.kept.run_ends.len() * compact::ROWS_PER_RUN_MIN <= batch.num_rows());
+    fn rows_round_trip() {
+        let batch = sorted_partition();
+        let compacted = ZoneRows::compact(&batch);
+        assert!(!compacted.shared.run_ends.is_empty(), "sorted rows should be run-end encoded");
+        assert!(compacted.shared.run_ends.len() * compact::ROWS_PER_RUN_MIN <= batch.num_rows());
         let plain = ZoneRows::plain(&batch);
         let mut random = fastrand::Rng::with_seed(7);
         for _ in 0..200 {
             let start = random.usize(0..=batch.num_rows());
             let rows = random.usize(0..=(batch.num_rows() - start).min(300));
-            let [zone, other] = [&kept, &plain].map(|all| all.slice(start, rows));
+            let [zone, other] = [&compacted, &plain].map(|all| all.slice(start, rows));
             assert_eq!(zone.to_batch().unwrap(), batch.slice(start, rows));
             let projection: Vec<usize> = (0..batch.num_columns()).filter(|_| random.bool()).collect();
             let share = random.u8(0..5);
             let mask = BooleanBuffer::collect_bool(rows, |_| random.u8(0..4) < share);
-            for kept in [None, Some(&mask)] {
-                let expected = other.select(&projection, kept).unwrap();
-                assert_eq!(zone.select(&projection, kept).unwrap(), expected, "{start} {rows}");
-                let block = zone.pack(&projection, kept).unwrap();
+            for selected in [None, Some(&mask)] {
+                let expected = other.select(&projection, selected).unwrap();
+                assert_eq!(zone.select(&projection, selected).unwrap(), expected, "{start} {rows}");
+                let block = zone.pack(&projection, selected).unwrap();
                 let block = RowBlock::open(block.bytes().clone(), &expected.schema()).unwrap();
                 assert_eq!(block.to_batch().unwrap(), expected, "{start} {rows}");
             }
@@ -271,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn short_runs_and_other_columns_stay_as_they_are() {
-        let batch = day();
+    fn skips_run_encoding_when_unsuitable() {
+        let batch = sorted_partition();
         let one_column = batch.project(&[2]).unwrap();
         let thinned = UInt32Array::from_iter_values((0..batch.num_rows() as u32).step_by(40));
         for other in [one_column, arrow::compute::take_record_batch(&batch, &thinned).unwrap(), batch.slice(0, 0)] {
-            let kept = ZoneRows::compact(&other);
-            assert!(kept.kept.run_ends.is_empty());
-            assert_eq!(kept.to_batch().unwrap(), other);
+            let compacted = ZoneRows::compact(&other);
+            assert!(compacted.shared.run_ends.is_empty());
+            assert_eq!(compacted.to_batch().unwrap(), other);
         }
     }
 }

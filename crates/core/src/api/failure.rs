@@ -1,5 +1,7 @@
-//! How a request fails: why, in words, and where it happened. The same value is made by the node that fails, carried as
-//! a gRPC status with details, and shown by the client.
+//! The error type of failed requests.
+//!
+//! A [`Failure`] is created on the node where the error occurs, transmitted as a gRPC status with details, and
+//! displayed by the client.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,58 +9,59 @@ use std::time::Duration;
 use super::reason::{FailureKind, Reason};
 use crate::NodeId;
 
-/// A request that failed.
+/// An error with its reason, its message and the location at which it occurred.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Failure {
-    /// That of the reason, where there is one.
+    /// The error category. Derived from `reason` if that is set.
     pub kind: FailureKind,
-    /// `None` where nobody of ours gave one: a connection that was refused or broke.
+    /// The reason, or `None` if the error did not originate in Overlay, such as a rejected or broken connection.
     pub reason: Option<Reason>,
     pub message: String,
-    /// Where it happened, as far as known.
+    /// The node on which the error occurred, if known.
     pub node: Option<NodeId>,
-    /// The way there.
+    /// The route to that node.
     pub route: Vec<NodeId>,
-    /// The dates concerned, `YYYYMMDD`.
+    /// The dates of the affected partitions, as `YYYYMMDD`.
     pub dates: Vec<String>,
-    /// When asking again may help.
+    /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,
 }
 
-/// The longest message, in bytes. Some repeat what they are about, and are kept with their query, logged, and sent in a
-/// header.
+/// The maximum length of a message, in bytes. Messages can quote their input, and they are stored with the query,
+/// logged, and sent in a header.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 impl Failure {
-    /// A failure without a place. Of a message that is too long the end is left out, which it says.
+    /// Creates a failure without a location. An overlong message is truncated and ends with the number of omitted
+    /// bytes.
     pub fn new(reason: Reason, message: impl Into<String>) -> Failure {
-        Failure { reason: Some(reason), ..Failure::unexplained(reason.row().kind, message) }
+        Failure { reason: Some(reason), ..Failure::without_reason(reason.row().kind, message) }
     }
 
-    /// The same without a reason of ours.
-    pub fn unexplained(kind: FailureKind, message: impl Into<String>) -> Failure {
+    /// Creates a failure that has a category but no reason code.
+    pub fn without_reason(kind: FailureKind, message: impl Into<String>) -> Failure {
         let mut message = message.into();
         if message.len() > MESSAGE_BYTES_MAX {
-            let left_out = message.len() - message.floor_char_boundary(MESSAGE_BYTES_MAX);
-            message.truncate(message.len() - left_out);
-            message.push_str(&format!("… ({left_out} bytes more)"));
+            let omitted = message.len() - message.floor_char_boundary(MESSAGE_BYTES_MAX);
+            message.truncate(message.len() - omitted);
+            message.push_str(&format!("… ({omitted} bytes more)"));
         }
         Failure { kind, reason: None, message, node: None, route: Vec::new(), dates: Vec::new(), retry_after: None }
     }
 
-    /// The word for programs, such as `MISSING_PARTITIONS`; empty without a reason.
-    pub fn word(&self) -> &'static str {
-        self.reason.map_or("", |reason| reason.row().word)
+    /// Returns the reason code, such as `MISSING_PARTITIONS`, or an empty string if there is no reason.
+    pub fn reason_code(&self) -> &'static str {
+        self.reason.map_or("", |reason| reason.row().code)
     }
 
-    /// The same, at this node.
+    /// Sets the node on which the error occurred.
     pub fn at(mut self, node: &NodeId) -> Failure {
         self.node = Some(node.clone());
         self
     }
 
-    /// The same, with the way to the node.
-    pub fn by(mut self, route: &[NodeId]) -> Failure {
+    /// Sets the route to the node on which the error occurred.
+    pub fn with_route(mut self, route: &[NodeId]) -> Failure {
         self.route = route.to_vec();
         self
     }
@@ -75,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_says_what_it_leaves_out() {
-        let of = |message: String| Failure::new(Reason::Engine, message).message;
-        assert_eq!(of("é".repeat(2048)), "é".repeat(2048));
-        assert_eq!(of("é".repeat(2049)), format!("{}… (2 bytes more)", "é".repeat(2048)));
-        assert_eq!(of(format!("a{}", "é".repeat(2048))), format!("a{}… (2 bytes more)", "é".repeat(2047)));
+    fn truncates_long_message_and_reports_omitted_bytes() {
+        let truncated = |message: String| Failure::new(Reason::Engine, message).message;
+        assert_eq!(truncated("é".repeat(2048)), "é".repeat(2048));
+        assert_eq!(truncated("é".repeat(2049)), format!("{}… (2 bytes more)", "é".repeat(2048)));
+        assert_eq!(truncated(format!("a{}", "é".repeat(2048))), format!("a{}… (2 bytes more)", "é".repeat(2047)));
     }
 }

@@ -1,21 +1,25 @@
-//! What a node counts and measures, as tables: a row has a figure's name, type, kind, unit and meaning. The structs, what goes over
-//! the wire, `overlay metrics` and the text for Prometheus are all made from them. A new figure is a row here, its number in
-//! `overlay.proto`, and the place where it is read; whichever is forgotten, the compiler names it.
+//! Metric definitions.
+//!
+//! Each row of a table defines the name, type, kind, unit and description of one metric. The structs, the wire
+//! conversions, `overlay metrics` and the Prometheus output are all generated from these tables.
+//!
+//! To add a metric, add a row here, assign it a field number in `overlay.proto`, and fill in its value where metrics
+//! are collected. Omitting any of these steps is a compile error. A row's description must fit on one line.
 
 use serde::{Deserialize, Serialize};
 
-/// How a figure behaves over time.
+/// The behavior of a metric over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// It goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// It only grows, until the node is started again.
+    /// A value that only increases until the node restarts.
     Counter,
-    /// No figure but a word, or yes or no.
+    /// A descriptive string or boolean.
     Label,
 }
 
-/// What a figure counts.
+/// The unit of a metric. `One` is a dimensionless count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     One,
@@ -25,169 +29,169 @@ pub enum Unit {
     PerSecond,
 }
 
-/// A row of a table.
+/// The definition of one metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricRow {
     pub name: &'static str,
     pub kind: MetricKind,
     pub unit: Unit,
-    /// What it is, in a sentence.
+    /// A one-sentence description for users.
     pub help: &'static str,
 }
 
-/// A value of any type that a figure has.
+/// A type that can be the value of a metric.
 pub trait MetricValue {
-    /// As a number; `None` for words, and where the system does not tell.
+    /// Returns the value as a number, or `None` if it is a string or the operating system does not report it.
     fn number(&self) -> Option<f64>;
 }
 
-/// The figures of a node. Hands `$with` and the rows to the macro `$then`, for who makes something of each row.
+/// The table of node metrics. Invokes the macro `$then` with `$with` followed by the rows.
 #[macro_export]
 macro_rules! node_metrics {
     ($then:ident $with:tt) => {
         $then! {
             $with
-            /// Its id.
+            /// The node's id.
             process_id: String = Label One;
-            /// Its role.
+            /// The node's role.
             role: String = Label One;
-            /// Its team.
+            /// The node's team.
             team: String = Label One;
-            /// Waiting, loading, ready or draining.
+            /// The node's state: waiting, loading, ready or draining.
             state: String = Label One;
-            /// Whether it is ready.
+            /// Whether the node is ready.
             is_healthy: bool = Label One;
-            /// Queries and scans that run.
+            /// Number of running queries and scans.
             active_requests: u32 = Gauge One;
-            /// Queries that may run at the same time.
+            /// Maximum number of concurrent queries.
             max_capacity: u32 = Gauge One;
-            /// Queries that wait.
+            /// Number of queued queries.
             queue_size: u32 = Gauge One;
-            /// Time that the last 200 queries took, on average.
+            /// Mean duration of the last 200 queries.
             avg_processing_time_ms: f64 = Gauge Millis;
-            /// CSV files behind the partitions held.
+            /// Number of CSV files from which this node's partitions were built.
             data_files_loaded: u64 = Gauge One;
-            /// Where its rows come from; empty if it holds no data.
+            /// The source of the node's rows; empty if the node stores no data.
             data_source: String = Label One;
-            /// How holders are chosen.
+            /// The strategy that chooses which replica to scan.
             forwarding_strategy: String = Label One;
-            /// Whether several holders are asked at the same time.
+            /// Whether requests are forwarded to several nodes concurrently.
             async_forwarding: bool = Label One;
-            /// How results are cut into chunks.
+            /// The strategy that divides results into chunks.
             chunking_strategy: String = Label One;
-            /// Who starts next.
+            /// The strategy that chooses which queued query starts next.
             fairness_strategy: String = Label One;
-            /// Rows held.
+            /// Number of rows stored on this node.
             rows_held: u64 = Gauge One;
-            /// Partitions held.
+            /// Number of partitions stored on this node.
             partitions_held: u64 = Gauge One;
-            /// Results that are kept.
+            /// Number of retained query results.
             results: u32 = Gauge One;
-            /// Results in memory.
+            /// Memory used by query results.
             result_bytes: u64 = Gauge Bytes;
-            /// The most of that ever.
+            /// Peak memory used by query results.
             result_bytes_peak: u64 = Gauge Bytes;
-            /// The most that may be.
+            /// Memory limit for query results.
             result_bytes_max: u64 = Gauge Bytes;
-            /// Results on disk, beside those in memory.
+            /// Disk space used by spilled query results.
             result_disk_bytes: u64 = Gauge Bytes;
-            /// The most of that ever.
+            /// Peak disk space used by spilled query results.
             result_disk_bytes_peak: u64 = Gauge Bytes;
-            /// The most that may be on disk.
+            /// Disk space limit for spilled query results.
             result_disk_bytes_max: u64 = Gauge Bytes;
-            /// Reserved for rows that running queries are going to keep.
+            /// Memory reserved for the expected results of running queries.
             result_bytes_reserved: u64 = Gauge Bytes;
-            /// Cores at work on queries.
+            /// Number of cores that are executing query work.
             turns_given: u64 = Gauge One;
-            /// Work that waits for a core: zones, plans, chunks.
+            /// Number of jobs (zone scans, plans and chunks) waiting for a core.
             turns_waiting: u64 = Gauge One;
-            /// Queries, parts of their plans, and messages to clients that are being computed; a cancelled query counts until its task has heard of it.
+            /// Number of active query, plan and response tasks. Cancelled tasks count until they have stopped.
             plan_tasks: u64 = Gauge One;
-            /// Plans of SQL that was asked before, kept now.
+            /// Number of SQL plans in the plan cache.
             plan_cache_entries: u64 = Gauge One;
-            /// Statements whose plan was kept; what is planned the short way is not looked up.
+            /// Statements whose plan was found in the cache. Statements planned on the fast path bypass the cache.
             plan_cache_hits: u64 = Counter One;
-            /// Statements that had to be planned.
+            /// Statements whose plan was not found in the cache.
             plan_cache_misses: u64 = Counter One;
-            /// Partitions without room in memory of whose files it is known where what lies.
+            /// Number of disk-resident partitions whose Parquet file layout is cached.
             footer_cache_entries: u64 = Gauge One;
-            /// What that takes.
+            /// Memory used by the Parquet footer cache.
             footer_cache_bytes: u64 = Gauge Bytes;
-            /// Times that such a file was read from.
+            /// Partition file reads that used a cached footer.
             footer_cache_hits: u64 = Counter One;
-            /// Times that it had to be read whole first.
+            /// Partition file reads that had to read the entire file first.
             footer_cache_misses: u64 = Counter One;
-            /// Answers and scans that this node found in the host's cache.
+            /// Query and scan results that this node found in the host cache.
             host_cache_hits: u64 = Counter One;
-            /// Those that it looked for there in vain.
+            /// Host cache lookups by this node that found no result.
             host_cache_misses: u64 = Counter One;
-            /// How often all threads for SQL were lost to statements that did not end, and replaced.
+            /// Number of times that all SQL threads were blocked by non-terminating statements and were replaced.
             sql_threads_lost: u64 = Counter One;
-            /// Time of a core that the process took; absent where its system does not tell.
+            /// CPU time used by the process; absent if the operating system does not report it.
             cpu_ms: Option<u64> = Counter Millis;
-            /// Resident memory of the process; absent where its system does not tell.
+            /// Resident memory of the process; absent if the operating system does not report it.
             memory_bytes: Option<u64> = Gauge Bytes;
-            /// Rows that left the node in the last seconds, to the next node of a route or to clients.
+            /// Rows sent per second to clients and other nodes, over the last few seconds.
             rows_per_s: f64 = Gauge PerSecond;
-            /// The same in bytes.
+            /// Bytes sent per second to clients and other nodes, over the last few seconds.
             bytes_per_s: f64 = Gauge PerSecond;
-            /// What the partitions held take in memory.
+            /// Memory used by the partitions stored on this node.
             data_bytes_held: u64 = Gauge Bytes;
-            /// The most queries that ever waited.
+            /// Peak number of queued queries.
             queue_peak: u32 = Gauge One;
-            /// Queries that may wait.
+            /// Maximum number of queued queries.
             queue_capacity: u32 = Gauge One;
-            /// The most queries that ever ran at the same time.
+            /// Peak number of concurrent queries.
             active_peak: u32 = Gauge One;
-            /// Queries let in.
+            /// Number of admitted queries.
             queries_admitted: u64 = Counter One;
-            /// Queries refused.
+            /// Number of rejected queries.
             queries_refused: u64 = Counter One;
-            /// Scans for neighbours that run.
+            /// Number of scans running on behalf of neighbors.
             scans_running: u64 = Gauge One;
-            /// Time since the start.
+            /// Time since the node started.
             uptime_ms: u64 = Gauge Millis;
         }
     };
 }
 
-/// Those of a team at the Leader, in the same way.
+/// The table of per-team metrics on the Leader. See `node_metrics`.
 #[macro_export]
 macro_rules! flow_metrics {
     ($then:ident $with:tt) => {
         $then! {
             $with
-            /// The team, or `none`.
+            /// The team name, or `none` for queries that specify no team.
             flow: String = Label One;
-            /// Its queries that run.
+            /// Number of the team's running queries.
             active: u32 = Gauge One;
-            /// Its queries that wait.
+            /// Number of the team's queued queries.
             queued: u32 = Gauge One;
-            /// Ever started.
+            /// Number of the team's queries that were started.
             admitted: u64 = Counter One;
-            /// Ever refused.
+            /// Number of the team's queries that were rejected.
             refused: u64 = Counter One;
-            /// Ever sent away from the queue: for a flow or client that had less of it, or because too little time was left to end.
+            /// Queries evicted from the queue for a team or client with a smaller share, or to avoid a timeout.
             displaced: u64 = Counter One;
-            /// Median wait of the last 200 that started; absent before the first.
+            /// Median queue time of the last 200 started queries; absent until a query has started.
             wait_p50_us: Option<u64> = Gauge Micros;
-            /// The wait that one in a hundred of them exceeded.
+            /// 99th percentile queue time of the last 200 started queries.
             wait_p99_us: Option<u64> = Gauge Micros;
-            /// Ever charged, in time of a core.
+            /// Total CPU time charged to the team.
             charged_us: u64 = Counter Micros;
         }
     };
 }
 
-/// Those of a link, in the same way.
+/// The table of per-link metrics. See `node_metrics`.
 #[macro_export]
 macro_rules! peer_metrics {
     ($then:ident $with:tt) => {
         $then! {
             $with
-            /// The neighbour.
+            /// The neighbor's id.
             peer: String = Label One;
-            /// From an announcement to its answer; of the last ones.
+            /// Round-trip time of recent announcements to the neighbor.
             round_trip_us: u64 = Gauge Micros;
         }
     };
@@ -206,7 +210,7 @@ macro_rules! define {
         }
 
         impl $name {
-            /// The rows of its table.
+            /// The definitions of the metrics, in field order.
             pub const ROWS: &'static [MetricRow] = &[$(MetricRow {
                 name: stringify!($field),
                 kind: MetricKind::$kind,
@@ -214,7 +218,7 @@ macro_rules! define {
                 help: $help.trim_ascii(),
             },)*];
 
-            /// The values as numbers, in the order of the rows.
+            /// Returns the values as numbers, in the order of [`Self::ROWS`].
             pub fn numbers(&self) -> Vec<Option<f64>> {
                 vec![$(self.$field.number(),)*]
             }
@@ -223,19 +227,19 @@ macro_rules! define {
 }
 
 node_metrics!(define {
-    /// A node's figures. The names of the earlier systems are kept.
+    /// The metrics of one node. Field names are compatible with Overlay's predecessors.
     Metrics
-    /// Every flow that a query was ever offered of, by name.
+    /// One entry for each flow that has submitted a query, sorted by name.
     pub flows: Vec<FlowMetrics>,
-    /// Every neighbour whose link is up.
+    /// One entry for each neighbor whose link is up.
     pub peers: Vec<PeerMetrics>,
 });
 flow_metrics!(define {
-    /// How it stands with one team at the Leader, or with the queries that name none.
+    /// The Leader's metrics for one team, or for the queries that specify no team.
     FlowMetrics
 });
 peer_metrics!(define {
-    /// A link, seen from one end.
+    /// The metrics of one link, measured at one end.
     PeerMetrics
 });
 
@@ -250,7 +254,7 @@ macro_rules! values {
     };
 }
 
-// What is beyond 2^53 is rounded: bytes of a disk that no machine has.
+// Integers above 2^53 are rounded, which exceeds the size in bytes of any real disk.
 values! {
     u32: value => Some(f64::from(*value));
     u64: value => Some(*value as f64);

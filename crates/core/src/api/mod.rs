@@ -1,12 +1,15 @@
-//! The words of requests, answers and failures, for whoever asks and whoever answers. Plain values: nothing here plans,
-//! runs or sends.
+//! Request, response and error types shared by clients and nodes.
 //!
-//! - [`request`] is what a client asks, [`response`] what it gets to see besides rows, [`query_id`] what it asks for
-//!   again by.
-//! - [`failure`] says what went wrong and where; [`reason`] has a row for each thing that can, with what every protocol
-//!   makes of it.
-//! - [`status`] is what a node tells of itself and of the overlay, [`metrics`] what it counts, [`prometheus`] the same
-//!   for scrapers.
+//! These are plain values. This module does not plan, execute or send anything.
+//!
+//! - [`request`]: queries and their options.
+//! - [`response`]: the state, totals, coverage and footer that accompany the rows of a result.
+//! - [`query_id`]: the id by which a client refers to a query and its result.
+//! - [`failure`]: the error type.
+//! - [`reason`]: the table of reason codes and their mapping to each protocol.
+//! - [`status`]: a node's view of itself and of the cluster.
+//! - [`metrics`]: metric definitions.
+//! - [`prometheus`]: formats metrics for Prometheus.
 
 pub mod failure;
 pub mod metrics;

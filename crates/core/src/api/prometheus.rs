@@ -1,14 +1,14 @@
-//! A node's figures as scrapers read them: in Prometheus' text format, version 0.0.4, which node_exporter's textfile
-//! collector takes too, or as OpenMetrics 1.0.
+//! Formats node metrics as Prometheus text (version 0.0.4) or as OpenMetrics 1.0.
 //!
-//! Names go by Prometheus' conventions: base units (seconds, bytes) at the end, `_total` for what only grows. Words are
-//! no figures; who, what and where of a node stand as labels of `overlay_node_info`.
+//! The text format is also accepted by node_exporter's textfile collector. Names follow the Prometheus conventions:
+//! they end in a base unit (seconds, bytes), and counters end in `_total`. A node's id, role, team and state are not
+//! numeric, so they are exposed as labels of `overlay_node_info`.
 
 use std::fmt::Write as _;
 
 use super::metrics::{FlowMetrics, MetricKind, MetricRow, Metrics, PeerMetrics, Unit};
 
-/// The two forms, which differ in how families are named and where they end.
+/// An exposition format. The formats differ in how metric families are named and in the end-of-file marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScrapeFormat {
     Text,
@@ -16,14 +16,15 @@ pub enum ScrapeFormat {
 }
 
 impl ScrapeFormat {
-    /// The one that a scraper asks for.
-    pub fn accepted(accept: &str) -> ScrapeFormat {
+    /// Selects the format from the value of an HTTP `Accept` header.
+    pub fn from_accept_header(accept: &str) -> ScrapeFormat {
         match accept.contains("application/openmetrics-text") {
             true => ScrapeFormat::OpenMetrics,
             false => ScrapeFormat::Text,
         }
     }
 
+    /// Returns the value for the HTTP `Content-Type` header.
     pub fn media_type(self) -> &'static str {
         match self {
             ScrapeFormat::Text => "text/plain; version=0.0.4; charset=utf-8",
@@ -31,9 +32,9 @@ impl ScrapeFormat {
         }
     }
 
-    /// The head of a family, of which this is the name of its samples.
-    fn head(self, name: &str, kind: &str, help: &str) -> String {
-        // There the suffix is the samples' own.
+    /// Returns the `HELP` and `TYPE` lines of the metric family whose samples are called `name`.
+    fn family_header(self, name: &str, kind: &str, help: &str) -> String {
+        // In OpenMetrics, the suffix belongs to the sample name but not to the family name.
         let (family, kind) = match (self, name.strip_suffix("_total"), name.strip_suffix("_info")) {
             (ScrapeFormat::OpenMetrics, Some(family), _) => (family, kind),
             (ScrapeFormat::OpenMetrics, _, Some(family)) => (family, "info"),
@@ -43,9 +44,13 @@ impl ScrapeFormat {
     }
 }
 
-/// The figures of some nodes, each family once.
+/// Formats the metrics of `nodes`. Each metric family appears once, with the samples of all nodes.
 pub fn exposition(nodes: &[Metrics], format: ScrapeFormat) -> String {
-    let mut text = format.head("overlay_node_info", "gauge", "What a node is; always 1.");
+    let mut text = format.family_header(
+        "overlay_node_info",
+        "gauge",
+        "The node's id, role, team and state, as labels. The value is always 1.",
+    );
     for node in nodes {
         let (id, role) = (escaped(&node.process_id), escaped(&node.role));
         let (team, state) = (escaped(&node.team), escaped(&node.state));
@@ -53,49 +58,50 @@ pub fn exposition(nodes: &[Metrics], format: ScrapeFormat) -> String {
             writeln!(text, "overlay_node_info{{node=\"{id}\",role=\"{role}\",team=\"{team}\",state=\"{state}\"}} 1");
     }
     let samples = nodes.iter().map(|node| (format!("node=\"{}\"", escaped(&node.process_id)), node.numbers()));
-    families(&mut text, format, "", Metrics::ROWS, &samples.collect::<Vec<_>>());
+    write_families(&mut text, format, "", Metrics::ROWS, &samples.collect::<Vec<_>>());
     let flows = nodes.iter().flat_map(|node| {
         let labels =
             |flow: &FlowMetrics| format!("node=\"{}\",team=\"{}\"", escaped(&node.process_id), escaped(&flow.flow));
         node.flows.iter().map(move |flow| (labels(flow), flow.numbers()))
     });
-    families(&mut text, format, "team_queries_", FlowMetrics::ROWS, &flows.collect::<Vec<_>>());
+    write_families(&mut text, format, "team_queries_", FlowMetrics::ROWS, &flows.collect::<Vec<_>>());
     let peers = nodes.iter().flat_map(|node| {
         let labels =
             |peer: &PeerMetrics| format!("node=\"{}\",peer=\"{}\"", escaped(&node.process_id), escaped(&peer.peer));
         node.peers.iter().map(move |peer| (labels(peer), peer.numbers()))
     });
-    families(&mut text, format, "link_", PeerMetrics::ROWS, &peers.collect::<Vec<_>>());
+    write_families(&mut text, format, "link_", PeerMetrics::ROWS, &peers.collect::<Vec<_>>());
     if format == ScrapeFormat::OpenMetrics {
         text.push_str("# EOF\n");
     }
     text
 }
 
-/// Every family that has a sample, with all of them.
-fn families(
+/// Appends every metric family that has at least one sample.
+fn write_families(
     text: &mut String,
     format: ScrapeFormat,
     prefix: &str,
     rows: &[MetricRow],
     samples: &[(String, Vec<Option<f64>>)],
 ) {
-    for (at, row) in rows.iter().enumerate() {
-        let values = samples.iter().filter_map(|(labels, values)| Some((labels, values.get(at).copied().flatten()?)));
+    for (index, row) in rows.iter().enumerate() {
+        let values =
+            samples.iter().filter_map(|(labels, values)| Some((labels, values.get(index).copied().flatten()?)));
         let values: Vec<_> = values.collect();
         if values.is_empty() {
             continue;
         }
         let (name, divisor) = name_and_divisor(row);
         let kind = if row.kind == MetricKind::Counter { "counter" } else { "gauge" };
-        text.push_str(&format.head(&format!("overlay_{prefix}{name}"), kind, row.help));
+        text.push_str(&format.family_header(&format!("overlay_{prefix}{name}"), kind, row.help));
         for (labels, value) in values {
             let _ = writeln!(text, "overlay_{prefix}{name}{{{labels}}} {}", value / divisor);
         }
     }
 }
 
-/// The name without our unit and with Prometheus', and how many of ours are one of those.
+/// Returns the Prometheus name of a metric and the divisor that converts its values to the base unit.
 fn name_and_divisor(row: &MetricRow) -> (String, f64) {
     let (stem, unit, divisor) = match row.unit {
         Unit::One | Unit::Bytes => (row.name, "", 1.0),
@@ -107,7 +113,7 @@ fn name_and_divisor(row: &MetricRow) -> (String, f64) {
     (format!("{stem}{unit}{total}"), divisor)
 }
 
-/// A label's value: backslash, quote and line end are written with a backslash.
+/// Escapes backslashes, quotes and newlines in a label value.
 fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -117,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_family_stands_once_with_the_samples_of_all_nodes() {
+    fn each_family_appears_once_with_samples_of_all_nodes() {
         let flow = FlowMetrics { flow: "a\"b".into(), admitted: 7, wait_p50_us: Some(1_500), ..FlowMetrics::default() };
         let leader = Metrics { process_id: "A".into(), uptime_ms: 2_500, flows: vec![flow], ..Metrics::default() };
         let worker = Metrics { process_id: "B".into(), cpu_ms: Some(750), ..Metrics::default() };
@@ -142,8 +148,8 @@ mod tests {
         let all = names.len();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), all, "a family stands twice");
-        // What the system does not tell has no sample, and nobody has a link.
+        assert_eq!(names.len(), all, "duplicate metric family");
+        // Absent values produce no sample, and neither node has a link.
         assert!(!text.contains("overlay_cpu_seconds_total{node=\"A\"}") && !text.contains("link"), "{text}");
     }
 }

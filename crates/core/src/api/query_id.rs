@@ -1,10 +1,12 @@
-//! The id of a query, which is that of its result.
+//! Query identifiers.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// The id of one query and of its result: 128 random bits, drawn by the caller so that nobody can guess another's.
-/// Written as 32 lower-case hexadecimal digits.
+/// Identifies a query and its result.
+///
+/// The id consists of 128 random bits, supplied by the caller, so that a client cannot guess the id of another client's
+/// query. It is formatted as 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u128);
 
@@ -20,16 +22,16 @@ impl fmt::Debug for QueryId {
     }
 }
 
-/// A text that is no query id.
+/// The error returned when a string is not a valid query id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not a query id (32 hexadecimal digits): {0:?}")]
+#[error("invalid query id {0:?}; expected 32 hexadecimal digits")]
 pub struct BadQueryId(String);
 
 impl FromStr for QueryId {
     type Err = BadQueryId;
 
     fn from_str(text: &str) -> Result<QueryId, BadQueryId> {
-        // The digits are checked one by one because `from_str_radix` also takes a sign.
+        // Check the digits explicitly because `from_str_radix` also accepts a sign.
         let bad = || BadQueryId(text.chars().take(64).collect());
         if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(bad());
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_id_is_32_hexadecimal_digits() {
+    fn parses_exactly_32_hexadecimal_digits() {
         for id in [0, 1, 0xdead_beef, u128::MAX] {
             let text = QueryId(id).to_string();
             assert_eq!(text.len(), 32);

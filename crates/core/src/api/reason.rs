@@ -1,45 +1,47 @@
-//! Why requests fail: one row for each reason, with what every protocol and every program makes of it.
+//! The table of reason codes. Each row maps one cause of failure to a gRPC code, an HTTP status, an SQLSTATE and an
+//! exit code.
 //!
-//! The words are part of the wire: programs go by them, so a word that is there keeps its meaning. A new reason is a
-//! new row, and nothing else has to know of it. `docs/errors.md` shows the same table.
+//! Reason codes are part of the wire protocol and programs match on them, so an existing code must keep its meaning.
+//! Adding a reason only requires a new row, whose description must fit on one line. `docs/reference/errors.md` contains
+//! the same table.
 //!
-//! Sources: gRPC's codes as their documentation means them; HTTP's as `google/rpc/code.proto` maps them, with a more
-//! exact one where HTTP has it; SQLSTATE as in PostgreSQL's appendix of error codes.
+//! gRPC codes follow the gRPC documentation. HTTP statuses follow `google/rpc/code.proto`, unless HTTP has a more
+//! specific status. SQLSTATE values follow the error code appendix of the PostgreSQL manual.
 
 use std::process::ExitCode;
 
-/// What the asker can do about a failure. The names are those of gRPC's status codes.
+/// The category of a failure, which determines how the caller can react. Variants are named after gRPC status codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FailureKind {
-    /// The request is at fault: change it.
+    /// The request is invalid and must be changed.
     InvalidArgument,
-    /// There is no such query or result, or not any more.
+    /// The query or result does not exist, or no longer exists.
     NotFound,
-    /// Past the end of a result.
+    /// The requested position is past the end of the result.
     OutOfRange,
-    /// A bound is reached: later, or with less.
+    /// A limit was reached. Retry later or request less.
     ResourceExhausted,
-    /// Time was over.
+    /// The deadline passed.
     DeadlineExceeded,
-    /// A node or partition cannot be reached: later, elsewhere, or with `allow_partial`.
+    /// A node or partition is unreachable. Retry later, on another node, or with `allow_partial`.
     Unavailable,
-    /// Not in this state, or not to this node.
+    /// The request is not valid in the current state or on this node.
     FailedPrecondition,
-    /// Another process with the same id is alive.
+    /// Another process with the same id is running.
     AlreadyExists,
-    /// Somebody cancelled it.
+    /// The request was cancelled.
     Cancelled,
-    /// Bytes were damaged, or do not fit together.
+    /// Data is corrupt or inconsistent.
     DataLoss,
-    /// A fault of ours.
+    /// An internal error occurred.
     Internal,
-    /// The engine failed on the query, and would fail on it elsewhere. Between nodes only: clients hear
+    /// The engine failed on the query and would fail on any other node. Used only between nodes; clients receive
     /// [`Reason::Engine`].
     Unknown,
 }
 
 impl FailureKind {
-    /// The name of the code.
+    /// Returns the name of the gRPC status code.
     pub fn name(self) -> &'static str {
         match self {
             FailureKind::InvalidArgument => "INVALID_ARGUMENT",
@@ -57,13 +59,13 @@ impl FailureKind {
         }
     }
 
-    /// Whether it says something of the query, not of the node that it came from: no other holder could do better.
-    pub fn is_of_query(self) -> bool {
+    /// Returns whether the query itself caused the failure, so that retrying on another replica would not help.
+    pub fn is_caused_by_query(self) -> bool {
         matches!(self, FailureKind::InvalidArgument | FailureKind::Unknown)
     }
 }
 
-/// What the end of a program says to a script.
+/// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exit(pub u8);
 
@@ -77,57 +79,57 @@ impl Exit {
     pub const OK: Exit = Exit(0);
     pub const FAILED: Exit = Exit(1);
     pub const USAGE: Exit = Exit(2);
-    /// The answer is there, with gaps that were allowed.
+    /// The result is incomplete, and the client allowed partial results.
     pub const PARTIAL: Exit = Exit(3);
     pub const UNREACHABLE: Exit = Exit(4);
-    /// Admission had no place.
+    /// Admission control rejected the query.
     pub const REFUSED: Exit = Exit(5);
     pub const TIMEOUT: Exit = Exit(124);
     pub const INTERRUPTED: Exit = Exit(130);
 }
 
-/// What is made of a reason.
+/// The properties of a reason: its code, its mapping to each protocol, and its documentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReasonRow {
-    /// The word for programs, beside the code.
-    pub word: &'static str,
+    /// The machine-readable reason code, sent along with the gRPC status code.
+    pub code: &'static str,
     pub kind: FailureKind,
     pub http: u16,
-    /// Five characters.
+    /// The five-character SQLSTATE.
     pub sqlstate: &'static str,
     pub exit: Exit,
-    /// What to do about it. `{after}` stands for the time after which to ask again.
+    /// The suggested remedy. `{after}` is a placeholder for the retry delay.
     pub hint: Option<&'static str>,
-    /// What it means, in a sentence.
-    pub about: &'static str,
+    /// A one-sentence description for users.
+    pub description: &'static str,
 }
 
 macro_rules! reasons {
     ($(
-        #[doc = $about:literal]
-        $reason:ident = $word:literal, $kind:ident, $http:literal, $sqlstate:literal, $exit:ident $(, $hint:expr)?;
+        #[doc = $description:literal]
+        $reason:ident = $code:literal, $kind:ident, $http:literal, $sqlstate:literal, $exit:ident $(, $hint:expr)?;
     )*) => {
-        /// Why a request failed.
+        /// The cause of a failed request.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Reason {
-            $(#[doc = $about] $reason,)*
+            $(#[doc = $description] $reason,)*
         }
 
         impl Reason {
-            /// All of them, as they stand in the table.
+            /// All reasons, in table order.
             pub const ALL: &[Reason] = &[$(Reason::$reason,)*];
 
-            /// What is made of it.
+            /// Returns the properties of this reason.
             pub fn row(self) -> &'static ReasonRow {
                 match self {
                     $(Reason::$reason => &ReasonRow {
-                        word: $word,
+                        code: $code,
                         kind: FailureKind::$kind,
                         http: $http,
                         sqlstate: $sqlstate,
                         exit: Exit::$exit,
                         hint: [$(Some($hint),)? None][0],
-                        about: $about,
+                        description: $description,
                     },)*
                 }
             }
@@ -135,200 +137,202 @@ macro_rules! reasons {
     };
 }
 
-const AGAIN: &str = "try again in about {after}";
-const MORE_TIME: &str = "give it more time with --timeout SECONDS";
-const SOME_ARE_MISSING: &str = "start the missing nodes, or take what there is with --allow-partial";
+const RETRY_HINT: &str = "try again in about {after}";
+const TIMEOUT_HINT: &str = "increase the timeout with --timeout SECONDS";
+const MISSING_NODES_HINT: &str = "start the missing nodes, or accept an incomplete result with --allow-partial";
 
 reasons! {
-    // The request is at fault.
-    /// What is asked cannot be understood, or names what there is not.
+    // Invalid requests.
+    /// The query is invalid or refers to a name that does not exist.
     Query = "QUERY", InvalidArgument, 400, "42000", USAGE;
-    /// A statement that is not carried out here.
-    SqlRefused = "SQL_REFUSED", InvalidArgument, 400, "0A000", USAGE, "see `overlay sql --help` for what can be asked";
-    /// A value that the query computes with: a cast, a division, a number that is too large.
+    /// The SQL statement is not supported.
+    SqlRefused = "SQL_REFUSED", InvalidArgument, 400, "0A000", USAGE, "see `overlay sql --help` for the supported SQL";
+    /// Evaluating an expression failed, for example because of an invalid cast, a division by zero or an overflow.
     Execution = "EXECUTION", InvalidArgument, 400, "22000", USAGE;
-    /// One row is larger than any client takes.
+    /// A single row exceeds the maximum message size.
     RowBytes = "ROW_BYTES", InvalidArgument, 400, "54000", USAGE;
-    /// A message of the answer is larger than clients take, for its columns' names.
+    /// The column names of the result make a message exceed the maximum message size.
     MessageBytes = "MESSAGE_BYTES", InvalidArgument, 400, "54000", USAGE;
-    /// A request is longer than any that is meant.
+    /// The request exceeds the maximum request size.
     RequestBytes = "REQUEST_BYTES", InvalidArgument, 413, "54000", USAGE;
-    /// A page of another site had a browser ask.
+    /// A browser sent the request on behalf of a page from another site.
     ForeignPage = "FOREIGN_PAGE", InvalidArgument, 403, "42501", USAGE;
-    /// This is no query's id.
+    /// The query id is malformed.
     BadUid = "BAD_UID", InvalidArgument, 400, "22023", USAGE;
-    /// A message that cannot be: a number out of its range, a field that is missing.
+    /// The message is malformed, for example because a number is out of range or a field is missing.
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
-    /// There is no such data set among those that were added, or one that must not be there.
+    /// The dataset was never added, its name is already in use, or the change to it is invalid.
     Dataset = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay dataset list`";
-    /// There is no strategy of that name.
+    /// The strategy name is unknown.
     Strategy = "STRATEGY", InvalidArgument, 400, "22023", USAGE;
-    /// There is no encoding of that name.
+    /// The encoding name is unknown.
     NoEncoding = "NO_ENCODING", InvalidArgument, 400, "22023", USAGE;
 
-    // What is asked for is not there.
-    /// The rows were acknowledged by their reader, and let go.
+    // Missing queries and results.
+    /// The rows were released after the client acknowledged them.
     Acknowledged = "acknowledged", NotFound, 410, "02000", FAILED;
-    /// Others needed the memory of the result.
+    /// The result was evicted to free memory for other results.
     Evicted = "evicted", NotFound, 410, "02000", FAILED;
-    /// Nobody read the finished result for its time to live.
+    /// The finished result expired because it was not read within its time to live.
     Expired = "expired", NotFound, 410, "02000", FAILED;
-    /// Nobody attended to the query.
+    /// The result was discarded because no client was reading or polling the query.
     Abandoned = "abandoned", NotFound, 410, "02000", FAILED;
     /// The result was cancelled.
     CancelledResult = "cancelled", NotFound, 410, "02000", FAILED;
-    /// Nobody knows this query, or not any more.
-    UnknownQuery = "unknown", NotFound, 404, "02000", FAILED, "ask anew: a Leader that ends takes its queries with it";
-    /// A chunk behind the last one.
+    /// The query id is unknown or has expired.
+    UnknownQuery = "unknown", NotFound, 404, "02000", FAILED, "run the query again; queries are lost when the Leader stops";
+    /// The requested chunk is past the end of the result.
     PastTheEnd = "PAST_THE_END", OutOfRange, 400, "02000", FAILED;
 
-    // A bound is reached.
-    /// The queue has no place.
-    QueueFull = "QUEUE_FULL", ResourceExhausted, 429, "53300", REFUSED, AGAIN;
-    /// The query lost its place in the queue to somebody who had less.
-    Displaced = "DISPLACED", ResourceExhausted, 429, "53300", REFUSED, AGAIN;
-    /// It would not end in its time.
+    // Exceeded limits.
+    /// The admission queue is full.
+    QueueFull = "QUEUE_FULL", ResourceExhausted, 429, "53300", REFUSED, RETRY_HINT;
+    /// The query was evicted from the queue in favor of a team or client with a smaller share of it.
+    Displaced = "DISPLACED", ResourceExhausted, 429, "53300", REFUSED, RETRY_HINT;
+    /// The query was rejected because it is not expected to finish before its deadline.
     DeadlineCannotBeMet = "DEADLINE_CANNOT_BE_MET", ResourceExhausted, 429, "53300", REFUSED;
-    /// The Leader is short of memory and begins no SQL for a moment.
-    ShortOfMemory = "SHORT_OF_MEMORY", ResourceExhausted, 429, "53200", REFUSED, AGAIN;
-    /// The statement wants more memory than it may have.
+    /// The Leader is low on memory and is temporarily rejecting SQL statements.
+    ShortOfMemory = "SHORT_OF_MEMORY", ResourceExhausted, 429, "53200", REFUSED, RETRY_HINT;
+    /// The statement exceeded its memory limit.
     Memory = "MEMORY", ResourceExhausted, 507, "53200", FAILED;
-    /// The result is larger than all results may be.
+    /// The result exceeds the total size limit for results.
     ResultBytes = "RESULT_BYTES", ResourceExhausted, 507, "53400", FAILED;
-    /// There is no room for more data sets, or for more of one.
+    /// A limit on the number or size of datasets, or on the number of joined nodes, was reached.
     Datasets = "DATASETS", ResourceExhausted, 507, "53400", FAILED;
-    /// The disk below `state_dir` has no room for the rows.
+    /// The disk that contains `state_dir` has no space left for spilled rows.
     SpoolFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
-    /// A node has as many scans as it takes.
+    /// A node reached its limit on concurrent scans.
     Scans = "SCANS", ResourceExhausted, 429, "53300", FAILED;
-    /// Too much of requests that are not whole yet is under way.
+    /// The buffer for partially received requests is full.
     Requests = "REQUESTS", ResourceExhausted, 429, "53300", FAILED;
-    /// The log has as many readers as it takes.
+    /// The limit on concurrent log readers was reached.
     LogReaders = "LOG_READERS", ResourceExhausted, 429, "53300", FAILED;
 
-    // Time was over.
-    /// The query's time was over before it ended.
-    Deadline = "DEADLINE", DeadlineExceeded, 504, "57014", TIMEOUT, MORE_TIME;
-    /// A request was not whole in its time.
+    // Timeouts.
+    /// The query did not finish before its deadline.
+    Deadline = "DEADLINE", DeadlineExceeded, 504, "57014", TIMEOUT, TIMEOUT_HINT;
+    /// The request was not received completely within the time limit.
     RequestTime = "REQUEST_TIME", DeadlineExceeded, 408, "57014", TIMEOUT;
-    /// A call had no answer in its time.
-    Timeout = "TIMEOUT", DeadlineExceeded, 504, "57014", TIMEOUT, MORE_TIME;
+    /// A call timed out before its response arrived.
+    Timeout = "TIMEOUT", DeadlineExceeded, 504, "57014", TIMEOUT, TIMEOUT_HINT;
 
-    // Not now, or not here.
-    /// Nobody could send all of these days.
-    MissingPartitions = "MISSING_PARTITIONS", Unavailable, 503, "58000", FAILED, SOME_ARE_MISSING;
-    /// A node was never heard, so nobody knows which days are missing.
-    NeverAnnounced = "NEVER_ANNOUNCED", Unavailable, 503, "58000", FAILED, SOME_ARE_MISSING;
-    /// The node takes no more queries: it was asked to end.
+    // Unavailable nodes and failed preconditions.
+    /// Some partitions could not be read from any replica.
+    MissingPartitions = "MISSING_PARTITIONS", Unavailable, 503, "58000", FAILED, MISSING_NODES_HINT;
+    /// A node has never reported its partitions, so the result cannot be verified as complete.
+    NeverAnnounced = "NEVER_ANNOUNCED", Unavailable, 503, "58000", FAILED, MISSING_NODES_HINT;
+    /// The node is draining before shutdown and accepts no new queries.
     Draining = "DRAINING", Unavailable, 503, "57P01", FAILED;
-    /// The node ends.
+    /// The node is shutting down.
     Ending = "ENDING", Unavailable, 503, "57P01", FAILED;
-    /// The node has no copy of the day to give.
+    /// The node cannot provide, accept or drop a replica of the partition.
     NoCopy = "NO_COPY", Unavailable, 503, "58000", FAILED;
-    /// Those who should hold what is to be added do not have it yet.
-    NotHeld = "NOT_HELD", Unavailable, 503, "58000", FAILED, "look with `overlay status`, then do the same again";
+    /// The nodes that should store the new partitions have not received them yet.
+    NotHeld = "NOT_HELD", Unavailable, 503, "58000", FAILED, "check `overlay status`, then retry";
     /// The node has started or resumed, and has not yet caught up with the members that it can reach.
     NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
     /// A write was interrupted and may or may not have taken effect.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable, 503, "40003", FAILED,
         "check `overlay dataset list`; repeating `dataset add` is safe";
-    /// A link went while it was needed.
+    /// A link failed while it was in use.
     NoLink = "NO_LINK", Unavailable, 503, "08006", FAILED;
-    /// The Leader was started again, and has lost the query.
+    /// The Leader restarted and lost the query.
     LeaderRestarted = "LEADER_RESTARTED", Unavailable, 503, "08006", FAILED;
-    /// The Leader has fallen silent, and another node leads.
+    /// The Leader stopped responding, and another node has taken over.
     LeaderSilent = "LEADER_SILENT", Unavailable, 503, "08006", FAILED;
-    /// The Leader was lost during a result, and the next Leader has another table version or returns other rows.
+    /// The Leader failed while sending a result, and the new Leader has a different table version or different rows.
     AnswerChanged = "ANSWER_CHANGED", Unavailable, 503, "08006", FAILED;
-    /// Queries are the Leader's, and this is another node.
+    /// The request was sent to a node that is not the Leader.
     NotTheLeader = "NOT_THE_LEADER", FailedPrecondition, 421, "55000", FAILED;
     /// A byte range cannot be served exactly.
     ByteRange = "BYTE_RANGE", FailedPrecondition, 412, "55000", FAILED;
     /// The result has changed since the client read its length, its ETag or another byte range.
     ResultChanged = "RESULT_CHANGED", FailedPrecondition, 412, "55000", FAILED;
-    /// Nodes have different rows for the same day.
+    /// Nodes have different data for the same date.
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
-    /// A data set was changed on both sides of a split.
+    /// A dataset was changed on both sides of a network split.
     DatasetConflict = "DATASET_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
-        "look with `overlay dataset conflicts`, then decide with `overlay dataset resolve NAME`, or with `--keep NODE` behind it";
+        "list the conflicts with `overlay dataset conflicts`, then run `overlay dataset resolve NAME`, \
+             optionally with `--keep NODE`";
     /// The configurations of two nodes differ.
     Fingerprint = "FINGERPRINT", FailedPrecondition, 409, "55000", FAILED;
-    /// The call has no key, or that of another cluster.
+    /// The request has no cluster key, or has the key of another cluster.
     ClusterKey = "CLUSTER_KEY", FailedPrecondition, 401, "28000", USAGE,
         "run the command in a node's directory, or copy cluster.key from a state directory that has it; restart nodes that use another key";
-    /// The query comes from a machine that is none of the overlay's.
+    /// The query was sent from a host that is not part of the cluster.
     ForeignHost = "FOREIGN_HOST", FailedPrecondition, 403, "28000", USAGE,
-        "ask on a machine of the overlay, or let anybody ask: \"clients_insecure\": true in the configuration";
-    /// A node wants to join, and its token is none, or was used.
+        "run the query on a host of the cluster, or allow all hosts with \"clients_insecure\": true in the \
+             configuration";
+    /// The join token is invalid or has already been used.
     JoinToken = "JOIN_TOKEN", FailedPrecondition, 401, "28000", USAGE,
-        "ask for one where the configuration is: overlay join-token";
-    /// A node wants to join as one that has left.
+        "create a token by running `overlay join-token` in the directory that contains the cluster's configuration";
+    /// A node tried to join with the identity of a node that has left the cluster.
     HasLeft = "HAS_LEFT", FailedPrecondition, 409, "55000", FAILED;
     /// Removing the node would lose partitions that no other live member has.
     LastReplica = "LAST_REPLICA", FailedPrecondition, 409, "55000", FAILED;
-    /// No link between the two is configured.
+    /// No link is configured between the two nodes.
     NotANeighbor = "NOT_A_NEIGHBOR", FailedPrecondition, 409, "55000", FAILED;
-    /// No such link was adopted.
+    /// No adopted link exists between the two nodes.
     NotAdopted = "NOT_ADOPTED", FailedPrecondition, 409, "55000", FAILED;
-    /// The node does not hear the Leader either.
+    /// The node cannot accept an adopted link because it has no route to the Leader either.
     NoLeader = "NO_LEADER", FailedPrecondition, 409, "55000", FAILED;
-    /// A Leader ordered it that was started again since.
+    /// The request was issued by a Leader that has since restarted.
     OldLeader = "OLD_LEADER", FailedPrecondition, 409, "55000", FAILED;
-    /// Another node is meant, or this one by a name that is not its own.
+    /// The request is addressed to another node, or uses a name that does not belong to this node.
     AnotherNode = "ANOTHER_NODE", FailedPrecondition, 421, "55000", FAILED;
-    /// The node writes no log file, or it cannot be read.
+    /// The node has no log file, or the file cannot be opened.
     NoLog = "NO_LOG", FailedPrecondition, 409, "55000", FAILED;
-    /// Another process with this id is alive.
+    /// Another process with this node id is running.
     IdInUse = "ID_IN_USE", AlreadyExists, 409, "55006", FAILED;
 
-    // Somebody did not want it any more.
+    // Cancellations.
     /// The query was cancelled.
     Cancelled = "CANCELLED", Cancelled, 499, "57014", FAILED;
-    /// Nobody attended to the query, so it was ended.
+    /// The query was cancelled because no client was reading or polling it.
     Unattended = "ABANDONED", Cancelled, 499, "57014", FAILED;
-    /// The answer could not be written where it should go.
+    /// The result could not be written to its destination.
     Output = "OUTPUT", Cancelled, 499, "58030", FAILED;
 
-    // What came is not what was sent.
-    /// Rows came twice, or not at all, and nobody said so: never an answer.
+    // Lost or corrupt data.
+    /// Rows were duplicated or lost without being reported, so the result was discarded.
     CoverageViolation = "COVERAGE_VIOLATION", DataLoss, 500, "XX001", FAILED;
-    /// Bytes of an answer are damaged, or do not fit together.
+    /// The result data is corrupt or inconsistent.
     Damaged = "DAMAGED", DataLoss, 500, "XX001", FAILED;
-    /// The answer broke off.
+    /// The result stream ended before its footer.
     NoFooter = "NO_FOOTER", DataLoss, 500, "XX001", FAILED;
-    /// Rows that waited on disk cannot be read back.
+    /// Rows that were spilled to disk could not be read back.
     SpoolDamaged = "SPOOL_DAMAGED", DataLoss, 500, "XX001", FAILED;
 
-    // A fault of ours, or of the machine.
+    // Internal and system errors.
     /// The statement could not be planned.
     Plan = "PLAN", Internal, 500, "XX000", FAILED;
-    /// The engine failed on the query.
+    /// The query engine failed while executing the query.
     Engine = "ENGINE", Internal, 500, "XX000", FAILED;
     /// Rows could not be encoded.
     Encoding = "ENCODING", Internal, 500, "XX000", FAILED;
     /// A task of the query panicked.
     Panic = "PANIC", Internal, 500, "XX000", FAILED;
-    /// The result is in a state that it cannot be in.
+    /// The result is in an invalid state.
     ResultState = "RESULT", Internal, 500, "XX000", FAILED;
-    /// A route leads back to where it came from.
+    /// A route contains a loop.
     Loop = "LOOP", Internal, 500, "XX000", FAILED;
-    /// The system gives no random bytes.
+    /// The operating system failed to provide random bytes.
     Random = "RANDOM", Internal, 500, "58000", FAILED;
-    /// Rows could not be written to disk.
+    /// Rows could not be spilled to disk.
     Spool = "SPOOL", Internal, 500, "58030", FAILED;
-    /// What a node has to remember cannot be written to its disk, or read.
+    /// The node could not read or write its persistent state.
     Storage = "STORAGE", Internal, 500, "58030", FAILED;
-    /// The log cannot be read.
+    /// Reading the log failed.
     Log = "LOG", Internal, 500, "58030", FAILED;
 
-    /// A reason that only another release knows; the code and the message hold.
+    /// The reason code is unknown to this release. The status code and the message are still valid.
     Unlisted = "UNLISTED", Internal, 500, "XX000", FAILED;
 }
 
 impl Reason {
-    /// The reason of that word; [`Reason::Unlisted`] if this release has none.
-    pub fn by_word(word: &str) -> Reason {
-        Reason::ALL.iter().copied().find(|reason| reason.row().word == word).unwrap_or(Reason::Unlisted)
+    /// Returns the reason with this code, or [`Reason::Unlisted`] if the code is unknown to this release.
+    pub fn from_code(code: &str) -> Reason {
+        Reason::ALL.iter().copied().find(|reason| reason.row().code == code).unwrap_or(Reason::Unlisted)
     }
 }
 
@@ -342,31 +346,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_word_stands_for_one_reason() {
-        let words: BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.row().word).collect();
-        assert_eq!(words.len(), Reason::ALL.len());
+    fn reason_codes_are_unique_and_round_trip() {
+        let codes: BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.row().code).collect();
+        assert_eq!(codes.len(), Reason::ALL.len());
         for reason in Reason::ALL {
             let row = reason.row();
-            assert_eq!(Reason::by_word(row.word), *reason);
+            assert_eq!(Reason::from_code(row.code), *reason);
             let is_state = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
             assert!(row.sqlstate.len() == 5 && row.sqlstate.chars().all(is_state), "{row:?}");
             assert!((400..600).contains(&row.http), "{row:?}");
         }
-        assert_eq!(Reason::by_word("NEXT_YEARS"), Reason::Unlisted);
+        assert_eq!(Reason::from_code("NEXT_YEARS"), Reason::Unlisted);
     }
 
-    /// The documentation has the table as it is.
     #[test]
-    fn the_documentation_has_every_row() {
+    fn documentation_matches_reason_table() {
         let mut table =
             String::from("| reason | gRPC | HTTP | SQLSTATE | exit | what happened |\n|---|---|---|---|---|---|\n");
         for reason in Reason::ALL {
-            let ReasonRow { word, kind, http, sqlstate, exit, about, .. } = reason.row();
-            let (kind, exit, about) = (kind.name(), exit.0, about.trim());
-            let _ = writeln!(table, "| `{word}` | {kind} | {http} | {sqlstate} | {exit} | {about} |");
+            let ReasonRow { code, kind, http, sqlstate, exit, description, .. } = reason.row();
+            let (kind, exit, about) = (kind.name(), exit.0, description.trim());
+            let _ = writeln!(table, "| `{code}` | {kind} | {http} | {sqlstate} | {exit} | {about} |");
         }
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors.md");
-        let text = fs::read_to_string(&path).expect("docs/errors.md");
-        assert!(text.contains(&table), "docs/errors.md should have this table:\n{table}");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors.md");
+        let text = fs::read_to_string(&path).expect("docs/reference/errors.md");
+        assert!(text.contains(&table), "docs/reference/errors.md should have this table:\n{table}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a client asks, and how it wants the answer.
+//! Queries and their options.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,23 +10,24 @@ use crate::{DateRange, Team};
 /// The name of the chunk encoding that the Rust client and the command line request by default.
 pub const DEFAULT_ENCODING: &str = "packed";
 
-/// The most time a query or scan has, whatever is asked: about 32 years. gRPC cannot write times that are much longer,
-/// and clocks cannot add them.
+/// The upper bound on the timeout of a query or scan, about 32 years. Much longer durations cannot be encoded by gRPC
+/// and overflow clock arithmetic.
 pub const TIME_LEFT_MAX: Duration = Duration::from_secs(1_000_000_000);
 
-/// The catalog and the schema of all tables, for those who write names out or look through them.
+/// The SQL catalog that contains all tables, used in qualified names and metadata listings.
 pub const CATALOG: &str = "overlay";
-/// See [`CATALOG`].
+/// The SQL schema that contains all tables.
 pub const SCHEMA: &str = "public";
 
-/// What a client asks.
+/// The content of a query: a range filter or an SQL statement.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Ask {
+pub enum QueryKind {
     Range(RangeFilter),
     Sql(String),
 }
 
-/// A box on the map, edges included. One whose west is greater than its east crosses 180 degrees, as in GeoJSON.
+/// A geographic bounding box in degrees, including its edges. If `west` is greater than `east`, the box crosses the
+/// antimeridian, as in GeoJSON.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BoundingBox {
     pub south: f64,
@@ -38,78 +39,80 @@ pub struct BoundingBox {
 impl FromStr for BoundingBox {
     type Err = String;
 
-    /// Reads `south,west,north,east` in degrees.
+    /// Parses `south,west,north,east`, in degrees.
     fn from_str(text: &str) -> Result<BoundingBox, String> {
         let numbers: Vec<f64> = text
             .split(',')
             .map(|number| number.trim().parse::<f64>().map_err(|_| format!("{number:?} is not a number")))
             .collect::<Result<_, _>>()?;
         let [south, west, north, east] = numbers[..] else {
-            return Err(format!("{}; write south,west,north,east", plural(numbers.len(), "number")));
+            return Err(format!("found {}; expected south,west,north,east", plural(numbers.len(), "number")));
         };
         if numbers.iter().any(|number| !number.is_finite()) {
-            return Err("the numbers must be finite".to_owned());
+            return Err("coordinates must be finite".to_owned());
         }
         if !(-90.0..=90.0).contains(&south) || !(-90.0..=90.0).contains(&north) {
-            return Err("south and north are degrees of latitude, -90 to 90; write south,west,north,east".to_owned());
+            return Err("south and north must be latitudes from -90 to 90; expected south,west,north,east".to_owned());
         }
         if !(-180.0..=180.0).contains(&west) || !(-180.0..=180.0).contains(&east) {
-            let across = "a box across 180 degrees has its west greater than its east, such as 50,170,55,-170";
-            return Err(format!("west and east are degrees of longitude, -180 to 180; {across}"));
+            let hint = "to cross the 180th meridian, make west greater than east, as in 50,170,55,-170";
+            return Err(format!("west and east must be longitudes from -180 to 180; {hint}"));
         }
         if south > north {
-            return Err(format!("south, {south}, must not lie above north, {north}"));
+            return Err(format!("south ({south}) must not be greater than north ({north})"));
         }
         Ok(BoundingBox { south, west, north, east })
     }
 }
 
-/// Conditions that all have to hold; bounds are inclusive, and a missing concentration matches no bound.
+/// The filters of a range query. A row must satisfy all of them. Bounds are inclusive, and a null concentration matches
+/// no bound.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RangeFilter {
-    /// The table of a data set; `None`: the first.
+    /// The table to query, or `None` for the first dataset.
     pub table: Option<String>,
-    /// Compared without regard to letter case.
+    /// The pollutant, compared case-insensitively.
     pub parameter: Option<String>,
     pub min: Option<f64>,
     pub max: Option<f64>,
-    /// Whole days in the session time zone, both included.
+    /// An inclusive range of days in the session time zone.
     pub dates: Option<DateRange>,
     pub bbox: Option<BoundingBox>,
-    /// The whole name, whatever its letter case.
+    /// The full name of the agency, compared case-insensitively.
     pub agency: Option<String>,
-    /// A part of the site's name, the same.
+    /// A substring of the site name, compared case-insensitively.
     pub site_contains: Option<String>,
     /// Hour of the day, 0 to 23, in the session time zone.
     pub hour: Option<u8>,
-    /// Least Air Quality Index. What has none matches no bound.
+    /// The minimum Air Quality Index. Rows without an index do not match.
     pub aqi_min: Option<i16>,
-    /// The columns wanted, in this order; empty means all.
+    /// The columns to return, in order. Empty selects all columns.
     pub columns: Vec<String>,
 }
 
-/// A query as a client opens it.
+/// A query and its options, as submitted by a client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QuerySpec {
-    pub ask: Ask,
-    /// The session time zone. It decides where days begin, and labels the instants of the result.
+    pub kind: QueryKind,
+    /// The session time zone. It determines day boundaries and the time zone of timestamps in the result.
     pub time_zone: TimeZone,
-    /// The team that is billed.
+    /// The team to which the query is charged.
     pub team: Option<Team>,
-    /// A name of the table of encodings.
+    /// The name of the chunk encoding.
     pub encoding: &'static str,
-    /// Time until the client gives up; `None`: the Leader's `deadline_s`.
+    /// The time remaining until the client's deadline, or `None` to use the Leader's `deadline_s`.
     pub time_left: Option<Duration>,
     pub allow_partial: bool,
     pub limit: Option<u64>,
-    /// Rows come in an order that depends on them alone, so that the answer is the same each time. It takes longer.
+    /// Whether to sort the rows by their values, so that every run returns an identical result. Sorting takes extra
+    /// time.
     pub fixed_order: bool,
-    /// Losing the stream of chunks ends the query; else it is a pause.
+    /// Whether losing the chunk stream cancels the query. Otherwise the client can resume the stream.
     pub cancel_on_disconnect: bool,
-    /// Answer when the totals are known.
+    /// Whether to delay the response until the row and chunk totals are known.
     pub wait: bool,
-    /// Once it has ended its chunks are counted, so that several readers can each have a part, as often as they want:
-    /// losing a stream of a part ends nothing, and the rows stay for their time to live.
+    /// Whether the finished result can be read in parts, repeatedly and by several readers. Losing the stream of one
+    /// part does not cancel the query, and the rows are retained for their time to live.
     pub in_parts: bool,
     /// The statement is planned but not run. The result has no rows, and a column `$n` for each parameter whose type
     /// can be inferred.
@@ -117,11 +120,11 @@ pub struct QuerySpec {
 }
 
 impl QuerySpec {
-    /// Everything as a client gets it that asks for nothing special: Arrow, the Leader's deadline, every row or none,
-    /// billed to nobody, on after a lost connection.
-    pub fn of(ask: Ask) -> QuerySpec {
+    /// Creates a query with default options: UTC, the default encoding, the Leader's deadline, no partial results, no
+    /// team, and no cancellation on disconnect.
+    pub fn new(kind: QueryKind) -> QuerySpec {
         QuerySpec {
-            ask,
+            kind,
             time_zone: TimeZone::UTC,
             team: None,
             encoding: DEFAULT_ENCODING,
@@ -136,10 +139,10 @@ impl QuerySpec {
         }
     }
 
-    /// The same without what was asked, which may be long: what is kept of a query that has ended.
-    pub fn without_ask(&self) -> QuerySpec {
+    /// Returns a copy without the statement or filter, which may be large. This copy is retained after a query ends.
+    pub fn options_only(&self) -> QuerySpec {
         let QuerySpec {
-            ask: _,
+            kind: _,
             time_zone,
             team,
             encoding,
@@ -153,7 +156,7 @@ impl QuerySpec {
             parameters_only,
         } = self;
         QuerySpec {
-            ask: Ask::Sql(String::new()),
+            kind: QueryKind::Sql(String::new()),
             time_zone: *time_zone,
             team: team.clone(),
             encoding,

@@ -1,4 +1,4 @@
-//! What a client gets to see of its query besides rows: state, totals, coverage, the footer.
+//! The metadata that accompanies the rows of a result: state, totals, coverage and footer.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,30 +9,30 @@ use serde::{Deserialize, Serialize};
 use super::query_id::QueryId;
 use crate::{Date, DateRange, Link, NodeId, Team};
 
-/// Where a query stands.
+/// The lifecycle state of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum QueryState {
-    /// In the queue.
+    /// Waiting in the admission queue.
     Accepted,
     Running,
-    /// Ended, every row is there.
+    /// Finished with a complete result.
     Ready,
-    /// Ended, with gaps that the client allowed.
+    /// Finished with missing partitions, which the client allowed.
     Partial,
     Cancelled,
-    /// Its time was over before it ended.
+    /// Stopped because its deadline passed.
     Expired,
     Failed,
 }
 
 impl QueryState {
-    /// Whether nothing more will happen.
+    /// Returns whether the state is final.
     pub fn has_ended(self) -> bool {
         !matches!(self, QueryState::Accepted | QueryState::Running)
     }
 
-    /// The name on the wire.
+    /// Returns the name used in the wire protocol.
     pub fn name(self) -> &'static str {
         match self {
             QueryState::Accepted => "accepted",
@@ -45,7 +45,7 @@ impl QueryState {
         }
     }
 
-    /// The state of that name.
+    /// Returns the state with this wire name.
     pub fn by_name(name: &str) -> Option<QueryState> {
         [
             QueryState::Accepted,
@@ -67,19 +67,19 @@ impl fmt::Display for QueryState {
     }
 }
 
-/// The reply to a query that was let in.
+/// The response to an admitted query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QueryHandle {
     pub id: QueryId,
     pub state: QueryState,
     pub total_chunks: Option<u64>,
     pub total_records: Option<u64>,
-    /// The nodes on the routes so far, the Leader first.
+    /// The nodes on the routes used so far, starting with the Leader.
     pub hops: Vec<NodeId>,
     pub partial_allowed: bool,
 }
 
-/// One partition that is missing from an answer.
+/// A partition that is missing from a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingPartition {
     pub date: String,
@@ -90,7 +90,8 @@ pub struct MissingPartition {
     pub message: String,
 }
 
-/// What became of the partitions of the manifest, over all leaves: a partition counts where it fared worst.
+/// The outcome for the partitions of the manifest, combined over all leaves of the plan. Each partition is counted
+/// under its worst outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageSummary {
     /// The digest of the pinned manifest, 32 hexadecimal digits.
@@ -101,42 +102,42 @@ pub struct CoverageSummary {
     pub pruned: u64,
     pub not_needed: u64,
     pub gaps: Vec<MissingPartition>,
-    /// Configured members whose partitions nobody knows.
+    /// Configured members that have never reported their partitions.
     pub unheard: Vec<NodeId>,
-    /// Days that were asked for and that the data set has, but no node can be given: there is no partition of them.
-    pub left_out: Vec<LeftOutDays>,
+    /// Requested days that exist in the dataset but cannot be assigned to any node, and so have no partition.
+    pub left_out: Vec<UnassignedDays>,
 }
 
 impl CoverageSummary {
-    /// Whether the answer holds every row of the cluster that it should. Those of days that are left out are not the
-    /// cluster's.
+    /// Returns whether the result covers all relevant partitions of the cluster. Unassigned days are not part of the
+    /// cluster's data, so they do not make a result incomplete.
     pub fn is_complete(&self) -> bool {
         self.gaps.is_empty() && self.unheard.is_empty()
     }
 }
 
-/// The end of an answer.
+/// The summary that ends a result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Footer {
     pub id: QueryId,
     pub state: QueryState,
     pub rows: u64,
-    /// From admission to the last zone.
+    /// The time from admission until the last zone arrived.
     pub elapsed: Duration,
-    /// Of that, in the queue.
+    /// The part of `elapsed` spent in the queue.
     pub queued: Duration,
-    /// Of that, for the plan.
+    /// The part of `elapsed` spent planning.
     pub planned: Duration,
     pub work: Vec<NodeWork>,
-    /// Links on the routes that are not in the configuration.
+    /// The adopted links that the routes used.
     pub adopted: Vec<Link>,
     pub coverage: CoverageSummary,
-    /// The rows come from the host's cache, and the coverage is that of the query which put them there.
+    /// Whether the rows came from the host cache. If so, `coverage` describes the query that populated the cache.
     pub is_cached: bool,
 }
 
 impl Footer {
-    /// Of an answer from the host's cache, without its rows and times.
+    /// Creates the footer of a result from the host cache. The row count and the times are zero.
     pub fn cached(id: QueryId, coverage: CoverageSummary) -> Footer {
         let (elapsed, queued, planned, work, adopted) = Default::default();
         Footer {
@@ -153,22 +154,22 @@ impl Footer {
         }
     }
 
-    /// Rows that were looked at, on all nodes.
+    /// Returns the number of rows scanned on all nodes.
     pub fn rows_scanned(&self) -> u64 {
         self.work.iter().fold(0, |sum, work| sum.saturating_add(work.rows_scanned))
     }
 
-    /// Bytes of columns that were looked at, on all nodes.
+    /// Returns the number of column bytes scanned on all nodes.
     pub fn bytes_scanned(&self) -> u64 {
         self.work.iter().fold(0, |sum, work| sum.saturating_add(work.bytes_scanned))
     }
 }
 
-/// What is known of an answer before it is read.
+/// The metadata of a result that is available before its rows are read.
 #[derive(Debug, Clone, PartialEq)]
-pub struct AnswerHead {
+pub struct ResultHeader {
     pub schema: SchemaRef,
-    /// Of one that is there to its end, and can be read in parts.
+    /// The number of chunks, if the result is finished and can be read in parts.
     pub total_chunks: Option<u64>,
     pub total_records: Option<u64>,
 }
@@ -182,40 +183,41 @@ pub struct QueryStatus {
     pub total_records: Option<u64>,
     pub records_so_far: u64,
     pub partial: bool,
-    /// Once it has ended.
+    /// The footer, once the query has ended.
     pub footer: Option<Footer>,
 }
 
-/// What one node spent on a `Scan`.
+/// The resources that one node used for a `Scan` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeWork {
     pub node: NodeId,
-    /// From the reader to the node.
+    /// The route from the node that requested the scan to this node.
     pub route: Vec<NodeId>,
     pub cpu: Duration,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
-    /// Bytes of rows handed to the next node of the route; 0 where the reader is on this node.
+    /// Bytes of row data sent to the next node on the route. Zero if this node requested the scan itself.
     pub bytes_sent: u64,
 }
 
-/// Days in a row that the data set has and no answer, for the same reason; see [`overlay::leader::unassigned_days`].
+/// Consecutive days that exist in a dataset but are assigned to no node, all for the same reason. They appear in no
+/// result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftOutDays {
-    /// What their data set is called where it is asked; `None`: it is the first.
+pub struct UnassignedDays {
+    /// The table name of the dataset, or `None` for the first dataset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub from: Date,
-    /// The last of them.
+    /// The last day, inclusive.
     pub to: Date,
-    /// Whose they are; `None` if they are in no team's dates.
+    /// The team responsible for these days, or `None` if they are outside every team's date range.
     pub team: Option<Team>,
-    /// Of all of them; `None` where nobody has counted.
+    /// The total number of rows, or `None` if they have not been counted.
     pub rows: Option<u64>,
 }
 
-impl LeftOutDays {
-    /// From the first to the last.
+impl UnassignedDays {
+    /// Returns the days as an inclusive range.
     pub fn range(&self) -> DateRange {
         DateRange { from: self.from, to: self.to }
     }

@@ -1,112 +1,113 @@
-//! What a node says of itself and of the overlay when asked.
+//! The status that a node reports about itself and the cluster.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::response::LeftOutDays;
+use super::response::UnassignedDays;
 use crate::{NodeId, Role, Team};
 
 /// Appears in [`NodeStatus::waiting_for`], before the keys, when a neighbor rejects a node because of its configuration.
 pub const CONFIGURATIONS_DIFFER: &str = "differ in";
 
-/// A node's view of the overlay.
+/// A node's view of itself and of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeStatus {
     pub process_id: NodeId,
     pub role: Role,
     pub team: Team,
-    /// waiting, loading, ready or draining.
+    /// One of `waiting`, `loading`, `ready` and `draining`.
     pub state: String,
-    /// What it waits for, such as `A at 127.0.0.1:60051`; empty when it does not wait.
+    /// The condition that the node is waiting for, such as `A at 127.0.0.1:60051`. Empty if it is not waiting.
     pub waiting_for: String,
     pub rows: u64,
     pub pid: u32,
     pub incarnation: u64,
     pub fingerprint: String,
     pub version: String,
-    /// What must agree in a cluster: key path to a digest of its value.
+    /// The settings that must be equal on all nodes, as a map from key path to a digest of the value.
     pub fingerprint_keys: BTreeMap<String, u64>,
     /// This host's clock, in microseconds of Unix time.
     pub unix_us: u64,
-    /// Where its rows come from; empty if it holds no data.
+    /// The source of the node's rows. Empty if it stores no data.
     pub data_source: String,
-    /// The disk with its state: the same for nodes whose copies are lost together. Empty where the system does not tell.
+    /// Identifies the disk that contains the state directory. Nodes with equal values would lose their replicas
+    /// together. Empty if the operating system does not report it.
     pub disk: String,
     pub links: Vec<NodeId>,
-    /// Who leads, as this node sees it.
+    /// The current Leader, according to this node.
     pub leader: NodeId,
-    /// Configured members that hold data and were never heard.
+    /// Configured members that store data but have never sent an announcement.
     pub unheard: Vec<NodeId>,
     pub members: Vec<MemberStatus>,
     pub partitions: Vec<PartitionStatus>,
-    /// Days that the data set has and no node can be given: there is no partition of them, and no answer has their
-    /// rows.
-    pub left_out: Vec<LeftOutDays>,
+    /// Days that exist in a dataset but cannot be assigned to any node. They have no partition and appear in no result.
+    pub left_out: Vec<UnassignedDays>,
 }
 
-/// A configured process as this node sees it.
+/// The status of a member, according to the reporting node.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemberStatus {
     pub process_id: NodeId,
     pub role: Role,
     pub team: Team,
-    /// Where this node dials it.
+    /// The address at which the reporting node connects to the member.
     pub address: String,
-    /// Where it says that it listens; empty if it is not heard.
+    /// The listen address that the member announced. Empty without a current announcement.
     pub announced_address: String,
-    /// As announced; `unreachable` while no path of live links leads to it, `dead` once probes miss it too.
+    /// The announced state, or `unreachable` if no path of live links leads to the member, or `dead` if it also fails
+    /// probes.
     pub state: String,
     pub rows: u64,
     pub partitions: u64,
-    /// The peers it hears now.
+    /// The peers to which the member currently has a link.
     pub links: Vec<NodeId>,
-    /// Those of them that it reaches over a Unix socket.
+    /// The subset of `links` that use a Unix socket.
     pub socket_links: Vec<NodeId>,
-    /// The peers of its configuration.
+    /// The member's configured peers.
     pub neighbors: Vec<NodeId>,
-    /// joining, alive, suspect, down or left.
+    /// One of `joining`, `alive`, `suspect`, `down` and `left`.
     pub liveness: String,
-    /// Why, in words.
+    /// A human-readable explanation of `liveness`.
     pub liveness_reason: String,
-    /// For how long it has been that.
+    /// The time since `liveness` last changed, in milliseconds.
     pub liveness_ms: u64,
-    /// Which of its starts was heard last; 0: none.
+    /// The member's latest known incarnation, or 0 if none is known.
     pub incarnation: u64,
-    /// How often it has announced a change since then.
+    /// The number of changes announced in that incarnation.
     pub announcements: u64,
-    /// For scans; 0 if it is not heard.
+    /// The number of cores available for scans, or 0 without a current announcement.
     pub cores: u32,
-    /// For copies, to within a fifth; 0 if unknown.
+    /// The free disk space for replicas, accurate to 20%, or 0 if unknown.
     pub disk_bytes_free: u64,
 }
 
 impl MemberStatus {
-    /// Whether a peer that it hears is not one of its configuration.
+    /// Returns whether the member has a link to `peer` that is not in its configuration.
     pub fn has_adopted(&self, peer: &NodeId) -> bool {
         self.links.contains(peer) && !self.neighbors.contains(peer)
     }
 }
 
-/// A partition as this node knows it.
+/// The status of a partition, according to the reporting node.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PartitionStatus {
-    /// What its data set is called where it is asked.
+    /// The table name of the partition's dataset.
     pub table: String,
     pub date: String,
     pub partition: String,
     pub team: Team,
-    /// `None` while nobody has counted.
+    /// The number of rows, or `None` if they have not been counted yet.
     pub rows: Option<u64>,
     pub csv_bytes: u64,
-    /// Nodes alive that hold it now.
+    /// The live nodes that store a replica.
     pub holders: Vec<NodeId>,
-    /// Where it was held last, if nobody alive holds it.
+    /// The nodes that last stored a replica, if no live node does.
     pub last_holders: Vec<NodeId>,
-    /// Where it should be.
+    /// The nodes that should store a replica according to the placement.
     pub placed: Vec<NodeId>,
-    /// Holders that had no memory left for it and read it from disk for every scan.
+    /// The replica nodes that could not fit the partition in memory and read it from disk for every scan.
     pub on_disk: Vec<NodeId>,
-    /// Nodes that have set their copy aside as damaged, and not made it again yet.
+    /// The nodes that have quarantined a corrupt replica and not yet rebuilt it.
     pub quarantined: Vec<NodeId>,
 }

@@ -1,4 +1,4 @@
-//! What can be typed after `overlay-devbench engine`.
+//! Command-line arguments of `overlay-devbench engine`.
 
 use std::path::PathBuf;
 
@@ -7,30 +7,30 @@ use overlay_core::api::request::RangeFilter;
 
 #[derive(Debug, Args)]
 pub struct BenchEngineArgs {
-    /// The data set's folder
+    /// Directory of the dataset
     #[arg(long, value_name = "DIR")]
     pub dataset: PathBuf,
-    /// One JSON object instead of a table
+    /// Print one JSON object instead of a table
     #[arg(long)]
     pub json: bool,
-    /// What is counted and fetched
+    /// The range to count and fetch
     #[arg(long, value_name = "PARAMETER,MIN,MAX", default_value = "PM2.5,5,35", value_parser = bench_range)]
     pub range: BenchRange,
-    /// The row that remote_point asks for; default: one of the first day
+    /// The row that remote_point fetches [default: a row of the first day]
     #[arg(long, value_name = "FULL_AQS_ID,PARAMETER,UTC", value_parser = bench_point)]
     pub point: Option<BenchPoint>,
-    /// What warm_sql and remote_sql ask, of the table `observations`; can be given several times
+    /// A statement on the table `observations` for warm_sql and remote_sql; may be repeated
     #[arg(long, value_name = "STATEMENT")]
     pub sql: Vec<String>,
-    /// What stands for {literal} in these statements; before, they run with other numbers
+    /// The value of {literal} in those statements; warm-up runs use other values
     #[arg(long, value_name = "NUMBER", default_value_t = 0.5, value_parser = finite)]
     pub literal: f64,
-    /// Only these workloads
+    /// Run only these workloads
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub only: Vec<String>,
 }
 
-/// A parameter and the range of its concentration, both ends included.
+/// A parameter and an inclusive range of its concentration.
 #[derive(Debug, Clone)]
 pub struct BenchRange {
     pub parameter: String,
@@ -39,7 +39,7 @@ pub struct BenchRange {
 }
 
 impl BenchRange {
-    /// The range as a query.
+    /// Converts the range into a query filter.
     pub fn filter(&self) -> RangeFilter {
         RangeFilter {
             parameter: Some(self.parameter.clone()),
@@ -52,7 +52,7 @@ impl BenchRange {
 
 fn bench_range(text: &str) -> Result<BenchRange, String> {
     let [parameter, min, max] = text.split(',').collect::<Vec<_>>()[..] else {
-        return Err("write PARAMETER,MIN,MAX".to_owned());
+        return Err("expected PARAMETER,MIN,MAX".to_owned());
     };
     Ok(BenchRange { parameter: parameter.to_owned(), min: finite(min)?, max: finite(max)? })
 }
@@ -64,12 +64,12 @@ fn finite(text: &str) -> Result<f64, String> {
     }
 }
 
-/// One site, parameter and hour.
+/// The key of one row: a site, parameter and hour.
 #[derive(Debug, Clone)]
 pub struct BenchPoint {
     pub site: String,
     pub parameter: String,
-    /// Such as 2020-09-01T05:00:00.
+    /// A timestamp such as `2020-09-01T05:00:00`.
     pub utc: String,
 }
 
@@ -78,6 +78,6 @@ fn bench_point(text: &str) -> Result<BenchPoint, String> {
         [site, parameter, utc] => {
             Ok(BenchPoint { site: site.to_owned(), parameter: parameter.to_owned(), utc: utc.to_owned() })
         }
-        _ => Err("write FULL_AQS_ID,PARAMETER,UTC".to_owned()),
+        _ => Err("expected FULL_AQS_ID,PARAMETER,UTC".to_owned()),
     }
 }

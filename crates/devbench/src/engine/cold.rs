@@ -9,27 +9,27 @@ use std::time::Instant;
 use overlay::cli::{CliError, Exit};
 use serde_json::Value;
 
-use super::ingest::millis;
-use super::report::WorkloadFigures;
+use super::ingest::elapsed_ms;
+use super::report::WorkloadResult;
 use crate::nodes::overlay_program;
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 
 /// Runs `sql`, which must return a single count, in a new process.
-pub fn count(configuration: &Value, folder: &Folder, sql: &str) -> Result<WorkloadFigures, CliError> {
+pub fn count(configuration: &Value, run_dir: &RunDirectory, sql: &str) -> Result<WorkloadResult, CliError> {
     let failed = |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot run `overlay sql --local`", &error);
-    let file = folder.path().join("local.json");
+    let file = run_dir.path().join("local.json");
     fs::write(&file, configuration.to_string()).map_err(failed)?;
     let mut command = Command::new(overlay_program()?);
     command.args(["sql", "--local", "--format", "csv", "--config"]).arg(&file).arg(sql);
-    command.current_dir(folder.path()).stdin(Stdio::null());
+    command.current_dir(run_dir.path()).stdin(Stdio::null());
 
     let start = Instant::now();
     let output = command.output().map_err(failed)?;
-    let ms = millis(start);
+    let ms = elapsed_ms(start);
 
     // The first line is the CSV header.
     match String::from_utf8_lossy(&output.stdout).lines().nth(1).and_then(|count| count.parse().ok()) {
-        Some(rows) if output.status.success() => Ok(WorkloadFigures { ms, rows, ..WorkloadFigures::default() }),
+        Some(rows) if output.status.success() => Ok(WorkloadResult { ms, rows, ..WorkloadResult::default() }),
         _ => {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let message = format!("`overlay sql --local` returned no count ({}): {}", output.status, stderr.trim());

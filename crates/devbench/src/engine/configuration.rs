@@ -1,46 +1,46 @@
-//! The nodes of the workloads: the shipped configurations over the days of the data set that is measured.
+//! Cluster configurations for the engine workloads: the shipped configurations, adapted to the dates of the dataset.
 
 use overlay_core::Date;
 use serde_json::{Value, json};
 
-use super::ingest::Days;
+use super::ingest::BenchDataset;
 use crate::nodes;
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 
-/// Which nodes there are.
+/// The shape of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineNodes {
-    /// The six processes of `configs/one_host.json`; the teams share the days as there, one to three.
+    /// The six nodes of `configs/one_host.json`. As there, the two teams split the days one to three.
     OneHost,
-    /// One process that holds everything, or one that holds nothing.
-    Alone { holds_data: bool },
+    /// A single node that stores either all of the data or none.
+    Single { holds_data: bool },
 }
 
-/// A configuration file for the data set.
-pub fn configuration(days: &Days, folder: &Folder, shape: EngineNodes) -> Value {
-    let first = days.dates[0];
-    let last = days.dates[days.dates.len() - 1];
-    // With one day the second team has the day after it, of which there are no files.
-    let cut = days.dates.get((days.dates.len() / 4).max(1)).copied().unwrap_or(last.next());
-    let day_before = |date: Date| Date::of_unix_seconds(date.unix_seconds() - 86_400).unwrap_or(date);
+/// Builds the JSON configuration for the dataset.
+pub fn configuration(dataset: &BenchDataset, run_dir: &RunDirectory, shape: EngineNodes) -> Value {
+    let first = dataset.dates[0];
+    let last = dataset.dates[dataset.dates.len() - 1];
+    // If there is only one day, the second team gets the following day, which has no files.
+    let cut = dataset.dates.get((dataset.dates.len() / 4).max(1)).copied().unwrap_or(last.next());
+    let day_before = |date: Date| Date::from_unix_seconds(date.unix_seconds() - 86_400).unwrap_or(date);
     let team = |from: Date, to: Date| json!({ "from": from.to_string(), "to": to.to_string(), "weight": 1 });
     let (teams, processes) = match shape {
         EngineNodes::OneHost => {
             (json!({ "green": team(first, day_before(cut)), "pink": team(cut, last.max(cut)) }), nodes::one_host())
         }
-        // The one that is to hold nothing has days of which there are no files.
-        EngineNodes::Alone { holds_data: false } => {
+        // To keep the node empty, give its team a day that has no files.
+        EngineNodes::Single { holds_data: false } => {
             (json!({ "all": team(last.next(), last.next()) }), nodes::embedded())
         }
-        EngineNodes::Alone { holds_data: true } => (json!({ "all": team(first, last) }), nodes::embedded()),
+        EngineNodes::Single { holds_data: true } => (json!({ "all": team(first, last) }), nodes::embedded()),
     };
     let state = match shape {
         EngineNodes::OneHost => "state",
-        EngineNodes::Alone { holds_data: true } => "state-loaded",
-        EngineNodes::Alone { holds_data: false } => "state-empty",
+        EngineNodes::Single { holds_data: true } => "state-loaded",
+        EngineNodes::Single { holds_data: false } => "state-empty",
     };
     json!({
-        "dataset": { "name": days.name, "root": days.root, "cache": folder.cache() },
+        "dataset": { "name": dataset.name, "root": dataset.root, "cache": run_dir.cache() },
         "teams": teams,
         "strategies": {
             "forwarding_strategy": "parallel",
@@ -48,7 +48,7 @@ pub fn configuration(days: &Days, folder: &Folder, shape: EngineNodes) -> Value 
             "chunking_strategy": "adaptive",
             "fairness_strategy": "strict",
         },
-        "state_dir": folder.path().join(state),
+        "state_dir": run_dir.path().join(state),
         "processes": processes,
     })
 }

@@ -1,4 +1,5 @@
-//! The workloads that read CSV: all files of the data set, on all cores.
+//! The `csv_to_parquet` workload, which reads all CSV files of the dataset on all cores, and helpers shared by the
+//! workloads.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -11,26 +12,26 @@ use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Dataset, progress};
 
-use super::report::WorkloadFigures;
+use super::report::WorkloadResult;
 
-/// The data set of a run.
-pub struct Days {
-    /// Absolute, because nodes run in another folder.
+/// The dataset under test.
+pub struct BenchDataset {
+    /// An absolute path, because the nodes run in another directory.
     pub root: PathBuf,
     pub name: String,
-    /// Ascending; at least one.
+    /// The dates that have files, in ascending order. Never empty.
     pub dates: Vec<Date>,
 }
 
-impl Days {
-    pub fn open(root: &Path) -> Result<Days, CliError> {
+impl BenchDataset {
+    pub fn open(root: &Path) -> Result<BenchDataset, CliError> {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
         let dataset = open(&root)?;
         let dates: Vec<Date> = dataset.dates(DateRange::ALL).collect();
         if dates.is_empty() {
-            return Err(CliError::new(Exit::USAGE, format!("{} has no day with CSV files", root.display())));
+            return Err(CliError::new(Exit::USAGE, format!("{} contains no CSV files for any day", root.display())));
         }
-        Ok(Days { root, name: dataset.name, dates })
+        Ok(BenchDataset { root, name: dataset.name, dates })
     }
 }
 
@@ -38,33 +39,34 @@ fn open(root: &Path) -> Result<Dataset, CliError> {
     Dataset::open(root).map_err(|error| data_error(&error))
 }
 
-/// An error of the data set, with its hint.
+/// Converts an ingest error, preserving its hint.
 fn data_error(error: &overlay_ingest::Error) -> CliError {
-    let shown = CliError::of(Exit::FAILED, error);
+    let cli_error = CliError::from_error(Exit::FAILED, error);
     match error.hint() {
-        Some(hint) => shown.hint(hint),
-        None => shown,
+        Some(hint) => cli_error.hint(hint),
+        None => cli_error,
     }
 }
 
-/// All CSV files to the Parquet cache, every file and the folder synced, the manifest committed.
-pub fn csv_to_parquet(days: &Days, cache: &Path) -> Result<WorkloadFigures, CliError> {
+/// Converts all CSV files to the Parquet cache. The time includes syncing the files and directory, and committing the
+/// manifest.
+pub fn csv_to_parquet(bench_dataset: &BenchDataset, cache: &Path) -> Result<WorkloadResult, CliError> {
     let start = Instant::now();
-    let dataset = open(&days.root)?;
+    let dataset = open(&bench_dataset.root)?;
     let options = RunOptions { cache: cache.to_owned(), range: DateRange::ALL, layout: Layout::default(), force: true };
     let outcome = run(&dataset, &options, &progress::Silent).map_err(|error| data_error(&error))?;
-    let ms = millis(start);
+    let ms = elapsed_ms(start);
     let rows = outcome.manifest.partitions.iter().map(|entry| entry.rows).sum();
-    Ok(WorkloadFigures { ms, rows, path: Some(cache.to_owned()), ..WorkloadFigures::default() })
+    Ok(WorkloadResult { ms, rows, path: Some(cache.to_owned()), ..WorkloadResult::default() })
 }
 
-/// Milliseconds since then.
-pub fn millis(start: Instant) -> f64 {
+/// Returns the milliseconds elapsed since `start`.
+pub fn elapsed_ms(start: Instant) -> f64 {
     start.elapsed().as_secs_f64() * 1e3
 }
 
-/// The sum of concentration times 10, each rounded; 0 for rows without that column.
-pub fn tenths(batch: &RecordBatch) -> i64 {
+/// Returns the sum of the concentrations in rounded tenths, as a checksum. Returns 0 if the batch lacks that column.
+pub fn sum_tenths(batch: &RecordBatch) -> i64 {
     let column = batch.column_by_name("concentration").and_then(|column| column.as_primitive_opt::<Float64Type>());
     column.map_or(0, |column| column.iter().flatten().map(|value| (value * 10.0).round() as i64).sum())
 }

@@ -1,5 +1,5 @@
-//! Resident bytes per row: what the operating system counts for a node that holds the data set, less what it counts
-//! for the same node without data, by the rows held. `None` where the system does not tell.
+//! The `resident_bytes_per_row` workload: the resident memory of a node with the dataset, minus that of an empty node,
+//! divided by the number of rows.
 
 use std::time::Duration;
 
@@ -9,23 +9,28 @@ use overlay_client::Client;
 use overlay_core::api::status::NodeStatus;
 
 use super::configuration::{EngineNodes, configuration};
-use super::ingest::Days;
+use super::ingest::BenchDataset;
 use crate::nodes::Nodes;
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 
-/// Starts both nodes, one after the other, and compares.
-pub fn bytes_per_row(days: &Days, folder: &Folder) -> Result<Option<f64>, CliError> {
-    let Some((empty, _)) = look(days, folder, false)? else { return Ok(None) };
-    let Some((loaded, rows)) = look(days, folder, true)? else { return Ok(None) };
+/// Starts an empty and a loaded node in turn and compares them. Returns `None` if the platform does not report resident
+/// memory.
+pub fn bytes_per_row(dataset: &BenchDataset, run_dir: &RunDirectory) -> Result<Option<f64>, CliError> {
+    let Some((empty, _)) = measure_node(dataset, run_dir, false)? else { return Ok(None) };
+    let Some((loaded, rows)) = measure_node(dataset, run_dir, true)? else { return Ok(None) };
     Ok((rows > 0).then(|| loaded.saturating_sub(empty) as f64 / rows as f64))
 }
 
-/// Resident bytes and rows of a node that is ready.
-fn look(days: &Days, folder: &Folder, holds_data: bool) -> Result<Option<(u64, u64)>, CliError> {
+/// Starts a node and returns its resident bytes and row count once it is ready.
+fn measure_node(
+    dataset: &BenchDataset,
+    run_dir: &RunDirectory,
+    holds_data: bool,
+) -> Result<Option<(u64, u64)>, CliError> {
     let runtime = support::runtime()?;
     runtime.block_on(async {
         let nodes =
-            Nodes::start(&configuration(days, folder, EngineNodes::Alone { holds_data }), folder.path()).await?;
+            Nodes::start(&configuration(dataset, run_dir, EngineNodes::Single { holds_data }), run_dir.path()).await?;
         let status: NodeStatus = Client::new(&nodes.leader)
             .status(Duration::from_secs(5))
             .await

@@ -1,12 +1,14 @@
-//! `overlay-devbench engine`: measures this program on this machine.
+//! `overlay-devbench engine`: measures ingest and query performance on this machine.
 //!
-//! It runs each workload once, on the data set, range, point and statements that it is given, and tells milliseconds
-//! and what was answered, so that a script can check the answers and put other engines beside it (see
-//! `benches/peers.py`). It decides what is measured and what is not; the workloads themselves run the code that nodes
-//! and clients run.
+//! Each workload runs once and reports its time and a summary of its result, so that a script can verify the results
+//! and compare other engines (see `benches/peers.py`). The workloads run the same code as nodes and clients.
 //!
-//! Invariant: every process and folder that a run makes is gone when it ends, but for the Parquet files of a run with
-//! `--json`, whose reader wants to look at them: those the next run removes.
+//! - `ingest`, `cold`, `warm`, `remote` and `memory` implement the workloads.
+//! - `arguments`, `configuration` and `report` handle the options, node setup and output.
+//! - [`host`] is a separate benchmark of Unix sockets and the host cache.
+//!
+//! A run leaves no process or directory behind, except that `--json` keeps the Parquet files for inspection until the
+//! next run.
 
 mod arguments;
 mod cold;
@@ -21,75 +23,75 @@ mod warm;
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
 
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 use configuration::{EngineNodes, configuration};
-use ingest::Days;
+use ingest::BenchDataset;
 use report::EngineReport;
 
 pub use arguments::BenchEngineArgs;
 
-/// The workloads, in an order in which each finds what it needs.
+/// Runs the selected workloads in dependency order and prints the report.
 pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
-    let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
+    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|name| !report::WORKLOADS.contains(&name.as_str())) {
-        return Err(CliError::new(Exit::USAGE, format!("there is no workload {unknown:?}"))
-            .hint(format!("there are {}", report::WORKLOADS.join(", "))));
+        return Err(CliError::new(Exit::USAGE, format!("unknown workload {unknown:?}"))
+            .hint(format!("available workloads: {}", report::WORKLOADS.join(", "))));
     }
-    let days = Days::open(&arguments.dataset)?;
-    let folder = Folder::make(arguments.json)?;
+    let dataset = BenchDataset::open(&arguments.dataset)?;
+    let run_dir = RunDirectory::create(arguments.json)?;
     let range = arguments.range.filter();
-    let embedded = configuration(&days, &folder, EngineNodes::Alone { holds_data: true });
-    let config =
-        Config::parse(embedded.to_string(), "the bench").map_err(|error| CliError::of(Exit::FAILED, &error))?;
+    let embedded = configuration(&dataset, &run_dir, EngineNodes::Single { holds_data: true });
+    let config = Config::parse(embedded.to_string(), "the benchmark configuration")
+        .map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     let mut report = EngineReport::default();
 
-    if wanted("csv_to_memory") {
+    if is_selected("csv_to_memory") {
         report.add("csv_to_memory", warm::csv_to_memory(&config)?);
     }
-    // The workloads below read what this one writes.
-    let written = ingest::csv_to_parquet(&days, &folder.cache())?;
-    report.add_if(wanted("csv_to_parquet"), "csv_to_parquet", written);
-    if wanted("cold_count") {
+    // The workloads below read the cache that this one writes.
+    let written = ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
+    report.add_if(is_selected("csv_to_parquet"), "csv_to_parquet", written);
+    if is_selected("cold_count") {
         let sql = warm::count_sql("*", &config.dataset().table, &range);
-        report.add("cold_count", cold::count(&embedded, &folder, &sql)?);
+        report.add("cold_count", cold::count(&embedded, &run_dir, &sql)?);
     }
 
-    if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| wanted(name)) {
+    if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| is_selected(name)) {
         let loaded = warm::WarmData::open(&config)?;
         // The zone index serves only `count(*)`. The range excludes nulls, so both counts are equal.
         for (name, argument) in [("warm_count", "*"), ("warm_count_scan", "concentration")] {
-            if wanted(name) {
+            if is_selected(name) {
                 report.add(name, loaded.count(&range, argument)?);
             }
         }
-        if wanted("warm_rows") {
+        if is_selected("warm_rows") {
             report.add("warm_rows", loaded.rows(&range)?);
         }
-        if wanted("warm_sql") {
+        if is_selected("warm_sql") {
             report.warm_sql =
                 arguments.sql.iter().map(|sql| loaded.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
     }
-    if wanted("remote_rows") || wanted("remote_point") || wanted("remote_sql") {
+    if is_selected("remote_rows") || is_selected("remote_point") || is_selected("remote_sql") {
         let point = match &arguments.point {
             Some(point) => point.clone(),
-            None => remote::some_point(&config)?,
+            None => remote::default_point(&config)?,
         };
-        let runner = remote::Remote::start(&days, &folder)?;
-        if wanted("remote_rows") {
+        let runner = remote::RemoteCluster::start(&dataset, &run_dir)?;
+        if is_selected("remote_rows") {
             report.add("remote_rows", runner.rows(&range)?);
         }
-        if wanted("remote_point") {
+        if is_selected("remote_point") {
             report.add("remote_point", runner.point(&point)?);
         }
-        if wanted("remote_sql") {
+        if is_selected("remote_sql") {
             report.remote_sql =
                 arguments.sql.iter().map(|sql| runner.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
-        runner.end()?;
+        runner.stop()?;
     }
-    if wanted("resident_bytes_per_row") {
-        report.resident_bytes_per_row = memory::bytes_per_row(&days, &folder)?;
+    if is_selected("resident_bytes_per_row") {
+        report.resident_bytes_per_row = memory::bytes_per_row(&dataset, &run_dir)?;
     }
     report.print(arguments)?;
     Ok(Exit::OK)

@@ -1,9 +1,9 @@
-//! The workloads over the overlay: a real Leader, team leaders and workers in processes of their own, and the client
-//! that users have.
+//! Workloads against a real cluster: a Leader, team leaders and workers in separate processes, queried with the
+//! standard client.
 //!
-//! The client is connected and the nodes have answered queries with other bounds before: what is measured is asking and
-//! receiving, to the footer, which says that the answer is whole. The rows are then what users of the client get: every
-//! column, each row with its value, texts as dictionaries.
+//! The client is already connected, and the nodes have been warmed up with other queries. The time runs from sending
+//! the query until the footer confirms that the result is complete. It includes decoding every column of every row,
+//! with strings dictionary-encoded.
 
 use std::time::{Duration, Instant};
 
@@ -11,135 +11,135 @@ use arrow::array::RecordBatch;
 use overlay::cli::support::{self, cells};
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
-use overlay::node::query::local::LocalOverlay;
+use overlay::node::query::local::LocalQueryEngine;
 use overlay_client::Client;
-use overlay_core::api::request::{Ask, QuerySpec, RangeFilter};
+use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use tokio::runtime::Runtime;
 
 use super::arguments::BenchPoint;
 use super::configuration::{EngineNodes, configuration};
-use super::ingest::{Days, millis, tenths};
-use super::report::WorkloadFigures;
-use super::warm::{others, statements};
+use super::ingest::{BenchDataset, elapsed_ms, sum_tenths};
+use super::report::WorkloadResult;
+use super::warm::{statements, warm_up_ranges};
 use crate::nodes::{Nodes, threads_cpu_time};
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Nodes that run, and a client of theirs.
-pub struct Remote {
+/// A running cluster and a client connected to it.
+pub struct RemoteCluster {
     nodes: Nodes,
     client: Client,
     runtime: Runtime,
 }
 
-impl Remote {
-    pub fn start(days: &Days, folder: &Folder) -> Result<Remote, CliError> {
+impl RemoteCluster {
+    pub fn start(dataset: &BenchDataset, run_dir: &RunDirectory) -> Result<RemoteCluster, CliError> {
         let runtime = support::runtime()?;
-        let configuration = configuration(days, folder, EngineNodes::OneHost);
-        let nodes = runtime.block_on(Nodes::start(&configuration, folder.path()))?;
-        // It connects on the runtime that it is made in.
+        let configuration = configuration(dataset, run_dir, EngineNodes::OneHost);
+        let nodes = runtime.block_on(Nodes::start(&configuration, run_dir.path()))?;
+        // The client connects on the runtime in which it is created.
         let client = runtime.block_on(async { nodes.client() });
-        Ok(Remote { nodes, client, runtime })
+        Ok(RemoteCluster { nodes, client, runtime })
     }
 
-    /// Every row of the range, every column.
-    pub fn rows(&self, range: &RangeFilter) -> Result<WorkloadFigures, CliError> {
-        for other in others(range) {
-            self.ask(Ask::Range(other))?;
+    /// Fetches all columns of the rows in the range.
+    pub fn rows(&self, range: &RangeFilter) -> Result<WorkloadResult, CliError> {
+        for other in warm_up_ranges(range) {
+            self.query(QueryKind::Range(other))?;
         }
-        let (measured, batches) = self.measure(Ask::Range(range.clone()))?;
-        Ok(WorkloadFigures { tenths: Some(batches.iter().map(tenths).sum()), ..measured })
+        let (measured, batches) = self.measure(QueryKind::Range(range.clone()))?;
+        Ok(WorkloadResult { tenths: Some(batches.iter().map(sum_tenths).sum()), ..measured })
     }
 
-    /// A statement to its rows, with this number for `{literal}`.
-    pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadFigures, CliError> {
-        let [others @ .., ask] = statements(sql, literal);
-        for other in others {
-            self.ask(other)?;
+    /// Runs a statement, substituting `literal` for `{literal}`.
+    pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadResult, CliError> {
+        let [warm_ups @ .., query] = statements(sql, literal);
+        for other in warm_ups {
+            self.query(other)?;
         }
-        Ok(self.measure(ask)?.0)
+        Ok(self.measure(query)?.0)
     }
 
-    /// One row by site, parameter and hour.
-    pub fn point(&self, point: &BenchPoint) -> Result<WorkloadFigures, CliError> {
-        let at = |hour: &str| {
+    /// Fetches one row by site, parameter and hour.
+    pub fn point(&self, point: &BenchPoint) -> Result<WorkloadResult, CliError> {
+        let query_at = |hour: &str| {
             let [site, parameter] = [&point.site, &point.parameter].map(|text| text.replace('\'', "''"));
             let utc = hour.replace('\'', "''");
-            Ask::Sql(format!(
+            QueryKind::Sql(format!(
                 "SELECT * FROM observations WHERE full_aqs_id = '{site}' AND parameter = '{parameter}' AND utc = '{utc}'"
             ))
         };
         for hour in ["2020-09-01T05:00:00", "2020-09-02T06:00:00", "2020-08-16T07:00:00"] {
-            self.ask(at(hour))?;
+            self.query(query_at(hour))?;
         }
-        Ok(self.measure(at(&point.utc))?.0)
+        Ok(self.measure(query_at(&point.utc))?.0)
     }
 
-    /// What asking took, in time and on the cores, and what came.
-    fn measure(&self, ask: Ask) -> Result<(WorkloadFigures, Vec<RecordBatch>), CliError> {
+    /// Runs a query and returns its elapsed time, CPU time and result.
+    fn measure(&self, query: QueryKind) -> Result<(WorkloadResult, Vec<RecordBatch>), CliError> {
         let cpu = || (self.nodes.threads_cpu_time(), threads_cpu_time(std::process::id()));
         let (nodes_before, client_before) = cpu();
         let start = Instant::now();
-        let batches = self.ask(ask)?;
-        let ms = millis(start);
+        let batches = self.query(query)?;
+        let ms = elapsed_ms(start);
         let (nodes_after, client_after) = cpu();
-        let took = |before: Option<Duration>, after: Option<Duration>| {
+        let cpu_ms = |before: Option<Duration>, after: Option<Duration>| {
             Some((after?.saturating_sub(before?)).as_secs_f64() * 1e3)
         };
-        let measured = WorkloadFigures {
+        let measured = WorkloadResult {
             ms,
             rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
-            nodes_cpu_ms: took(nodes_before, nodes_after),
-            client_cpu_ms: took(client_before, client_after),
-            ..WorkloadFigures::default()
+            nodes_cpu_ms: cpu_ms(nodes_before, nodes_after),
+            client_cpu_ms: cpu_ms(client_before, client_after),
+            ..WorkloadResult::default()
         };
         Ok((measured, batches))
     }
 
-    /// Ends the nodes.
-    pub fn end(self) -> Result<(), CliError> {
+    /// Stops the nodes.
+    pub fn stop(self) -> Result<(), CliError> {
         drop(self.nodes);
         Ok(())
     }
 
-    fn ask(&self, ask: Ask) -> Result<Vec<RecordBatch>, CliError> {
-        self.runtime.block_on(fetch(&self.client, ask))
+    fn query(&self, query: QueryKind) -> Result<Vec<RecordBatch>, CliError> {
+        self.runtime.block_on(fetch(&self.client, query))
     }
 }
 
-/// The whole answer, decoded.
-pub async fn fetch(client: &Client, ask: Ask) -> Result<Vec<RecordBatch>, CliError> {
-    let spec = QuerySpec { time_left: Some(DEADLINE), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
-    let shown = |failure| CliError::from_failure(&failure, client.address());
-    let mut answer = client.open(spec).await.map_err(shown)?;
+/// Runs a query and returns the complete, decoded result.
+pub async fn fetch(client: &Client, query: QueryKind) -> Result<Vec<RecordBatch>, CliError> {
+    let spec = QuerySpec { time_left: Some(DEADLINE), cancel_on_disconnect: true, ..QuerySpec::new(query) };
+    let to_cli_error = |failure| CliError::from_failure(&failure, client.address());
+    let mut reader = client.open(spec).await.map_err(to_cli_error)?;
     let mut batches = Vec::new();
-    while let Some(batch) = answer.next().await {
-        batches.push(batch.map_err(shown)?);
+    while let Some(batch) = reader.next().await {
+        batches.push(batch.map_err(to_cli_error)?);
     }
-    match answer.footer() {
+    match reader.footer() {
         Some(_) => Ok(batches),
-        None => Err(CliError::new(Exit::FAILED, "an answer came without its footer")),
+        None => Err(CliError::new(Exit::FAILED, "the result ended without a footer")),
     }
 }
 
-/// A row that exists, for a run that names none.
-pub fn some_point(config: &Config) -> Result<BenchPoint, CliError> {
-    let local = LocalOverlay::open(config).map_err(|error| CliError::of(Exit::FAILED, &error))?;
+/// Returns the key of an existing row, as the default for `--point`.
+pub fn default_point(config: &Config) -> Result<BenchPoint, CliError> {
+    let local = LocalQueryEngine::open(config).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     let columns = ["full_aqs_id", "parameter", "utc"].map(str::to_owned).to_vec();
-    let ask = Ask::Range(RangeFilter { columns, ..RangeFilter::default() });
+    let query = QueryKind::Range(RangeFilter { columns, ..RangeFilter::default() });
     let mut found = None;
-    let answered = local.answer(&ask, Some(1), DEADLINE, |_, batch| {
+    let execution = local.query(&query, Some(1), DEADLINE, |_, batch| {
         found = found.take().or(batch);
         Ok(())
     });
-    support::runtime()?.block_on(answered).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
-    let none = || CliError::new(Exit::FAILED, "the data set has no row");
-    let batch = found.filter(|batch| batch.num_rows() > 0).ok_or_else(none)?;
-    let shown = |error| CliError::caused(Exit::FAILED, "a point cannot be named", &error);
-    let mut row = cells(&batch).map_err(shown)?.into_iter().flatten();
+    support::runtime()?.block_on(execution).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
+    let empty_error = || CliError::new(Exit::FAILED, "the dataset has no rows");
+    let batch = found.filter(|batch| batch.num_rows() > 0).ok_or_else(empty_error)?;
+    let format_error = |error| CliError::caused(Exit::FAILED, "cannot format the default point", &error);
+    let mut row = cells(&batch).map_err(format_error)?.into_iter().flatten();
     match (row.next(), row.next(), row.next()) {
         (Some(site), Some(parameter), Some(utc)) => Ok(BenchPoint { site, parameter, utc }),
-        _ => Err(none()),
+        _ => Err(empty_error()),
     }
 }

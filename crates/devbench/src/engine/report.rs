@@ -1,4 +1,4 @@
-//! What a run of workloads prints: a table for people, one JSON object for a script.
+//! The report of the engine benchmark, as a table or a JSON object.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::arguments::BenchEngineArgs;
 
-/// Every workload, in the order in which they run.
+/// The names of all workloads, in execution order.
 pub const WORKLOADS: [&str; 11] = [
     "csv_to_memory",
     "csv_to_parquet",
@@ -24,46 +24,46 @@ pub const WORKLOADS: [&str; 11] = [
     "resident_bytes_per_row",
 ];
 
-/// What one workload took and answered.
+/// The timing and result summary of one workload.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct WorkloadFigures {
-    /// Milliseconds.
+pub struct WorkloadResult {
+    /// Elapsed time in milliseconds.
     pub ms: f64,
     pub rows: u64,
-    /// Sum of the concentrations times 10, each rounded: tells whether they are the right rows.
+    /// The sum of the concentrations in rounded tenths, a checksum of the returned rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenths: Option<i64>,
-    /// The folder of the Parquet files that were written.
+    /// The directory of the Parquet files that were written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathBuf>,
-    /// Milliseconds of a core that all nodes together took meanwhile, where they take part and the system tells.
+    /// Total CPU time of all nodes in milliseconds, if nodes were involved and the platform reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes_cpu_ms: Option<f64>,
-    /// The same of the client.
+    /// CPU time of the client in milliseconds, under the same conditions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_cpu_ms: Option<f64>,
 }
 
-/// What was measured so far.
+/// The results collected so far.
 #[derive(Debug, Default)]
 pub struct EngineReport {
-    workloads: Vec<(&'static str, WorkloadFigures)>,
-    /// One for each statement, in their order.
-    pub warm_sql: Vec<WorkloadFigures>,
-    /// The same over six processes.
-    pub remote_sql: Vec<WorkloadFigures>,
-    /// `None` where the system does not tell, or nobody asked.
+    workloads: Vec<(&'static str, WorkloadResult)>,
+    /// One result per statement, run in-process.
+    pub warm_sql: Vec<WorkloadResult>,
+    /// One result per statement, run on six nodes.
+    pub remote_sql: Vec<WorkloadResult>,
+    /// `None` if the workload was not selected or the platform does not report resident memory.
     pub resident_bytes_per_row: Option<f64>,
 }
 
 impl EngineReport {
-    pub fn add(&mut self, name: &'static str, measured: WorkloadFigures) {
+    pub fn add(&mut self, name: &'static str, measured: WorkloadResult) {
         self.workloads.push((name, measured));
     }
 
-    /// For a workload that ran because others need it.
-    pub fn add_if(&mut self, wanted: bool, name: &'static str, measured: WorkloadFigures) {
-        if wanted {
+    /// Adds the result only if it was selected. Some workloads always run because others depend on them.
+    pub fn add_if(&mut self, is_selected: bool, name: &'static str, measured: WorkloadResult) {
+        if is_selected {
             self.add(name, measured);
         }
     }
@@ -74,16 +74,16 @@ impl EngineReport {
             return Ok(());
         }
         let range = &arguments.range;
-        println!("{} from {} to {}, each workload once", range.parameter, range.min, range.max);
-        let mut table = TextTable::new(&["workload", ">ms", ">rows", ">cpu ms of nodes", ">of the client"]);
-        let shown = |ms: Option<f64>| ms.map_or_else(String::new, |ms| format!("{ms:.3}"));
+        println!("{} from {} to {}, one run per workload", range.parameter, range.min, range.max);
+        let mut table = TextTable::new(&["workload", ">ms", ">rows", ">nodes cpu ms", ">client cpu ms"]);
+        let format_ms = |ms: Option<f64>| ms.map_or_else(String::new, |ms| format!("{ms:.3}"));
         for (name, measured) in &self.workloads {
             table.row(vec![
                 (*name).to_owned(),
                 format!("{:.3}", measured.ms),
                 grouped(measured.rows),
-                shown(measured.nodes_cpu_ms),
-                shown(measured.client_cpu_ms),
+                format_ms(measured.nodes_cpu_ms),
+                format_ms(measured.client_cpu_ms),
             ]);
         }
         for (name, statements) in self.statements() {
@@ -98,12 +98,13 @@ impl EngineReport {
         Ok(())
     }
 
-    fn statements(&self) -> [(&str, &[WorkloadFigures]); 2] {
+    fn statements(&self) -> [(&str, &[WorkloadResult]); 2] {
         [("warm_sql", &self.warm_sql), ("remote_sql", &self.remote_sql)]
     }
 
     fn json(&self) -> Result<String, CliError> {
-        let failed = |error: serde_json::Error| CliError::caused(Exit::FAILED, "no JSON could be made", &error);
+        let failed =
+            |error: serde_json::Error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error);
         let mut object = Map::new();
         for (name, measured) in &self.workloads {
             object.insert((*name).to_owned(), serde_json::to_value(measured).map_err(failed)?);

@@ -1,4 +1,5 @@
-//! The nodes that are measured: the shipped configurations with the strategy under test and the teams of the scenarios.
+//! Cluster configurations for the fairness benchmark: the shipped ones, with the strategy under test and the scenarios'
+//! teams.
 
 use std::path::Path;
 
@@ -10,26 +11,27 @@ use super::data::GeneratedData;
 use super::measures::{GREEDY, MODEST, WEIGHTED};
 use crate::nodes;
 
-/// Which nodes there are.
+/// The shape of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FairnessNodes {
-    /// The one process of `configs/embedded.json`.
+    /// The single node of `configs/embedded.json`.
     Embedded,
-    /// The six of `configs/one_host.json`.
+    /// The six nodes of `configs/one_host.json`.
     Six,
 }
 
-/// The strategy of that name, if there is one.
+/// Validates the name of a fairness strategy.
 pub fn strategy(name: &str) -> Result<&'static str, CliError> {
     let mut known = fairness::STRATEGIES.iter().map(|line| line.name);
     known.clone().find(|known| *known == name).ok_or_else(|| {
         let names = known.by_ref().collect::<Vec<_>>().join(", ");
-        CliError::new(Exit::USAGE, format!("there is no fairness strategy {name:?}")).hint(format!("there are {names}"))
+        CliError::new(Exit::USAGE, format!("unknown fairness strategy {name:?}"))
+            .hint(format!("available strategies: {names}"))
     })
 }
 
-/// The shipped configuration of that shape, with the teams of the scenarios, which own no days.
-pub fn configuration(data: &GeneratedData, shape: FairnessNodes, strategy: &str, folder: &Path) -> Value {
+/// Builds the configuration for `shape`. The scenarios' teams are used only for accounting and own no dates.
+pub fn configuration(data: &GeneratedData, shape: FairnessNodes, strategy: &str, directory: &Path) -> Value {
     let team = |from: &str, to: &str| json!({ "from": from, "to": to });
     let (mut teams, processes) = match shape {
         FairnessNodes::Embedded => (json!({ "all": team("20200810", "20200924") }), nodes::embedded()),
@@ -50,7 +52,7 @@ pub fn configuration(data: &GeneratedData, shape: FairnessNodes, strategy: &str,
             "fairness_strategy": strategy,
         },
         "limits": { "queue_capacity": 200, "concurrent_max": 100, "team_concurrent_max": 60 },
-        "state_dir": folder.join("state"),
+        "state_dir": directory.join("state"),
         "processes": processes,
     })
 }

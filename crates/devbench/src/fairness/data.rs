@@ -1,4 +1,4 @@
-//! A generated data set in a temporary folder, and the queries that are put to it.
+//! The generated dataset of the fairness benchmark, and the queries that run on it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use overlay::cli::support::request::MixQuery;
 use overlay::cli::{CliError, Exit};
 use overlay_core::DateRange;
-use overlay_core::api::request::{Ask, RangeFilter};
+use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_core::time_zone::TimeZone;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::Silent;
@@ -14,26 +14,26 @@ use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
 
 use super::measures::{GROUPING, SCAN, SMALL};
-use crate::run_directory::Folder;
+use crate::run_directory::RunDirectory;
 
-/// The first day and the number of days: those of the shipped configurations.
+/// The first date of the dataset. Together with [`DAYS`], it matches the shipped configurations.
 const FIRST_DAY: &str = "20200810";
 const DAYS: u32 = 46;
 
-/// The data set and its cache, in a folder that goes when this does.
+/// A dataset and its Parquet cache, in a temporary directory that is removed on drop.
 pub struct GeneratedData {
-    folder: Folder,
+    run_dir: RunDirectory,
     pub rows: u64,
 }
 
 impl GeneratedData {
-    /// Makes both.
-    pub fn make(sites: u32, seed: u64) -> Result<GeneratedData, CliError> {
+    /// Generates the CSV files and builds the cache.
+    pub fn create(sites: u32, seed: u64) -> Result<GeneratedData, CliError> {
         let failed =
-            |error: &dyn std::error::Error| CliError::caused(Exit::FAILED, "no data could be generated", error);
-        let from = FIRST_DAY.parse().map_err(|_| CliError::new(Exit::FAILED, "the first day is no date"))?;
+            |error: &dyn std::error::Error| CliError::caused(Exit::FAILED, "cannot generate the dataset", error);
+        let from = FIRST_DAY.parse().map_err(|_| CliError::new(Exit::FAILED, "FIRST_DAY is not a valid date"))?;
         let options = GenerateOptions { days: DAYS, sites, seed, from, ..GenerateOptions::default() };
-        let mut data = GeneratedData { folder: Folder::make(false)?, rows: 0 };
+        let mut data = GeneratedData { run_dir: RunDirectory::create(false)?, rows: 0 };
         data.rows = generate(&data.root(), &options).map_err(|error| failed(&error))?.rows;
         let dataset = Dataset::open(data.root()).map_err(|error| failed(&error))?;
         let options =
@@ -42,44 +42,44 @@ impl GeneratedData {
         Ok(data)
     }
 
-    /// Where everything of the run may go.
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// Returns the run's temporary directory.
+    pub fn directory(&self) -> &Path {
+        self.run_dir.path()
     }
 
-    /// Where the CSV files are. A data set is called like its folder.
+    /// Returns the directory of the CSV files. Its name is also the dataset's name.
     pub fn root(&self) -> PathBuf {
-        self.folder.path().join("generated")
+        self.run_dir.path().join("generated")
     }
 
-    /// Where the Parquet files are.
+    /// Returns the directory of the Parquet files.
     pub fn cache(&self) -> PathBuf {
-        self.folder.cache()
+        self.run_dir.cache()
     }
 }
 
-/// A range scan of a whole parameter.
+/// Returns a query for all rows of one parameter.
 pub fn scan(parameter: &str) -> MixQuery {
     let filter = RangeFilter { parameter: Some(parameter.to_owned()), ..RangeFilter::default() };
-    question(SCAN, Ask::Range(filter))
+    mix_query(SCAN, QueryKind::Range(filter))
 }
 
-/// Everything there is.
-pub fn giant() -> MixQuery {
-    question("giant", Ask::Range(RangeFilter::default()))
+/// Returns a query for all rows.
+pub fn full_scan() -> MixQuery {
+    mix_query("giant", QueryKind::Range(RangeFilter::default()))
 }
 
-/// A mean for each site. No pre-aggregate has it, so every row is looked at.
+/// Returns a query for the mean per site. No pre-aggregate covers it, so it scans every row.
 pub fn grouping() -> MixQuery {
     let sql = "SELECT full_aqs_id, count(*), avg(concentration) FROM observations GROUP BY full_aqs_id";
-    question(GROUPING, Ask::Sql(sql.to_owned()))
+    mix_query(GROUPING, QueryKind::Sql(sql.to_owned()))
 }
 
-/// SQL that takes more than anybody has: pairs of all rows, compared and counted.
+/// Returns cross joins of all rows, which are too expensive to finish within any deadline.
 pub fn costly() -> [MixQuery; 2] {
     let pairs = |name, condition| {
         let sql = format!("SELECT count(*) FROM observations AS a CROSS JOIN observations AS b WHERE {condition}");
-        question(name, Ask::Sql(sql))
+        mix_query(name, QueryKind::Sql(sql))
     };
     [
         pairs("pairs_of_numbers", "a.concentration + b.concentration < a.latitude * b.longitude"),
@@ -87,15 +87,22 @@ pub fn costly() -> [MixQuery; 2] {
     ]
 }
 
-/// The readings of one site, parameter and hour: one row at the most.
+/// Returns a query for one site, parameter and hour, which matches at most one row.
 pub fn point(site: &str, parameter: &str, utc: &str) -> MixQuery {
     let [site, parameter, utc] = [site, parameter, utc].map(|text| text.replace('\'', "''"));
     let sql = format!(
         "SELECT * FROM observations WHERE full_aqs_id = '{site}' AND parameter = '{parameter}' AND utc = '{utc}'"
     );
-    question(SMALL, Ask::Sql(sql))
+    mix_query(SMALL, QueryKind::Sql(sql))
 }
 
-fn question(name: &str, ask: Ask) -> MixQuery {
-    MixQuery { name: Arc::from(name), ask, time_zone: TimeZone::UTC, limit: None, allow_partial: false, expected: None }
+fn mix_query(name: &str, query: QueryKind) -> MixQuery {
+    MixQuery {
+        name: Arc::from(name),
+        kind: query,
+        time_zone: TimeZone::UTC,
+        limit: None,
+        allow_partial: false,
+        expected: None,
+    }
 }

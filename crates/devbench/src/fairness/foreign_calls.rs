@@ -1,4 +1,4 @@
-//! Calls that no client of ours makes: of Flight SQL as a driver would, and such as mean nothing, as a stranger would.
+//! gRPC calls that Overlay's own client never makes: Flight SQL queries as a driver sends them, and malformed requests.
 
 use std::io;
 
@@ -15,19 +15,19 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-/// A connection for them.
+/// A gRPC channel for such calls.
 pub struct ForeignCalls(Channel);
 
 impl ForeignCalls {
-    /// It is made with the first call, on the runtime of now. Fails for what is no address.
+    /// Creates a channel that connects on its first call, using the current runtime. Fails if the address is invalid.
     pub fn new(address: &str) -> io::Result<ForeignCalls> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(io::Error::other)?;
         let endpoint = endpoint.initial_stream_window_size(STREAM_WINDOW_BYTES);
         Ok(ForeignCalls(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES).connect_lazy()))
     }
 
-    /// Asks by Flight SQL in the name of a team, and reads the answer to its end. Gives its query and its bytes, of which
-    /// nothing is decoded.
+    /// Runs a Flight SQL query on behalf of a team and reads the result without decoding it. Returns the query id and
+    /// the number of bytes.
     pub async fn read_statement(&self, query: String, team: &'static str) -> io::Result<(QueryId, u64)> {
         let mut flight = FlightServiceClient::new(self.0.clone());
         let command = CommandStatementQuery { query, transaction_id: None }.as_any().encode_to_vec();
@@ -38,7 +38,7 @@ impl ForeignCalls {
         let (mut id, mut bytes) = (None, 0);
         for ticket in info.endpoint.into_iter().filter_map(|endpoint| endpoint.ticket) {
             let handle = Any::decode(&ticket.ticket[..])?.unpack::<TicketStatementQuery>().map_err(io::Error::other)?;
-            // Each begins with its query.
+            // Each handle starts with the query id.
             let handle = handle.unwrap_or_default().statement_handle;
             id = String::from_utf8_lossy(&handle).split(' ').next().and_then(|id| id.parse().ok());
             let mut messages = flight.do_get(ticket).await.map_err(io::Error::other)?.into_inner();
@@ -46,18 +46,18 @@ impl ForeignCalls {
                 bytes += message.encoded_len() as u64;
             }
         }
-        Ok((id.ok_or_else(|| io::Error::other("no ticket names a query"))?, bytes))
+        Ok((id.ok_or_else(|| io::Error::other("no ticket contains a query id"))?, bytes))
     }
 
-    /// Calls the method at this path with an empty message. Fails unless it is refused as the caller's fault.
-    pub async fn is_refused(&self, path: &'static str) -> io::Result<()> {
+    /// Calls the method at `path` with an empty message. Fails unless the call is rejected as a client error.
+    pub async fn expect_rejection(&self, path: &'static str) -> io::Result<()> {
         let mut grpc = Grpc::new(self.0.clone());
         grpc.ready().await.map_err(io::Error::other)?;
         let codec = ProstCodec::<(), ()>::default();
         match grpc.unary(Request::new(()), PathAndQuery::from_static(path), codec).await {
             Err(status) if matches!(status.code(), Code::InvalidArgument | Code::Unimplemented) => Ok(()),
             Err(status) => Err(io::Error::other(status)),
-            Ok(_) => Err(io::Error::other(format!("{path} answered an empty message"))),
+            Ok(_) => Err(io::Error::other(format!("{path} accepted an empty message"))),
         }
     }
 }

@@ -1,43 +1,44 @@
-//! Which figure is to reach what.
+//! The target value of each fairness metric.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
 use super::measures::{
-    Costs, Equal, Grouping, NoisyNeighbor, Overload, Protocol, ProtocolShares, Runs, Strangers, Weights,
+    Costs, EqualTeamsMetrics, GroupingMetrics, HostileClientMetrics, NoisyNeighbor, OverloadMetrics, Protocol,
+    ProtocolShares, Runs, WeightMetrics,
 };
 
-/// What was measured beside the requests of a slow reader.
+/// Memory usage during the `slow_reader` scenario.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Memory {
-    /// The most that all nodes together had resident.
+pub struct MemoryUsage {
+    /// Peak resident memory of all nodes together.
     pub rss_bytes_max: u64,
-    /// What they had before, and what results may take.
+    /// Resident memory before the scenario, plus the memory limit for results.
     pub budget_bytes: u64,
 }
 
-/// All figures of one strategy. A scenario that was not run has none.
+/// All metrics of one strategy. Scenarios that did not run are absent.
 #[derive(Debug, Clone, Default)]
-pub struct StrategyFigures {
-    pub equal_10x: Option<Equal>,
-    pub equal_100x: Option<Equal>,
-    pub grouping: Option<Grouping>,
-    pub weights: Option<Weights>,
+pub struct StrategyMetrics {
+    pub equal_10x: Option<EqualTeamsMetrics>,
+    pub equal_100x: Option<EqualTeamsMetrics>,
+    pub grouping: Option<GroupingMetrics>,
+    pub weights: Option<WeightMetrics>,
     pub protocols: BTreeMap<Protocol, ProtocolShares>,
-    pub overload: Option<Overload>,
+    pub overload: Option<OverloadMetrics>,
     pub slow_reader: Option<NoisyNeighbor>,
     pub costly_sql: Option<NoisyNeighbor>,
-    pub strangers: Option<Strangers>,
-    pub memory: Option<Memory>,
+    pub strangers: Option<HostileClientMetrics>,
+    pub memory: Option<MemoryUsage>,
     pub goodput_ratio_fifo: Option<f64>,
     pub freed_p99_ms: Option<f64>,
 }
 
-impl StrategyFigures {
-    /// Computes them. Costs are passed in, so that two strategies are measured by one measure.
-    pub fn of(runs: &Runs, costs: Costs, memory: Option<Memory>) -> StrategyFigures {
-        StrategyFigures {
+impl StrategyMetrics {
+    /// Computes the metrics. The caller supplies `costs`, so that different strategies are measured on the same scale.
+    pub fn compute(runs: &Runs, costs: Costs, memory: Option<MemoryUsage>) -> StrategyMetrics {
+        StrategyMetrics {
             equal_10x: runs.equal_10x(costs),
             equal_100x: runs.equal_100x(costs),
             grouping: runs.grouping(costs),
@@ -53,7 +54,7 @@ impl StrategyFigures {
         }
     }
 
-    /// The figures under their keys.
+    /// Returns the metrics as a JSON object keyed by scenario.
     pub fn json(&self) -> Map<String, Value> {
         let mut object = Map::new();
         let mut add = |key: &str, value: Value| {
@@ -83,7 +84,7 @@ impl StrategyFigures {
         object
     }
 
-    /// Every goal whose scenario was run.
+    /// Returns the goals of all scenarios that ran.
     pub fn goals(&self) -> Vec<Goal> {
         let mut goals = Vec::new();
         for (scenario, equal) in [("equal_10x", &self.equal_10x), ("equal_100x", &self.equal_100x)] {
@@ -133,8 +134,8 @@ impl StrategyFigures {
             goals.push(Goal::at_most("slow_reader", "others_p99_ratio", slow_reader.others_p99_ratio, 1.2));
         }
         if let Some(memory) = self.memory {
-            let (most, budget) = (memory.rss_bytes_max as f64, memory.budget_bytes as f64);
-            goals.push(Goal::at_most("slow_reader", "rss_bytes_max", most, budget));
+            let (peak, budget) = (memory.rss_bytes_max as f64, memory.budget_bytes as f64);
+            goals.push(Goal::at_most("slow_reader", "rss_bytes_max", peak, budget));
         }
         if let Some(strangers) = &self.strangers {
             goals.extend([
@@ -145,20 +146,15 @@ impl StrategyFigures {
             ]);
         }
         if let Some(costly) = &self.costly_sql {
-            let beside = |alone: f64| 2.0 * alone + 20.0;
+            let bound = |alone: f64| 2.0 * alone + 20.0;
             goals.extend([
                 Goal::at_most(
                     "costly_sql",
                     "others_scan_p99_ms",
                     costly.others_scan_p99_ms,
-                    beside(costly.others_scan_without_p99_ms),
+                    bound(costly.others_scan_without_p99_ms),
                 ),
-                Goal::at_most(
-                    "costly_sql",
-                    "others_p99_ms",
-                    costly.others_p99_ms,
-                    beside(costly.others_without_p99_ms),
-                ),
+                Goal::at_most("costly_sql", "others_p99_ms", costly.others_p99_ms, bound(costly.others_without_p99_ms)),
                 Goal::at_most("costly_sql", "others_lost", costly.others_lost as f64, 0.0),
             ]);
         }
@@ -172,14 +168,14 @@ impl StrategyFigures {
     }
 }
 
-/// One line of the table.
+/// A measured value and the bound that it must meet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Goal {
     pub scenario: &'static str,
     pub key: &'static str,
     pub value: f64,
     pub bound: f64,
-    /// Whether the bound is the least that will do, or the most.
+    /// Whether the bound is a minimum rather than a maximum.
     pub at_least: bool,
 }
 
@@ -192,7 +188,7 @@ impl Goal {
         Goal { scenario, key, value, bound, at_least: false }
     }
 
-    /// Whether it is reached. A figure that is no number is not.
+    /// Returns whether the value meets the bound. NaN never does.
     pub fn is_met(&self) -> bool {
         if self.at_least { self.value >= self.bound } else { self.value <= self.bound }
     }
@@ -203,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goal_is_met_at_its_bound_and_not_by_nonsense() {
+    fn bounds_are_inclusive_and_nan_fails() {
         let check = |goal: Goal, met| assert_eq!(goal.is_met(), met, "{goal:?}");
         check(Goal::at_least("s", "k", 0.98, 0.98), true);
         check(Goal::at_least("s", "k", 0.97, 0.98), false);
@@ -215,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_of_small_queries_follows_how_quick_they_are_alone() {
-        let equal = |alone: f64| Equal {
+    fn small_query_bound_scales_with_baseline_latency() {
+        let equal = |alone: f64| EqualTeamsMetrics {
             jain_1s: 1.0,
             jain_1s_worst: 1.0,
             min_max_share: 1.0,
@@ -228,7 +224,7 @@ mod tests {
             victim_scan_p99_ratio: 2.0,
         };
         let bound = |alone| {
-            let measured = StrategyFigures { equal_10x: Some(equal(alone)), ..StrategyFigures::default() };
+            let measured = StrategyMetrics { equal_10x: Some(equal(alone)), ..StrategyMetrics::default() };
             measured.goals().iter().find(|goal| goal.key == "victim_small_p99_ms").map(|goal| goal.bound)
         };
         assert_eq!((bound(2.0), bound(10.0), bound(20.0)), (Some(7.0), Some(15.0), Some(30.0)));

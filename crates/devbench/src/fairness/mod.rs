@@ -1,13 +1,17 @@
-//! `overlay-devbench fairness`: the promises of the Leader's control, measured from outside, and first come first served
-//! beside them.
+//! `overlay-devbench fairness`: measures the Leader's fairness and overload guarantees from the outside, and compares
+//! them with FIFO.
 //!
-//! It decides which nodes are measured with which strategy, in which order, and prints what came of it. Each strategy
-//! gets fresh nodes on the same generated data and its own peak, which the loads are multiples of; where much depends on it
-//! the peak is measured again right before. What a scenario is,
-//! [`scenarios`] says; what a figure means, [`measures`]; what is to be reached, [`goals`].
+//! Each strategy gets fresh nodes on the same generated data. Loads are multiples of its measured peak throughput,
+//! which is measured again before sensitive scenarios.
 //!
-//! Nothing is hidden: a scenario that could not be run has no figure, one that missed its goal prints it, and the load
-//! generator's own part of the machine stands below the table, because it runs on the same cores.
+//! - [`scenarios`] defines the loads. [`cancel`], [`costly_sql`], [`hostile_clients`], [`protocols`] and
+//!   [`slow_reader`] implement those that need special clients.
+//! - [`data`] and [`mod@configuration`] set up the dataset and nodes.
+//! - [`measures`] and [`shares`] compute the metrics.
+//! - [`goals`] and [`goal_table`] compare them with their targets.
+//!
+//! A scenario that could not run has no metrics, and missed goals are always shown. The load generator shares the cores
+//! with the nodes, so its CPU usage is printed below the table.
 
 mod cancel;
 mod configuration;
@@ -35,29 +39,29 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use overlay::cli::support::generator::{self, LoadRun};
 use overlay::cli::support::machine::{self, CpuMeter};
-use overlay::cli::support::request::{Manner, MixQuery, send};
-use overlay::cli::support::{about, key_in, rows_as_text};
+use overlay::cli::support::request::{MixQuery, SendOptions, send};
+use overlay::cli::support::{about, key_in, query_as_strings};
 use overlay::cli::{CliError, Exit};
 use overlay::node::runtime::os;
 use overlay_bench::board::Board;
 use overlay_bench::record::{self, Record};
 use overlay_client::Client;
-use overlay_core::api::request::Ask;
+use overlay_core::api::request::QueryKind;
 use serde_json::{Map, Value, json};
 
 use super::nodes::Nodes;
 use configuration::{FairnessNodes, configuration, strategy};
 use data::GeneratedData;
-use goals::{Memory, StrategyFigures};
+use goals::{MemoryUsage, StrategyMetrics};
 use measures::{
-    CONSERVATION, Conserving, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN, PROTOCOLS,
-    Runs,
+    CONSERVATION, ComparedStrategy, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN,
+    PROTOCOLS, Runs,
 };
 use scenarios::{PhaseTimes, Scenarios};
 
-/// How the run with six processes is told from that with one.
-const SIX: &str = "-six";
-/// What can be asked for by `--only`.
+/// Label suffix of the six-node run.
+const SIX_NODES_SUFFIX: &str = "-six";
+/// The valid values of `--only`.
 const SCENARIOS: [&str; 11] = [
     "equal_10x",
     "equal_100x",
@@ -71,103 +75,112 @@ const SCENARIOS: [&str; 11] = [
     "conservation",
     "cancel",
 ];
-/// The strategy that the others are compared with.
+/// The baseline strategy.
 const FIFO: &str = "fifo";
-/// How long a change of strategy may take.
+/// Timeout for switching the strategy.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Different small queries, so that no single answer is remembered.
-const SMALLS: usize = 16;
+/// Number of distinct small queries, so that the benchmark does not measure a single cached result.
+const SMALL_QUERY_COUNT: usize = 16;
 
 #[derive(Debug, Args)]
 pub struct FairnessArgs {
-    /// One JSON object instead of the table
+    /// Print one JSON object instead of the table
     #[arg(long)]
     pub json: bool,
-    /// Write every request to this file, as CSV: run, team, kind, due, start and end in microseconds, rows, status …
+    /// Write every request to this CSV file, with its run, team, kind, times in microseconds, rows and status
     #[arg(long, value_name = "FILE")]
     pub raw: Option<PathBuf>,
-    /// Measure nothing: compute the figures again from a file that --raw wrote
+    /// Recompute the metrics from a file written by --raw, without running anything
     #[arg(long, value_name = "FILE", conflicts_with_all = ["raw", "quick", "only", "alone", "six", "strategy", "sites", "parameter"])]
     pub from: Option<PathBuf>,
-    /// Half the time for ours as well, for a first look
+    /// Halve the duration of the runs, for a rough estimate
     #[arg(long)]
     pub quick: bool,
-    /// Only these scenarios, by their keys in the JSON object
+    /// Run only these scenarios, named by their JSON keys
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Without first come, first served beside it
+    /// Skip the comparison with first come, first served
     #[arg(long)]
     pub alone: bool,
-    /// Measure the six processes of configs/one_host.json as well
+    /// Also measure the six nodes of configs/one_host.json
     #[arg(long)]
     pub six: bool,
-    /// The strategy that is measured
+    /// The fairness strategy to measure
     #[arg(long, value_name = "NAME", default_value = "fair_queue")]
     pub strategy: String,
-    /// Sites of the generated data set: more make scans longer. With these it has a million rows
+    /// Number of sites in the generated dataset; more make scans longer, and the default produces a million rows
     #[arg(long, value_name = "N", default_value_t = 1200)]
     pub sites: u32,
-    /// The parameter that scans ask for
+    /// The parameter that scans query
     #[arg(long, value_name = "NAME", default_value = "OZONE")]
     pub parameter: String,
-    /// Random numbers of data, arrivals and cancels
+    /// Random seed for the data, arrivals and cancellations
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 }
 
-/// What came of one strategy on one shape of nodes.
+/// The measurements of one strategy on one cluster shape.
 struct StrategyOutcome {
     label: String,
     records: Vec<Record>,
-    memory: Option<Memory>,
-    /// Cores that generator and nodes had on average.
+    memory: Option<MemoryUsage>,
+    /// The average number of cores used by the generator and by the nodes.
     cores_used: Option<(f64, f64)>,
 }
 
-/// Measures, or computes again.
+/// Runs the benchmark, or recomputes its metrics with `--from`.
 pub fn run(arguments: &FairnessArgs) -> Result<Exit, CliError> {
     if let Some(path) = &arguments.from {
-        return again(path, arguments.json);
+        return recompute(path, arguments.json);
     }
-    // One thread: the generator is to have as little of the machine as it can.
+    // Use one thread, so that the generator takes as little CPU as possible.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "the program cannot start", &error))?;
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the runtime", &error))?;
     runtime.block_on(async {
         tokio::select! {
-            done = measure(arguments) => done,
-            // Dropping what runs ends the nodes and removes the folder.
-            _ = os::asked_to_end() => Err(CliError::new(Exit::INTERRUPTED, "interrupted")),
+            outcome = measure(arguments) => outcome,
+            // Dropping the future stops the nodes and removes the directory.
+            _ = os::shutdown_signal() => Err(CliError::new(Exit::INTERRUPTED, "interrupted")),
         }
     })
 }
 
 async fn measure(arguments: &FairnessArgs) -> Result<Exit, CliError> {
-    let begun = Instant::now();
-    let ours = strategy(&arguments.strategy)?;
-    known_scenarios(&arguments.only)?;
+    let started = Instant::now();
+    let under_test = strategy(&arguments.strategy)?;
+    validate_scenarios(&arguments.only)?;
     eprintln!("generating data …");
-    let data = GeneratedData::make(arguments.sites, arguments.seed)?;
-    let first = one(arguments, &data, FairnessNodes::Embedded, ours, ours).await?;
-    let beside = if ours == FIFO || arguments.alone {
+    let data = GeneratedData::create(arguments.sites, arguments.seed)?;
+    let first = measure_strategy(arguments, &data, FairnessNodes::Embedded, under_test, under_test).await?;
+    let baseline = if under_test == FIFO || arguments.alone {
         None
     } else {
-        Some(one(arguments, &data, FairnessNodes::Embedded, FIFO, FIFO).await?)
+        Some(measure_strategy(arguments, &data, FairnessNodes::Embedded, FIFO, FIFO).await?)
     };
     let six = if arguments.six {
-        Some(one(arguments, &data, FairnessNodes::Six, ours, &format!("{ours}{SIX}")).await?)
+        Some(
+            measure_strategy(
+                arguments,
+                &data,
+                FairnessNodes::Six,
+                under_test,
+                &format!("{under_test}{SIX_NODES_SUFFIX}"),
+            )
+            .await?,
+        )
     } else {
         None
     };
 
-    let outcomes: Vec<StrategyOutcome> = [Some(first), beside, six].into_iter().flatten().collect();
+    let outcomes: Vec<StrategyOutcome> = [Some(first), baseline, six].into_iter().flatten().collect();
     let (costs, columns) = columns(&outcomes)?;
     let mut about = about(arguments.seed);
-    about.insert("strategy".to_owned(), json!(ours));
+    about.insert("strategy".to_owned(), json!(under_test));
     about.insert("rows".to_owned(), json!(data.rows));
     about.insert("sites".to_owned(), json!(arguments.sites));
-    about.insert("seconds".to_owned(), json!(begun.elapsed().as_secs_f64()));
+    about.insert("seconds".to_owned(), json!(started.elapsed().as_secs_f64()));
     about.insert("quick".to_owned(), json!(arguments.quick));
     if let Some(path) = &arguments.raw {
         write_raw(path, &outcomes)?;
@@ -176,30 +189,31 @@ async fn measure(arguments: &FairnessArgs) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-fn known_scenarios(names: &[String]) -> Result<(), CliError> {
+fn validate_scenarios(names: &[String]) -> Result<(), CliError> {
     match names.iter().find(|name| !SCENARIOS.contains(&name.as_str())) {
-        Some(name) => Err(CliError::new(Exit::USAGE, format!("there is no scenario {name:?}"))
-            .hint(format!("there are {}", SCENARIOS.join(", ")))),
+        Some(name) => Err(CliError::new(Exit::USAGE, format!("unknown scenario {name:?}"))
+            .hint(format!("available scenarios: {}", SCENARIOS.join(", ")))),
         None => Ok(()),
     }
 }
 
-/// The figures of requests that were written down earlier. What the nodes' memory was, no request tells.
-fn again(path: &Path, json: bool) -> Result<Exit, CliError> {
+/// Prints the metrics of a `--raw` file. Memory usage is omitted, because the file does not record it.
+fn recompute(path: &Path, json: bool) -> Result<Exit, CliError> {
     let text = std::fs::read_to_string(path);
     let text =
-        text.map_err(|error| CliError::caused(Exit::USAGE, format!("{} cannot be read", path.display()), &error))?;
-    let records = record::read(&text).map_err(|why| {
-        CliError::new(Exit::USAGE, format!("{}: {why}", path.display())).hint("such files are written by --raw")
+        text.map_err(|error| CliError::caused(Exit::USAGE, format!("cannot read {}", path.display()), &error))?;
+    let records = record::read(&text).map_err(|reason| {
+        CliError::new(Exit::USAGE, format!("{}: {reason}", path.display()))
+            .hint("specify a file that was written by --raw")
     })?;
-    let outcomes = outcomes_of(records);
+    let outcomes = group_by_strategy(records);
     let (costs, columns) = columns(&outcomes)?;
     print(json, &columns, costs, &outcomes, Map::new());
     Ok(Exit::OK)
 }
 
-/// The records by the strategy in the names of their runs, in the order of the file.
-fn outcomes_of(records: Vec<Record>) -> Vec<StrategyOutcome> {
+/// Groups records by the strategy in their run name, in order of first appearance.
+fn group_by_strategy(records: Vec<Record>) -> Vec<StrategyOutcome> {
     let mut outcomes: Vec<StrategyOutcome> = Vec::new();
     for record in records {
         let label = record.run.split('/').next().unwrap_or_default();
@@ -214,27 +228,27 @@ fn outcomes_of(records: Vec<Record>) -> Vec<StrategyOutcome> {
     outcomes
 }
 
-/// The figures of each strategy, the measured one first, and its costs.
-fn columns(outcomes: &[StrategyOutcome]) -> Result<(Costs, Vec<(String, StrategyFigures)>), CliError> {
+/// Returns the query costs of the strategy under test, and the metrics of every strategy, starting with that one.
+fn columns(outcomes: &[StrategyOutcome]) -> Result<(Costs, Vec<(String, StrategyMetrics)>), CliError> {
     let costs = |outcome: &StrategyOutcome| {
-        let found = Runs::of(&outcome.label, &outcome.records).costs();
-        found.ok_or_else(|| CliError::new(Exit::FAILED, format!("{}: no query was answered", outcome.label)))
+        let found = Runs::for_strategy(&outcome.label, &outcome.records).costs();
+        found.ok_or_else(|| CliError::new(Exit::FAILED, format!("{}: no query succeeded", outcome.label)))
     };
-    let first = outcomes.first().ok_or_else(|| CliError::new(Exit::USAGE, "there is no request"))?;
+    let first = outcomes.first().ok_or_else(|| CliError::new(Exit::USAGE, "the file contains no requests"))?;
     let our_costs = costs(first)?;
     let mut columns = Vec::new();
     for outcome in outcomes {
-        // Strategies on the same nodes are judged with the same costs; six processes have their own.
-        let costs = if outcome.label.ends_with(SIX) { costs(outcome)? } else { our_costs };
-        let runs = Runs::of(&outcome.label, &outcome.records);
-        columns.push((outcome.label.clone(), StrategyFigures::of(&runs, costs, outcome.memory)));
+        // Strategies on the same cluster shape share one set of costs; the six-node run has its own.
+        let costs = if outcome.label.ends_with(SIX_NODES_SUFFIX) { costs(outcome)? } else { our_costs };
+        let runs = Runs::for_strategy(&outcome.label, &outcome.records);
+        columns.push((outcome.label.clone(), StrategyMetrics::compute(&runs, costs, outcome.memory)));
     }
     Ok((our_costs, columns))
 }
 
 fn print(
     json: bool,
-    columns: &[(String, StrategyFigures)],
+    columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
     about: Map<String, Value>,
@@ -246,8 +260,8 @@ fn print(
     }
 }
 
-/// Every scenario with one strategy on fresh nodes.
-async fn one(
+/// Runs all selected scenarios with one strategy on fresh nodes.
+async fn measure_strategy(
     arguments: &FairnessArgs,
     data: &GeneratedData,
     shape: FairnessNodes,
@@ -255,78 +269,80 @@ async fn one(
     label: &str,
 ) -> Result<StrategyOutcome, CliError> {
     let start = async |label: &str| {
-        let folder = data.folder().join(label);
-        Nodes::start(&configuration(data, shape, strategy, &folder), &folder).await
+        let directory = data.directory().join(label);
+        Nodes::start(&configuration(data, shape, strategy, &directory), &directory).await
     };
     let nodes = start(label).await?;
     let meter = CpuMeter::start(nodes.pids());
-    let (scan, smalls) = questions(&nodes.leader, &arguments.parameter).await?;
-    // What first come, first served comes to needs no third digit.
+    let (scan, smalls) = prepare_queries(&nodes.leader, &arguments.parameter).await?;
+    // The FIFO baseline does not need full precision.
     let lengths = if arguments.quick || strategy == FIFO { PhaseTimes::QUICK } else { PhaseTimes::FULL };
     let scenarios = Scenarios { label: label.to_owned(), scan, smalls, lengths, seed: arguments.seed };
     let mut records = Vec::new();
-    records.extend(play(&nodes, scenarios.peak_small()).await);
-    records.extend(play(&nodes, scenarios.peak_scan(PEAK_SCAN)).await);
-    let costs = Runs::of(label, &records)
+    records.extend(run_load(&nodes, scenarios.peak_small()).await);
+    records.extend(run_load(&nodes, scenarios.peak_scan(PEAK_SCAN)).await);
+    let costs = Runs::for_strategy(label, &records)
         .costs()
-        .ok_or_else(|| CliError::new(Exit::FAILED, format!("{label}: no query was answered")))?;
-    let is_wanted = |key: &str| arguments.only.is_empty() || arguments.only.iter().any(|name| name == key);
-    if is_wanted("equal_10x") || is_wanted("equal_100x") {
-        records.extend(play(&nodes, scenarios.alone(costs)).await);
+        .ok_or_else(|| CliError::new(Exit::FAILED, format!("{label}: no query succeeded")))?;
+    let is_selected = |key: &str| arguments.only.is_empty() || arguments.only.iter().any(|name| name == key);
+    if is_selected("equal_10x") || is_selected("equal_100x") {
+        records.extend(run_load(&nodes, scenarios.alone(costs)).await);
     }
-    // A shared machine is now quicker, now slower: a load that was many times what it could do before may be another
-    // multiple now, and a team that was modest want more than its share. So what it can do is asked again each time.
-    for (name, factor) in [("equal_10x", 10.0), ("equal_100x", 100.0)].into_iter().filter(|(name, _)| is_wanted(name)) {
-        let now = again_at_peak(&nodes, &scenarios, &format!("peak_before_{name}"), costs, &mut records).await;
-        records.extend(play(&nodes, scenarios.equal(name, factor, now)).await);
+    // The speed of a shared machine drifts, which changes the effective load factor and could push the modest team
+    // above its share. Measure the peak again before each run.
+    for (name, factor) in [("equal_10x", 10.0), ("equal_100x", 100.0)].into_iter().filter(|(name, _)| is_selected(name))
+    {
+        let current_costs =
+            remeasure_costs(&nodes, &scenarios, &format!("peak_before_{name}"), costs, &mut records).await;
+        records.extend(run_load(&nodes, scenarios.equal(name, factor, current_costs)).await);
     }
-    if is_wanted(GROUPING) {
+    if is_selected(GROUPING) {
         records.extend(grouping(&nodes, &scenarios, costs).await);
     }
-    if is_wanted("weights") {
-        records.extend(play(&nodes, scenarios.weights(costs)).await);
+    if is_selected("weights") {
+        records.extend(run_load(&nodes, scenarios.weights(costs)).await);
     }
-    if is_wanted(PROTOCOLS) {
+    if is_selected(PROTOCOLS) {
         records.extend(protocols::run(&nodes, &scenarios, &arguments.parameter).await);
     }
-    if is_wanted("overload") {
-        let now = again_at_peak(&nodes, &scenarios, OVERLOAD_PEAKS[0], costs, &mut records).await;
-        records.extend(play(&nodes, scenarios.overload(now)).await);
-        records.extend(play(&nodes, scenarios.peak_scan(OVERLOAD_PEAKS[1])).await);
+    if is_selected("overload") {
+        let current_costs = remeasure_costs(&nodes, &scenarios, OVERLOAD_PEAKS[0], costs, &mut records).await;
+        records.extend(run_load(&nodes, scenarios.overload(current_costs)).await);
+        records.extend(run_load(&nodes, scenarios.peak_scan(OVERLOAD_PEAKS[1])).await);
     }
-    if is_wanted("slow_reader") {
-        records.extend(play(&nodes, scenarios.others("slow_reader_without", costs)).await);
+    if is_selected("slow_reader") {
+        records.extend(run_load(&nodes, scenarios.others("slow_reader_without", costs)).await);
     }
-    if strategy != FIFO && is_wanted("conservation") {
+    if strategy != FIFO && is_selected("conservation") {
         records.extend(conservation(&nodes, &scenarios, strategy, costs).await?);
     }
     let mut memory = None;
-    if is_wanted("slow_reader") {
+    if is_selected("slow_reader") {
         let run = scenarios.others("slow_reader", costs);
-        match slow_reader::beside(&nodes, play(&nodes, run)).await {
+        match slow_reader::run_during(&nodes, run_load(&nodes, run)).await {
             Ok((found, resident)) => {
                 records.extend(found);
                 memory = resident;
             }
-            Err(why) => eprintln!("  there was no slow reader, so nothing was measured beside it: {why}"),
+            Err(reason) => eprintln!("  skipped slow_reader, because the slow reader failed: {reason}"),
         }
     }
-    if is_wanted("strangers") {
+    if is_selected("strangers") {
         records.extend(hostile_clients::run(&nodes, &scenarios, costs).await);
     }
-    if is_wanted("costly_sql") {
-        records.extend(play(&nodes, scenarios.others("costly_sql_without", costs)).await);
-        match costly_sql::beside(&nodes, play(&nodes, scenarios.others("costly_sql", costs))).await {
+    if is_selected("costly_sql") {
+        records.extend(run_load(&nodes, scenarios.others("costly_sql_without", costs)).await);
+        match costly_sql::run_during(&nodes, run_load(&nodes, scenarios.others("costly_sql", costs))).await {
             Ok(found) => records.extend(found),
-            Err(why) => eprintln!("  there was no costly SQL, so nothing was measured beside it: {why}"),
+            Err(reason) => eprintln!("  skipped costly_sql, because a costly statement ended unexpectedly: {reason}"),
         }
     }
     let cores_used = meter.cores_used();
-    if !is_wanted("cancel") {
+    if !is_selected("cancel") {
         return Ok(StrategyOutcome { label: label.to_owned(), records, memory, cores_used });
     }
-    // What was opened in the last moment of a run, and never read, is a result that stays until it is abandoned.
-    // Cancels are to find nothing of others.
+    // A query opened at the very end of a run is never read, and its result stays until it is abandoned. Restart the
+    // nodes, so that the cancel scenario sees no leftovers.
     drop(nodes);
     let nodes = start(&format!("{label}-cancel")).await?;
     eprintln!("{label}/cancel …");
@@ -335,17 +351,17 @@ async fn one(
     Ok(StrategyOutcome { label: label.to_owned(), records, memory, cores_used })
 }
 
-/// Points alone, and beside a team that offers ten times its share in groupings.
+/// Runs point queries alone, and then with a team that offers ten times its share in groupings.
 async fn grouping(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
     let scenarios = Scenarios { scan: Arc::new(data::grouping()), ..scenarios.clone() };
-    let mut records = play(nodes, scenarios.points(GROUPING_WITHOUT, None)).await;
-    let costs = again_at_peak(nodes, &scenarios, PEAK_GROUPING, costs, &mut records).await;
-    records.extend(play(nodes, scenarios.points(GROUPING, Some(10.0 * 0.5 / costs.scan))).await);
+    let mut records = run_load(nodes, scenarios.points(GROUPING_WITHOUT, None)).await;
+    let costs = remeasure_costs(nodes, &scenarios, PEAK_GROUPING, costs, &mut records).await;
+    records.extend(run_load(nodes, scenarios.points(GROUPING, Some(10.0 * 0.5 / costs.scan))).await);
     records
 }
 
-/// The strategy and first come, first served in turn on the same nodes: what differs is nothing but the strategy, and
-/// what the machine is like at the time is shared by both.
+/// Alternates between `strategy` and FIFO on the same nodes, so that only the strategy differs and machine noise
+/// affects both.
 async fn conservation(
     nodes: &Nodes,
     scenarios: &Scenarios,
@@ -354,53 +370,56 @@ async fn conservation(
 ) -> Result<Vec<Record>, CliError> {
     let leader = Client::new(&nodes.leader).with_key(key_in(&nodes.config.state_dir));
     let mut records = Vec::new();
-    let order = CONSERVATION.iter().map(|(name, which)| (Some(*name), *which)).chain([(None, Conserving::Ours)]);
-    for (name, which) in order {
-        let in_force = if which == Conserving::Fifo { FIFO } else { strategy };
-        let switched = leader.node().control(Some(in_force), CONTROL_TIMEOUT).await;
+    let order = CONSERVATION
+        .iter()
+        .map(|(name, compared)| (Some(*name), *compared))
+        .chain([(None, ComparedStrategy::UnderTest)]);
+    for (name, compared) in order {
+        let active = if compared == ComparedStrategy::Fifo { FIFO } else { strategy };
+        let switched = leader.node().control(Some(active), CONTROL_TIMEOUT).await;
         switched.map_err(|failure| CliError::from_failure(&failure, leader.address()))?;
         if let Some(name) = name {
-            records.extend(play(nodes, scenarios.saturated(name, costs)).await);
+            records.extend(run_load(nodes, scenarios.saturated(name, costs)).await);
         }
     }
     Ok(records)
 }
 
-/// Costs by what the machine does now: the scans of another closed loop, under this name. Those of before if none was
-/// answered in it.
-async fn again_at_peak(
+/// Measures the peak scan rate again in a run called `name`, and returns the updated costs. Returns `before` if no scan
+/// succeeded.
+async fn remeasure_costs(
     nodes: &Nodes,
     scenarios: &Scenarios,
     name: &str,
     before: Costs,
     records: &mut Vec<Record>,
 ) -> Costs {
-    let found = play(nodes, scenarios.peak_scan(name)).await;
-    let peak = Runs::of(&scenarios.label, &found).peak(name);
+    let found = run_load(nodes, scenarios.peak_scan(name)).await;
+    let peak = Runs::for_strategy(&scenarios.label, &found).peak(name);
     records.extend(found);
     Costs { scan: peak.map_or(before.scan, |peak| 1.0 / peak), ..before }
 }
 
-async fn play(nodes: &Nodes, run: LoadRun) -> Vec<Record> {
+async fn run_load(nodes: &Nodes, run: LoadRun) -> Vec<Record> {
     eprintln!("{} …", run.name);
     let board = Arc::new(Board::default());
     let records = generator::run(run, &nodes.leader, &board).await;
-    for ((status, words), count) in &board.look().failures {
-        // Refusals belong to most scenarios; the rest should be seen.
+    for ((status, message), count) in &board.snapshot().failures {
+        // Rejections and timeouts are expected in most scenarios; report only other failures.
         if *status != "refused" && *status != "expired" {
-            eprintln!("  {count} {status}: {words}");
+            eprintln!("  {count} {status}: {message}");
         }
     }
     settle(nodes).await;
     records
 }
 
-/// Waits until nothing of a run is left, so that the next one begins on idle nodes.
+/// Waits until the Leader has no running or queued queries, so that the next run starts on idle nodes.
 async fn settle(nodes: &Nodes) {
     const SETTLE_MAX: Duration = Duration::from_secs(5);
-    let begun = Instant::now();
+    let started = Instant::now();
     let client = Client::new(&nodes.leader);
-    while begun.elapsed() < SETTLE_MAX {
+    while started.elapsed() < SETTLE_MAX {
         let idle = client.metrics(Duration::from_secs(1)).await;
         if idle.is_ok_and(|metrics| metrics.active_requests == 0 && metrics.queue_size == 0) {
             return;
@@ -409,57 +428,56 @@ async fn settle(nodes: &Nodes) {
     }
 }
 
-/// The queries, with the row counts that were asked for first.
-async fn questions(leader: &str, parameter: &str) -> Result<(Arc<MixQuery>, Vec<Arc<MixQuery>>), CliError> {
+/// Builds the scan and the small queries, and runs each once to determine its expected row count.
+async fn prepare_queries(leader: &str, parameter: &str) -> Result<(Arc<MixQuery>, Vec<Arc<MixQuery>>), CliError> {
     let client = Client::new(leader);
-    let points = Ask::Sql(format!(
-        "SELECT full_aqs_id, parameter, utc FROM observations WHERE parameter = 'PM2.5' LIMIT {SMALLS}"
+    let points = QueryKind::Sql(format!(
+        "SELECT full_aqs_id, parameter, utc FROM observations WHERE parameter = 'PM2.5' LIMIT {SMALL_QUERY_COUNT}"
     ));
-    let points = rows_as_text(&client, points).await?;
+    let points = query_as_strings(&client, points).await?;
     let smalls = points.iter().filter_map(|row| match &row[..] {
         [site, parameter, utc] => Some(data::point(site, parameter, utc)),
         _ => None,
     });
     let mut counted = Vec::new();
-    for mut question in std::iter::once(data::scan(parameter)).chain(smalls) {
-        let manner = Manner {
+    for mut query in std::iter::once(data::scan(parameter)).chain(smalls) {
+        let options = SendOptions {
             deadline: Duration::from_secs(60),
             retry: true,
             encoding: overlay_core::api::request::DEFAULT_ENCODING,
         };
-        let sent = send(&client, &question, None, manner).await;
+        let sent = send(&client, &query, None, options).await;
         if sent.status != record::Status::Ok || sent.rows == 0 {
-            let why = sent.why.unwrap_or_else(|| "it has no rows".to_owned());
-            return Err(CliError::new(
-                Exit::FAILED,
-                format!("the query {:?} cannot be measured: {why}", question.name),
-            ));
+            let reason = sent.error.unwrap_or_else(|| "it returns no rows".to_owned());
+            return Err(CliError::new(Exit::FAILED, format!("cannot measure the query {:?}: {reason}", query.name)));
         }
-        question.expected = Some(sent.rows);
-        counted.push(Arc::new(question));
+        query.expected = Some(sent.rows);
+        counted.push(Arc::new(query));
     }
     let smalls = counted.split_off(1);
     let scan = counted.pop().filter(|_| !smalls.is_empty());
-    let scan = scan.ok_or_else(|| CliError::new(Exit::FAILED, "the generated data have no row to point at"))?;
+    let scan =
+        scan.ok_or_else(|| CliError::new(Exit::FAILED, "the generated dataset has no rows for point queries"))?;
     Ok((scan, smalls))
 }
 
 fn write_raw(path: &Path, outcomes: &[StrategyOutcome]) -> Result<(), CliError> {
     let records: Vec<Record> = outcomes.iter().flat_map(|outcome| outcome.records.iter().cloned()).collect();
     let written = std::fs::File::create(path).and_then(|file| record::write(&records, file));
-    written.map_err(|error| CliError::caused(Exit::FAILED, format!("{} cannot be written", path.display()), &error))
+    written.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }
 
-/// The keys of the first column at the top; the others below their own names.
+/// Serializes the report. The first strategy's metrics are at the top level, and the others are nested under their
+/// names.
 fn as_json(
-    columns: &[(String, StrategyFigures)],
+    columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
     about: Map<String, Value>,
 ) -> String {
     let mut object = columns[0].1.json();
     for (label, measured) in &columns[1..] {
-        let key = if label.ends_with(SIX) { "six" } else { label };
+        let key = if label.ends_with(SIX_NODES_SUFFIX) { "six" } else { label };
         object.insert(key.to_owned(), Value::Object(measured.json()));
     }
     object.insert("peak".to_owned(), json!({ "scans_s": 1.0 / costs.scan, "smalls_s": 1.0 / costs.small }));
@@ -473,24 +491,27 @@ fn as_json(
 }
 
 fn print_table(
-    columns: &[(String, StrategyFigures)],
+    columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
     about: &Map<String, Value>,
 ) {
     let mut out = std::io::stdout();
     let columns: Vec<_> = columns.iter().map(|(label, measured)| (label.as_str(), measured.goals())).collect();
-    // A closed stdout is nobody's loss.
+    // Ignore write errors, such as a closed pipe.
     let _ = write!(out, "{}", goal_table::table(&columns));
     let [scans, smalls] = [1.0 / costs.scan, 1.0 / costs.small];
     let _ = writeln!(out, "\npeak: {scans:.1} scans/s or {smalls:.0} small queries/s; {} cores", machine::cores());
     for outcome in outcomes {
         if let Some((generator, nodes)) = outcome.cores_used {
-            let _ =
-                writeln!(out, "{}: cores used by the generator {generator:.2}, by the nodes {nodes:.2}", outcome.label);
+            let _ = writeln!(
+                out,
+                "{}: cores used: {generator:.2} by the generator, {nodes:.2} by the nodes",
+                outcome.label
+            );
         }
     }
     if let Some(seconds) = about.get("seconds").and_then(Value::as_f64) {
-        let _ = writeln!(out, "{seconds:.0} s in all");
+        let _ = writeln!(out, "{seconds:.0} s in total");
     }
 }

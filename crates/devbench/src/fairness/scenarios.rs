@@ -1,54 +1,55 @@
-//! The scenarios of the table as runs of the generator: who sends what, how often, for how long.
+//! Defines each scenario as a run of the load generator: its teams, queries, rates and duration.
 //!
-//! Loads are multiples of what the machine can do, which is measured first: a team's *share* is half of the scans that
-//! a closed loop gets done. The modest team sends scans at equal distances, half of its share, and a few small queries
-//! at random. At random its scans would queue behind each other, more so on half a machine than on a whole one, and a
-//! slowdown of more than two would be nobody's fault; at equal distances of four times a scan's length they only do if
-//! they get less than their share. Nearer to its share it would not be modest: a part of the machine goes into sending,
-//! taking in and refusing what the greedy team asks for beyond its own, and half of the rest is less than the share.
+//! Loads are multiples of the measured peak throughput. A team's *share* is half of the peak scan rate. The modest team
+//! sends evenly spaced scans at half of its share, plus small queries with Poisson arrivals.
+//!
+//! The scans are evenly spaced because random arrivals would queue behind each other, more so on half a machine than on
+//! a whole one. That could more than double their latency through no fault of the scheduler. Spaced four scan durations
+//! apart, they queue only if the team gets less than its share.
+//!
+//! The modest team stays well below its share because sending, receiving and rejecting the greedy team's excess
+//! requests also takes CPU. Half of the remainder is less than the nominal share.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::cli::support::generator::{LoadRun, RequestSource};
-use overlay::cli::support::request::{Manner, MixQuery};
+use overlay::cli::support::request::{MixQuery, SendOptions};
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 use overlay_core::Team;
 
 use super::measures::{AFTER, BEFORE, Costs, DEADLINE, FIVEFOLD, GREEDY, MODEST, WEIGHTED};
 
-/// Small queries of the modest team, a second.
+/// Small queries per second sent by the modest team.
 const SMALL_RATE: f64 = 60.0;
-/// Requests of one source under way at the most: more than all places of the queue and of running queries.
+/// Maximum outstanding requests per source. It exceeds the Leader's queue capacity plus its running queries.
 const OUTSTANDING_MAX: usize = 600;
-/// What a closed loop has under way: enough to keep the machine busy, few enough to keep it quick.
-const SCANS_AT_ONCE: usize = 8;
-const SMALLS_AT_ONCE: usize = 4;
-/// The time of a request in the overload: what has to wait longer is worth nothing.
+/// Concurrency of the closed-loop runs: enough to saturate the machine while keeping latency low.
+const SCAN_CONCURRENCY: usize = 8;
+const SMALL_CONCURRENCY: usize = 4;
+/// The deadline of requests in the overload scenario. A later result is considered worthless.
 const OVERLOAD_DEADLINE: Duration = Duration::from_secs(2);
-/// How long answers are waited for after the last request was due. What runs at the end of the measured time has
-/// received a part of its cost by then, which counts only if it ends: so it must be able to, under the smallest weight
-/// as well.
+/// How long to wait for results after the last request was due. A request that spans the end of the measurement counts
+/// only if it finishes, so it must have time to finish even with the smallest weight.
 const GRACE: Duration = Duration::from_secs(1);
-/// The same where goodput is compared with that of first come, first served, which runs all that it has at the same
-/// time: if some of it were cut off, others not, by their luck, what they received in the measured time would come out
-/// too high or too low.
-const GRACE_FOR_ALL: Duration = DEADLINE;
-/// What a team has under way that always wants more: many times what it takes to keep the machine busy, and so many
-/// that nothing is refused, so that strategies are compared by nothing but how they work.
-const SATURATING: usize = 40;
-/// The measured time of a run of that comparison; there are several in turn.
-const COMPARED: Duration = Duration::from_secs(2);
-/// The modest team's scans, in parts of its share.
-const MODEST_PART: f64 = 0.5;
+/// The grace period for the goodput comparison with FIFO, which runs all of its queries concurrently. Cutting off a
+/// random subset of them would distort the measured goodput in either direction.
+const CONSERVATION_GRACE: Duration = DEADLINE;
+/// Concurrency of a saturating team. It is many times what keeps the machine busy, but low enough that nothing is
+/// rejected, so the comparison reflects only scheduling.
+const SATURATING_CONCURRENCY: usize = 40;
+/// The measurement period of each of the alternating conservation runs.
+const CONSERVATION_PERIOD: Duration = Duration::from_secs(2);
+/// The modest team's scan rate as a fraction of its share.
+const MODEST_FRACTION: f64 = 0.5;
 
-/// How long things take.
+/// The durations of the benchmark's phases.
 #[derive(Debug, Clone, Copy)]
 pub struct PhaseTimes {
     pub warm_up: Duration,
     pub peak: Duration,
     pub run: Duration,
-    /// One stage of the overload below the last.
+    /// The duration of each overload stage below the fivefold load.
     pub stage: Duration,
     pub fivefold: Duration,
     pub after: Duration,
@@ -56,7 +57,7 @@ pub struct PhaseTimes {
 }
 
 impl PhaseTimes {
-    /// For figures to go by.
+    /// Durations for reliable results.
     pub const FULL: PhaseTimes = PhaseTimes {
         warm_up: Duration::from_millis(700),
         peak: Duration::from_millis(2000),
@@ -66,7 +67,7 @@ impl PhaseTimes {
         after: Duration::from_millis(4000),
         cancels: 40,
     };
-    /// Half of it; for a first look.
+    /// About half of [`PhaseTimes::FULL`], for a rough estimate.
     pub const QUICK: PhaseTimes = PhaseTimes {
         warm_up: Duration::from_millis(500),
         peak: Duration::from_millis(1000),
@@ -78,10 +79,10 @@ impl PhaseTimes {
     };
 }
 
-/// What the runs of one strategy are made from.
+/// Builds the runs of one strategy.
 #[derive(Clone)]
 pub struct Scenarios {
-    /// Stands before the scenario in the names of runs.
+    /// The prefix of the run names.
     pub label: String,
     pub scan: Arc<MixQuery>,
     pub smalls: Vec<Arc<MixQuery>>,
@@ -90,67 +91,68 @@ pub struct Scenarios {
 }
 
 impl Scenarios {
-    /// As many scans as can be done.
+    /// Returns the closed-loop run that measures peak scan throughput.
     pub fn peak_scan(&self, name: &str) -> LoadRun {
-        self.peak(name, SCANS_AT_ONCE, WeightedChoice::one(Arc::clone(&self.scan)))
+        self.peak(name, SCAN_CONCURRENCY, WeightedChoice::single(Arc::clone(&self.scan)))
     }
 
-    /// As many small queries as can be done.
+    /// Returns the closed-loop run that measures peak throughput of small queries.
     pub fn peak_small(&self) -> LoadRun {
-        self.peak("peak_small", SMALLS_AT_ONCE, self.small())
+        self.peak("peak_small", SMALL_CONCURRENCY, self.small())
     }
 
-    /// The modest team with the machine for itself.
+    /// Returns the run of the modest team alone.
     pub fn alone(&self, costs: Costs) -> LoadRun {
-        self.run("alone", self.modest(costs, MODEST_PART))
+        self.run("alone", self.modest(costs, MODEST_FRACTION))
     }
 
-    /// The modest team beside one that offers so many times its share.
+    /// Returns the run of the modest team and a greedy team that offers `factor` times its share.
     pub fn equal(&self, name: &str, factor: f64, costs: Costs) -> LoadRun {
-        let mut sources = self.modest(costs, MODEST_PART);
+        let mut sources = self.modest(costs, MODEST_FRACTION);
         let rate = factor * 0.5 / costs.scan;
-        sources.push(self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::one(Arc::clone(&self.scan))));
+        sources.push(self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::single(Arc::clone(&self.scan))));
         self.run(name, sources)
     }
 
-    /// The modest team's small queries, beside a greedy one that offers so many scans a second, if any.
+    /// Returns the run of the modest team's small queries, optionally with a greedy team that offers `greedy_rate`
+    /// scans per second.
     pub fn points(&self, name: &str, greedy_rate: Option<f64>) -> LoadRun {
         let points = self.source(MODEST, Pace::Poisson { rate: 2.0 * SMALL_RATE }, self.small());
-        let greedy = |rate| self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::one(Arc::clone(&self.scan)));
+        let greedy = |rate| self.source(GREEDY, Pace::Poisson { rate }, WeightedChoice::single(Arc::clone(&self.scan)));
         self.run(name, std::iter::once(points).chain(greedy_rate.map(greedy)).collect())
     }
 
-    /// Three teams of different weights, each of which alone would fill the machine.
+    /// Returns the run of three teams with different weights, each of which could saturate the machine alone.
     pub fn weights(&self, costs: Costs) -> LoadRun {
         let pace = Pace::Poisson { rate: 1.5 / costs.scan };
-        let scans = || WeightedChoice::one(Arc::clone(&self.scan));
+        let scans = || WeightedChoice::single(Arc::clone(&self.scan));
         self.run("weights", WEIGHTED.iter().map(|(team, _)| self.source(team, pace, scans())).collect())
     }
 
-    /// Scans that a team has under way which always wants more.
-    pub fn at_once(&self) -> usize {
-        SCANS_AT_ONCE
+    /// Returns the number of scans that a backlogged team keeps in flight.
+    pub fn concurrency(&self) -> usize {
+        SCAN_CONCURRENCY
     }
 
-    /// Teams each of which wants more than there is.
-    pub fn wanting_more(&self, name: &str, teams: &[&str]) -> LoadRun {
-        let pace = Pace::Closed { at_once: self.at_once(), requests: None };
-        let scans = || WeightedChoice::one(Arc::clone(&self.scan));
+    /// Returns a run in which each of `teams` is always backlogged.
+    pub fn backlogged(&self, name: &str, teams: &[&str]) -> LoadRun {
+        let pace = Pace::Closed { concurrency: self.concurrency(), requests: None };
+        let scans = || WeightedChoice::single(Arc::clone(&self.scan));
         self.run(name, teams.iter().map(|team| self.source(team, pace, scans())).collect())
     }
 
-    /// The modest team beside one that always wants more, to see what is done in all.
+    /// Returns the run of the modest team and a saturating team, which measures total goodput.
     pub fn saturated(&self, name: &str, costs: Costs) -> LoadRun {
-        let mut sources = self.modest(costs, MODEST_PART);
-        let greedy = Pace::Closed { at_once: SATURATING, requests: None };
-        sources.push(self.source(GREEDY, greedy, WeightedChoice::one(Arc::clone(&self.scan))));
+        let mut sources = self.modest(costs, MODEST_FRACTION);
+        let greedy = Pace::Closed { concurrency: SATURATING_CONCURRENCY, requests: None };
+        sources.push(self.source(GREEDY, greedy, WeightedChoice::single(Arc::clone(&self.scan))));
         for source in &mut sources {
-            source.timing.until = self.lengths.warm_up + COMPARED.min(self.lengths.run);
+            source.timing.until = self.lengths.warm_up + CONSERVATION_PERIOD.min(self.lengths.run);
         }
-        LoadRun { grace: GRACE_FOR_ALL, ..self.run(name, sources) }
+        LoadRun { grace: CONSERVATION_GRACE, ..self.run(name, sources) }
     }
 
-    /// Half of the peak, then 1, 2, 3, 5 times the peak without a pause, then half of it again.
+    /// Returns a run whose load steps through 0.5, 1, 2, 3, 5 and again 0.5 times the peak, without pauses.
     pub fn overload(&self, costs: Costs) -> LoadRun {
         let PhaseTimes { warm_up, stage, fivefold, after, .. } = self.lengths;
         let stages = [
@@ -165,24 +167,24 @@ impl Scenarios {
         let mut sources = Vec::new();
         for (index, (kind, factor, length)) in stages.into_iter().enumerate() {
             let until = if index == 0 { warm_up + length } else { from + length };
-            let named = MixQuery { name: kind.into(), ..(*self.scan).clone() };
+            let query = MixQuery { name: kind.into(), ..(*self.scan).clone() };
             let pace = Pace::Poisson { rate: factor / costs.scan };
-            let mut source = self.source(MODEST, pace, WeightedChoice::one(Arc::new(named)));
+            let mut source = self.source(MODEST, pace, WeightedChoice::single(Arc::new(query)));
             source.timing = Timing { pace, from, until };
-            source.manner.deadline = OVERLOAD_DEADLINE;
+            source.options.deadline = OVERLOAD_DEADLINE;
             sources.push(source);
             from = until;
         }
         let mut run = self.run("overload", sources);
-        // To fairness a client that comes newly is one more: it would get half, and those that wait would wait twice as
-        // long.
+        // Use one client for all stages. Fair queueing would give a new client half of the capacity, doubling the wait
+        // of the queued requests.
         run.sources.iter_mut().for_each(|source| source.client = 0);
         run
     }
 
-    /// Others, beside or without a slow reader: few scans, many small queries.
+    /// Returns the run of the clients that a noisy neighbor affects: few scans and many small queries.
     pub fn others(&self, name: &str, costs: Costs) -> LoadRun {
-        let mut sources = self.modest(costs, MODEST_PART / 2.0);
+        let mut sources = self.modest(costs, MODEST_FRACTION / 2.0);
         for source in &mut sources {
             if let Pace::Poisson { rate } = &mut source.timing.pace {
                 *rate = 2.0 * SMALL_RATE;
@@ -191,10 +193,10 @@ impl Scenarios {
         self.run(name, sources)
     }
 
-    fn modest(&self, costs: Costs, part: f64) -> Vec<RequestSource> {
-        let scans = Pace::Steady { rate: part * 0.5 / costs.scan };
+    fn modest(&self, costs: Costs, fraction: f64) -> Vec<RequestSource> {
+        let scans = Pace::Steady { rate: fraction * 0.5 / costs.scan };
         vec![
-            self.source(MODEST, scans, WeightedChoice::one(Arc::clone(&self.scan))),
+            self.source(MODEST, scans, WeightedChoice::single(Arc::clone(&self.scan))),
             self.source(MODEST, Pace::Poisson { rate: SMALL_RATE }, self.small()),
         ]
     }
@@ -203,23 +205,27 @@ impl Scenarios {
         WeightedChoice::new(self.smalls.iter().map(|small| (Arc::clone(small), 1.0)).collect())
     }
 
-    fn peak(&self, name: &str, at_once: usize, questions: WeightedChoice<Arc<MixQuery>>) -> LoadRun {
-        let pace = Pace::Closed { at_once, requests: None };
-        let mut source = self.source(MODEST, pace, questions);
+    fn peak(&self, name: &str, concurrency: usize, queries: WeightedChoice<Arc<MixQuery>>) -> LoadRun {
+        let pace = Pace::Closed { concurrency, requests: None };
+        let mut source = self.source(MODEST, pace, queries);
         source.timing.until = self.lengths.warm_up / 2 + self.lengths.peak;
         let mut run = self.run(name, vec![source]);
         run.warm_up = self.lengths.warm_up / 2;
         run
     }
 
-    fn source(&self, team: &str, pace: Pace, questions: WeightedChoice<Arc<MixQuery>>) -> RequestSource {
+    fn source(&self, team: &str, pace: Pace, queries: WeightedChoice<Arc<MixQuery>>) -> RequestSource {
         let until = self.lengths.warm_up + self.lengths.run;
         RequestSource {
             client: 0,
             timing: Timing { pace, from: Duration::ZERO, until },
-            teams: WeightedChoice::one(Some(Team::from(team))),
-            questions,
-            manner: Manner { deadline: DEADLINE, retry: false, encoding: overlay_core::api::request::DEFAULT_ENCODING },
+            teams: WeightedChoice::single(Some(Team::from(team))),
+            queries,
+            options: SendOptions {
+                deadline: DEADLINE,
+                retry: false,
+                encoding: overlay_core::api::request::DEFAULT_ENCODING,
+            },
             outstanding_max: OUTSTANDING_MAX,
         }
     }

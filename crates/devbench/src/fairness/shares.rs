@@ -1,14 +1,13 @@
-//! What each team received in each second, and what would have been fair. Pure.
+//! Computes the service that each team received in each second, and the service that would have been fair.
 //!
-//! *Received.* A request that ended well is worth the cost of its kind, spread evenly over the time in which the Leader
-//! worked on it: from its end back by the footer's time without the queue. What was refused or broken off is worth
-//! nothing, whatever it cost.
+//! *Received service.* A successful request is worth the cost of its kind, spread evenly over its execution time on the
+//! Leader (the footer's time without queueing, ending when the request finished). Rejected and aborted requests are
+//! worth nothing, whatever they cost.
 //!
-//! *Fair.* A server that is fluid hands out, in each second, exactly what the real one handed out, but by max-min: in
-//! each millisecond among the teams that have work waiting, by weight, and what one does not need goes to the others.
-//! Work waits there from when it was due. So a team that asks for little is measured against what it asked for, a team
-//! that asks for a hundred times its share against the rest, and neither the clock's edges nor a request's length are
-//! taken for unfairness. How much was handed out in all is not judged here: see work conservation.
+//! *Fair service.* An ideal fluid server distributes the same total per second as the real one, using weighted max-min
+//! fairness among the backlogged teams in steps of one millisecond. Work joins its backlog when it is due. A team with
+//! low demand is thus measured against its demand, and a greedy team against the remaining capacity. Neither window
+//! boundaries nor request lengths appear as unfairness. The total itself is evaluated separately, as work conservation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +17,10 @@ use overlay_bench::record::{Record, Status};
 const STEPS_PER_WINDOW: usize = 1000;
 const WINDOW_US: f64 = 1e6;
 
-/// One number a team and window of a second.
+/// One value per team and one-second window.
 pub type PerWindow = BTreeMap<Arc<str>, Vec<f64>>;
 
-/// What the requests of these teams received. `cost` is that of a kind of query, in seconds of the whole machine.
+/// Returns the service that each team received. `cost` returns the cost of a request in seconds of the whole machine.
 pub fn received(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usize) -> PerWindow {
     let mut received = PerWindow::new();
     for record in records {
@@ -29,7 +28,7 @@ pub fn received(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usi
         if record.status != Status::Ok {
             continue;
         }
-        // A request that took no time that could be measured counts where it ended.
+        // A request with no measurable duration counts in the window in which it finished.
         let length = (record.run_us as f64).max(1.0);
         let end = record.end_us as f64;
         for (window, share) in shares.iter_mut().enumerate() {
@@ -41,7 +40,7 @@ pub fn received(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usi
     received
 }
 
-/// What the fluid server would have given. Teams without a weight have 1.
+/// Returns the service that the fluid server would have provided. Teams missing from `weights` have weight 1.
 pub fn ideal(
     records: &[&Record],
     cost: impl Fn(&Record) -> f64,
@@ -61,51 +60,51 @@ pub fn ideal(
     due.sort_by_key(|(due_us, ..)| *due_us);
     let mut due = due.into_iter().peekable();
 
-    let mut waiting = vec![0.0; teams.len()];
-    let mut given = vec![vec![0.0; windows]; teams.len()];
-    // What came in the warm-up was served in the warm-up, or is too old to be waited for.
+    let mut backlog = vec![0.0; teams.len()];
+    let mut served = vec![vec![0.0; windows]; teams.len()];
+    // Warm-up requests were served during the warm-up or are too old to count.
     while due.next_if(|(due_us, ..)| *due_us < 0).is_some() {}
     for window in 0..windows {
-        let handed_out: f64 = received.values().map(|shares| shares[window]).sum();
+        let capacity: f64 = received.values().map(|shares| shares[window]).sum();
         for step in 0..STEPS_PER_WINDOW {
             let now = ((window * STEPS_PER_WINDOW + step) as f64 * WINDOW_US / STEPS_PER_WINDOW as f64) as i64;
             while let Some((_, team, work)) = due.next_if(|(due_us, ..)| *due_us <= now) {
-                waiting[team] += work;
+                backlog[team] += work;
             }
-            let shares = max_min(handed_out / STEPS_PER_WINDOW as f64, &waiting, &weight);
+            let shares = max_min(capacity / STEPS_PER_WINDOW as f64, &backlog, &weight);
             for (team, share) in shares.into_iter().enumerate() {
-                waiting[team] -= share;
-                given[team][window] += share;
+                backlog[team] -= share;
+                served[team][window] += share;
             }
         }
     }
-    teams.into_iter().cloned().zip(given).collect()
+    teams.into_iter().cloned().zip(served).collect()
 }
 
-/// Divides an amount by weight among those who want some, none getting more than it wants.
-fn max_min(amount: f64, wants: &[f64], weights: &[f64]) -> Vec<f64> {
-    let mut shares = vec![0.0; wants.len()];
-    let mut left = amount;
-    let mut open: Vec<usize> = (0..wants.len()).filter(|index| wants[*index] > 0.0).collect();
-    // Each round satisfies somebody or gives everything away.
-    while !open.is_empty() && left > 0.0 {
-        let per_weight = left / open.iter().map(|index| weights[*index]).sum::<f64>();
-        let (full, hungry): (Vec<usize>, Vec<usize>) =
-            open.iter().partition(|index| wants[**index] <= per_weight * weights[**index]);
-        if full.is_empty() {
-            hungry.iter().for_each(|index| shares[*index] = per_weight * weights[*index]);
+/// Divides `amount` by weighted max-min fairness (progressive filling). No share exceeds its demand.
+fn max_min(amount: f64, demands: &[f64], weights: &[f64]) -> Vec<f64> {
+    let mut shares = vec![0.0; demands.len()];
+    let mut remaining = amount;
+    let mut open: Vec<usize> = (0..demands.len()).filter(|index| demands[*index] > 0.0).collect();
+    // Each round either satisfies at least one demand or distributes the remainder.
+    while !open.is_empty() && remaining > 0.0 {
+        let per_weight = remaining / open.iter().map(|index| weights[*index]).sum::<f64>();
+        let (satisfied, unsatisfied): (Vec<usize>, Vec<usize>) =
+            open.iter().partition(|index| demands[**index] <= per_weight * weights[**index]);
+        if satisfied.is_empty() {
+            unsatisfied.iter().for_each(|index| shares[*index] = per_weight * weights[*index]);
             break;
         }
-        for index in full {
-            shares[index] = wants[index];
-            left -= wants[index];
+        for index in satisfied {
+            shares[index] = demands[index];
+            remaining -= demands[index];
         }
-        open = hungry;
+        open = unsatisfied;
     }
     shares
 }
 
-/// How even the windows were: the means and the worst.
+/// Fairness indices over all windows: the mean and the worst value of each.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Evenness {
     pub jain: f64,
@@ -114,16 +113,16 @@ pub struct Evenness {
     pub min_max_worst: f64,
 }
 
-/// Compares, window by window, what each team received by what was fair. Windows in which nobody was due anything
-/// say nothing; 0 if all are such.
+/// Computes fairness indices from each team's ratio of received to fair service per window. Windows without any fair
+/// service are skipped; if all are, the indices are 0.
 pub fn evenness(received: &PerWindow, ideal: &PerWindow) -> Evenness {
     let windows = ideal.values().map(Vec::len).max().unwrap_or(0);
     let ratios = (0..windows).filter_map(|window| {
-        let of = |team: &Arc<str>| {
+        let ratio_for = |team: &Arc<str>| {
             let fair = ideal[team][window];
             (fair > 1e-9).then(|| received.get(team).map_or(0.0, |shares| shares[window]) / fair)
         };
-        let ratios: Vec<f64> = ideal.keys().filter_map(of).collect();
+        let ratios: Vec<f64> = ideal.keys().filter_map(ratio_for).collect();
         (!ratios.is_empty()).then_some(ratios)
     });
     let (jains, min_maxes): (Vec<f64>, Vec<f64>) = ratios.map(|ratios| (jain(&ratios), min_max(&ratios))).unzip();
@@ -140,32 +139,33 @@ pub fn evenness(received: &PerWindow, ideal: &PerWindow) -> Evenness {
     }
 }
 
-/// Jain's index: 1 if all are equal, 1/n if one has everything. 1 of nothing, and of none but zeros.
+/// Returns Jain's index: 1 if all shares are equal, and 1/n if one has everything. Returns 1 for empty or all-zero
+/// input.
 fn jain(shares: &[f64]) -> f64 {
     let sum: f64 = shares.iter().sum();
     let squares: f64 = shares.iter().map(|share| share * share).sum();
     if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) }
 }
 
-/// The least by the greatest; 1 of nothing, and of none but zeros.
+/// Returns the minimum share divided by the maximum. Returns 1 for empty or all-zero input.
 fn min_max(shares: &[f64]) -> f64 {
-    let most = shares.iter().copied().fold(0.0, f64::max);
-    let least = shares.iter().copied().fold(f64::INFINITY, f64::min);
-    if most == 0.0 { 1.0 } else { least / most }
+    let max = shares.iter().copied().fold(0.0, f64::max);
+    let min = shares.iter().copied().fold(f64::INFINITY, f64::min);
+    if max == 0.0 { 1.0 } else { min / max }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fairness::test_records::ended;
+    use crate::fairness::test_records::ok_record;
 
-    fn close(found: &[f64], expected: &[f64]) {
+    fn assert_close(found: &[f64], expected: &[f64]) {
         let same = found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-6);
         assert!(same, "{found:?} is not {expected:?}");
     }
 
     #[test]
-    fn shares_are_compared() {
+    fn computes_jain_and_min_max_indices() {
         let close = |a: f64, b: f64| assert!((a - b).abs() < 1e-12, "{a} is not {b}");
         close(jain(&[3.0, 3.0, 3.0]), 1.0);
         close(jain(&[1.0, 0.0, 0.0, 0.0]), 0.25);
@@ -180,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_divided_by_need_and_weight() {
-        let check = |amount, wants: &[f64], weights: &[f64], expected: &[f64]| {
-            close(&max_min(amount, wants, weights), expected);
+    fn max_min_respects_demands_and_weights() {
+        let check = |amount, demands: &[f64], weights: &[f64], expected: &[f64]| {
+            assert_close(&max_min(amount, demands, weights), expected);
         };
         check(10.0, &[2.0, 8.0], &[1.0, 1.0], &[2.0, 8.0]);
         check(10.0, &[2.0, 80.0], &[1.0, 1.0], &[2.0, 8.0]);
@@ -197,38 +197,38 @@ mod tests {
     }
 
     #[test]
-    fn a_request_counts_in_the_windows_it_ran_in() {
+    fn request_cost_is_spread_over_its_windows() {
         let records = [
-            ended("a", "q", 500, 1500),
-            ended("a", "q", 2000, 2100),
-            ended("b", "q", -100, 100),
-            ended("b", "q", 0, 9),
+            ok_record("a", "q", 500, 1500),
+            ok_record("a", "q", 2000, 2100),
+            ok_record("b", "q", -100, 100),
+            ok_record("b", "q", 0, 9),
         ];
-        let refused = Record { status: Status::Refused, ..records[3].clone() };
-        let all: Vec<&Record> = records[..3].iter().chain([&refused]).collect();
+        let rejected = Record { status: Status::Rejected, ..records[3].clone() };
+        let all: Vec<&Record> = records[..3].iter().chain([&rejected]).collect();
         let found = received(&all, |_| 2.0, 3);
-        close(&found["a"], &[1.0, 1.0, 2.0]);
-        close(&found["b"], &[1.0, 0.0, 0.0]);
+        assert_close(&found["a"], &[1.0, 1.0, 2.0]);
+        assert_close(&found["b"], &[1.0, 0.0, 0.0]);
     }
 
-    /// Two teams: `a` offers 40 small requests a second, `b` as much as there is. `given` says how many of a
-    /// second's 100 requests `a` gets.
-    fn run(given: i64) -> Evenness {
+    /// Simulates two teams: `a` offers 40 requests per second, and `b` saturates the server. `served` is how many of
+    /// the 100 requests served per second belong to `a`.
+    fn run(served: i64) -> Evenness {
         let mut records = Vec::new();
         for second in 0..3 {
             for index in 0..40 {
                 let due = second * 1000 + index * 25;
-                let mut record = ended("a", "q", due, due + 10);
-                if index >= given {
-                    record.status = Status::Refused;
+                let mut record = ok_record("a", "q", due, due + 10);
+                if index >= served {
+                    record.status = Status::Rejected;
                 }
                 records.push(record);
             }
             for index in 0..1000 {
                 let due = second * 1000 + index;
-                let mut record = ended("b", "q", due, due + 10);
-                if index % 10 != 0 || index / 10 >= 100 - given {
-                    record.status = Status::Refused;
+                let mut record = ok_record("b", "q", due, due + 10);
+                if index % 10 != 0 || index / 10 >= 100 - served {
+                    record.status = Status::Rejected;
                 }
                 records.push(record);
             }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_modest_team_that_gets_what_it_asks_for_is_treated_fairly() {
+    fn meeting_the_demand_of_a_modest_team_is_fair() {
         let fair = run(40);
         assert!(fair.jain > 0.999 && fair.min_max > 0.95, "{fair:?}");
         let unfair = run(4);
@@ -249,11 +249,11 @@ mod tests {
     }
 
     #[test]
-    fn weights_shape_what_is_fair() {
+    fn fair_service_follows_weights() {
         let mut records = Vec::new();
         for index in 0..500 {
-            records.push(ended("light", "q", index * 2, index * 2 + 1));
-            records.push(ended("heavy", "q", index * 2, index * 2 + 1));
+            records.push(ok_record("light", "q", index * 2, index * 2 + 1));
+            records.push(ok_record("heavy", "q", index * 2, index * 2 + 1));
         }
         let all: Vec<&Record> = records.iter().collect();
         let mut received = PerWindow::new();
@@ -261,13 +261,13 @@ mod tests {
         received.insert("heavy".into(), vec![6.0]);
         let weights = BTreeMap::from([("light", 1.0), ("heavy", 3.0)]);
         let found = ideal(&all, |_| 1.0, &weights, &received);
-        close(&found["light"], &[2.0]);
-        close(&found["heavy"], &[6.0]);
+        assert_close(&found["light"], &[2.0]);
+        assert_close(&found["heavy"], &[6.0]);
         assert!(evenness(&received, &found).jain > 0.999_999);
     }
 
     #[test]
-    fn nothing_to_compare_is_not_fair() {
+    fn empty_input_scores_zero() {
         assert_eq!(evenness(&PerWindow::new(), &PerWindow::new()).jain, 0.0);
     }
 }

@@ -1,5 +1,5 @@
-//! The scenarios on a machine that is simulated, once shared out fairly and once first come first served: the figures,
-//! computed from a file of requests alone, must praise the one and catch the other. No time passes.
+//! Tests the metrics against a simulated server in virtual time. Computed from request records alone, they must accept
+//! a fair scheduler and detect FIFO.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,59 +12,59 @@ use overlay_bench::schedule::{Pace, Schedule, Timing};
 use overlay_core::Team;
 
 use super::goals::Goal;
-use super::measures::{CONSERVATION, Conserving, Costs, PEAK_SCAN, SMALL, WEIGHTED};
+use super::measures::{CONSERVATION, ComparedStrategy, Costs, PEAK_SCAN, SMALL, WEIGHTED};
 use super::scenarios::{PhaseTimes, Scenarios};
-use super::{FIFO, columns, data, outcomes_of};
+use super::{FIFO, columns, data, group_by_strategy};
 
 const STEP_US: i64 = 250;
 const QUEUE_MAX: usize = 200;
 const SCAN_US: f64 = 40_000.0;
 const SMALL_US: f64 = 250.0;
-/// What the way there and back adds.
+/// The simulated network round-trip time.
 const WIRE_US: i64 = 400;
 
-/// Every team of the scenarios.
+/// All teams of the scenarios.
 const TEAMS: [&str; 5] = ["modest", "greedy", "light", "middle", "heavy"];
 
 struct SimJob {
     record: Record,
-    /// In [`TEAMS`].
+    /// Index into [`TEAMS`].
     team: usize,
-    /// Of the run.
+    /// Index into the run's sources.
     source: usize,
-    left_us: f64,
-    begun: Option<i64>,
+    remaining_us: f64,
+    started: Option<i64>,
 }
 
-/// Serves a run with one machine. `fair`: each step goes to the teams by weight, inside a team to small queries first;
-/// else to whoever came first, and a full queue refuses.
+/// Simulates a run on one server. If `fair`, time slices go to teams by weight, and within a team to small queries
+/// first. Otherwise jobs run in FIFO order. A full queue rejects requests.
 fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
     let timings: Vec<Timing> = run.sources.iter().map(|source| source.timing).collect();
     let mut random = fastrand::Rng::with_seed(run.seed);
     let warm_up = run.warm_up.as_micros() as i64;
-    let of_source = |(source, timing): (usize, &Timing)| {
+    let arrivals = |(source, timing): (usize, &Timing)| {
         Schedule::new(*timing, run.seed, source).map(move |due| (due.as_micros() as i64, source))
     };
-    let mut due: Vec<(i64, usize)> = timings.iter().enumerate().flat_map(of_source).collect();
+    let mut due: Vec<(i64, usize)> = timings.iter().enumerate().flat_map(arrivals).collect();
     due.sort_unstable();
     let mut due = VecDeque::from(due);
-    // Those of closed loops, in order as well.
-    let mut next_of_loops = VecDeque::new();
+    // The pending arrivals of closed-loop sources, also in time order.
+    let mut closed_loop_due = VecDeque::new();
     for (source, timing) in timings.iter().enumerate() {
-        if let Pace::Closed { at_once, .. } = timing.pace {
-            (0..at_once).for_each(|_| next_of_loops.push_back((0, source)));
+        if let Pace::Closed { concurrency, .. } = timing.pace {
+            (0..concurrency).for_each(|_| closed_loop_due.push_back((0, source)));
         }
     }
     let end = timings.iter().map(|timing| timing.until).max().unwrap_or_default() + run.grace;
     let mut waiting: Vec<SimJob> = Vec::new();
-    let mut ended = Vec::new();
+    let mut finished = Vec::new();
     let mut served = [0.0; TEAMS.len()];
     for now in (0..end.as_micros() as i64).step_by(STEP_US as usize) {
         let is_due = |(at, _): &mut (i64, usize)| *at <= now;
-        while let Some((at, index)) = due.pop_front_if(is_due).or_else(|| next_of_loops.pop_front_if(is_due)) {
+        while let Some((at, index)) = due.pop_front_if(is_due).or_else(|| closed_loop_due.pop_front_if(is_due)) {
             let source = &run.sources[index];
             let team = source.teams.choose(&mut random).as_ref().map_or("none", Team::as_str).to_owned();
-            let kind = Arc::clone(&source.questions.choose(&mut random).name);
+            let kind = Arc::clone(&source.queries.choose(&mut random).name);
             let record = Record {
                 run: Arc::clone(&run.name),
                 team: team.as_str().into(),
@@ -75,59 +75,59 @@ fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
                 rows: 1,
                 bytes: 1,
                 tries: 1,
-                status: Status::Refused,
+                status: Status::Rejected,
                 kind,
             };
-            let team = TEAMS.iter().position(|name| *name == team).expect("the scenarios have these teams");
-            let of_team = waiting.iter().filter(|job| job.team == team).count();
-            let is_full = if fair { of_team >= QUEUE_MAX } else { waiting.len() >= QUEUE_MAX };
+            let team = TEAMS.iter().position(|name| *name == team).expect("TEAMS lists every team of the scenarios");
+            let team_jobs = waiting.iter().filter(|job| job.team == team).count();
+            let is_full = if fair { team_jobs >= QUEUE_MAX } else { waiting.len() >= QUEUE_MAX };
             if is_full {
-                ended.push(record);
+                finished.push(record);
                 continue;
             }
-            let left_us = if &*record.kind == SMALL { SMALL_US } else { SCAN_US };
-            waiting.push(SimJob { record, team, source: index, left_us, begun: None });
+            let remaining_us = if &*record.kind == SMALL { SMALL_US } else { SCAN_US };
+            waiting.push(SimJob { record, team, source: index, remaining_us, started: None });
         }
-        let next = if fair { fairest(&waiting, &mut served) } else { (!waiting.is_empty()).then_some(0) };
+        let next = if fair { pick_fair(&waiting, &mut served) } else { (!waiting.is_empty()).then_some(0) };
         let Some(next) = next else { continue };
         let job = &mut waiting[next];
-        job.left_us -= STEP_US as f64;
-        let begun = *job.begun.get_or_insert(now);
-        if job.left_us <= 0.0 {
+        job.remaining_us -= STEP_US as f64;
+        let started = *job.started.get_or_insert(now);
+        if job.remaining_us <= 0.0 {
             let SimJob { mut record, source, .. } = waiting.remove(next);
             record.end_us = now + STEP_US - warm_up + WIRE_US;
-            record.run_us = (now + STEP_US - begun) as u64;
+            record.run_us = (now + STEP_US - started) as u64;
             record.status = Status::Ok;
-            ended.push(record);
+            finished.push(record);
             let timing = &timings[source];
             if matches!(timing.pace, Pace::Closed { .. }) && now < timing.until.as_micros() as i64 {
-                next_of_loops.push_back((now + STEP_US, source));
+                closed_loop_due.push_back((now + STEP_US, source));
             }
         }
     }
-    ended.extend(waiting.into_iter().map(|job| Record {
+    finished.extend(waiting.into_iter().map(|job| Record {
         end_us: end.as_micros() as i64 - warm_up,
         status: Status::Open,
         ..job.record
     }));
-    ended.sort_by_key(|record| record.due_us);
-    ended
+    finished.sort_by_key(|record| record.due_us);
+    finished
 }
 
-/// The job of the team that was served least for its weight; inside it a small query, else the oldest.
-fn fairest(waiting: &[SimJob], served: &mut [f64; TEAMS.len()]) -> Option<usize> {
+/// Picks a job of the team with the least weighted service: a small query if there is one, or else the oldest.
+fn pick_fair(waiting: &[SimJob], served: &mut [f64; TEAMS.len()]) -> Option<usize> {
     let weight =
         |team: usize| WEIGHTED.iter().find(|(name, _)| *name == TEAMS[team]).map_or(1.0, |(_, weight)| *weight);
     let active: Vec<usize> = (0..TEAMS.len()).filter(|team| waiting.iter().any(|job| job.team == *team)).collect();
     let team = *active.iter().min_by(|a, b| served[**a].total_cmp(&served[**b]))?;
     served[team] += STEP_US as f64 / weight(team);
-    // Who had nothing to do has saved nothing up.
-    let least = active.iter().map(|team| served[*team]).fold(f64::INFINITY, f64::min);
+    // Idle teams do not accumulate credit.
+    let min_served = active.iter().map(|team| served[*team]).fold(f64::INFINITY, f64::min);
     for idle in (0..TEAMS.len()).filter(|team| !active.contains(team)) {
-        served[idle] = served[idle].max(least);
+        served[idle] = served[idle].max(min_served);
     }
-    let of_team = || waiting.iter().enumerate().filter(|(_, job)| job.team == team).map(|(at, _)| at);
-    of_team().find(|at| &*waiting[*at].record.kind == SMALL).or_else(|| of_team().next())
+    let team_jobs = || waiting.iter().enumerate().filter(|(_, job)| job.team == team).map(|(index, _)| index);
+    team_jobs().find(|index| &*waiting[*index].record.kind == SMALL).or_else(|| team_jobs().next())
 }
 
 fn all_runs(label: &str, fair: bool) -> Vec<Record> {
@@ -155,14 +155,13 @@ fn all_runs(label: &str, fair: bool) -> Vec<Record> {
     let conservation = CONSERVATION
         .iter()
         .filter(|_| fair)
-        .flat_map(|(name, which)| serve(&scenarios.saturated(name, costs), *which == Conserving::Ours));
+        .flat_map(|(name, which)| serve(&scenarios.saturated(name, costs), *which == ComparedStrategy::UnderTest));
     runs.iter().flat_map(|run| serve(run, fair)).chain(conservation).collect()
 }
 
-/// What is printed is what the file says: neither the strategies' own figures nor those of one beside the other need
-/// anything else.
+/// The report depends only on the records, both for a single strategy and for comparisons between strategies.
 #[test]
-fn figures_from_a_file_are_those_that_were_printed() {
+fn raw_file_reproduces_the_report() {
     let records: Vec<Record> = [all_runs("fair", true), all_runs(FIFO, false)].concat();
     let printed = |outcomes: &[super::StrategyOutcome]| {
         let (costs, columns) = columns(outcomes).unwrap();
@@ -170,32 +169,33 @@ fn figures_from_a_file_are_those_that_were_printed() {
     };
     let mut file = Vec::new();
     record::write(&records, &mut file).unwrap();
-    let again = outcomes_of(record::read(&String::from_utf8(file).unwrap()).unwrap());
-    let measured = printed(&outcomes_of(records));
-    assert_eq!(printed(&again), measured);
+    let reloaded = group_by_strategy(record::read(&String::from_utf8(file).unwrap()).unwrap());
+    let measured = printed(&group_by_strategy(records));
+    assert_eq!(printed(&reloaded), measured);
     for key in ["equal_10x", "equal_100x", "weights", "slow_reader", "costly_sql", "conservation", FIFO] {
         assert!(measured.contains(&format!("{key:?}: {{")), "{key} is not in {measured}");
     }
-    // And not of anything: a request that ended later is seen.
-    let mut other = again;
-    let at = other[0].records.iter().position(|record| &*record.kind == SMALL && record.is_measured()).unwrap();
-    other[0].records.iter_mut().skip(at).for_each(|record| record.end_us += 50_000);
+    // Guard against a vacuous comparison: changing the records must change the report.
+    let mut other = reloaded;
+    let first_small =
+        other[0].records.iter().position(|record| &*record.kind == SMALL && record.is_measured()).unwrap();
+    other[0].records.iter_mut().skip(first_small).for_each(|record| record.end_us += 50_000);
     assert_ne!(printed(&other), measured);
 }
 
 #[test]
-fn figures_from_a_file_praise_the_fair_and_catch_first_come_first_served() {
+fn fair_scheduler_meets_goals_and_fifo_misses_them() {
     let mut file = Vec::new();
     let records: Vec<Record> = [all_runs("fair", true), all_runs(FIFO, false)].concat();
     record::write(&records, &mut file).unwrap();
-    let outcomes = outcomes_of(record::read(&String::from_utf8(file).unwrap()).unwrap());
+    let outcomes = group_by_strategy(record::read(&String::from_utf8(file).unwrap()).unwrap());
     let (costs, columns) = columns(&outcomes).unwrap();
     assert!((costs.scan / (SCAN_US / 1e6) - 1.0).abs() < 0.03, "{costs:?}");
     let goals: Vec<(&str, Vec<Goal>)> =
         columns.iter().map(|(label, measured)| (label.as_str(), measured.goals())).collect();
     let table = super::goal_table::table(&goals);
     let met = |column: usize| goals[column].1.iter().filter(|goal| goal.is_met()).map(|goal| (goal.scenario, goal.key));
-    assert_eq!(met(0).count(), goals[0].1.len(), "the fair one reaches everything\n{table}");
+    assert_eq!(met(0).count(), goals[0].1.len(), "the fair scheduler meets all goals\n{table}");
     let missed_by_fifo = [
         ("equal_10x", "jain_1s"),
         ("equal_10x", "min_max_share"),
@@ -208,6 +208,6 @@ fn figures_from_a_file_praise_the_fair_and_catch_first_come_first_served() {
         ("weights", "max_share_error"),
     ];
     for missed in missed_by_fifo {
-        assert!(!met(1).any(|met| met == missed), "{missed:?} is met first come first served\n{table}");
+        assert!(!met(1).any(|met| met == missed), "FIFO unexpectedly meets {missed:?}\n{table}");
     }
 }

@@ -1,43 +1,46 @@
-//! Somebody who asks for everything and hardly reads it, and what that costs the others and the nodes' memory.
+//! The `slow_reader` scenario: one client requests all rows and reads them very slowly, while other clients and the
+//! nodes' memory are measured.
 
 use std::time::Duration;
 
-use overlay::cli::support::request::Manner;
+use overlay::cli::support::request::SendOptions;
 use overlay_client::Client;
 use overlay_core::Team;
 
-use super::data::giant;
-use super::goals::Memory;
+use super::data::full_scan;
+use super::goals::MemoryUsage;
 use super::measures::GREEDY;
 use crate::nodes::Nodes;
 
-/// One message of the answer at a time, then nothing for so long.
+/// Pause after each message of the result.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// How often memory is looked at.
+/// Interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The slow reader, beside whatever is done until it has ended. Gives what that gives, and the memory, where the system
-/// tells it.
+/// Runs a slow reader until `measured` completes. Returns its output, and the memory usage if the platform reports it.
 ///
 /// # Errors
-/// Nothing was measured, because the reader was refused or its answer broke off.
-pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Result<(T, Option<Memory>), String> {
+/// Fails if the reader is rejected or its result fails, which invalidates the measurement.
+pub async fn run_during<T>(
+    nodes: &Nodes,
+    measured: impl Future<Output = T>,
+) -> Result<(T, Option<MemoryUsage>), String> {
     let before = nodes.resident_bytes();
-    let mut most = before;
-    let manner = Manner {
+    let mut peak = before;
+    let options = SendOptions {
         deadline: Duration::from_secs(60),
         retry: false,
         encoding: overlay_core::api::request::DEFAULT_ENCODING,
     };
     let reading = async {
         let client = Client::new(&nodes.leader);
-        // Who has read everything asks for it again.
+        // Repeat the query if the result is ever read completely.
         loop {
-            let mut answer = match client.open(giant().spec(Some(Team::from(GREEDY)), manner)).await {
-                Ok(answer) => answer,
+            let mut reader = match client.open(full_scan().spec(Some(Team::from(GREEDY)), options)).await {
+                Ok(reader) => reader,
                 Err(failure) => return failure.to_string(),
             };
-            while let Some(read) = answer.count_next().await {
+            while let Some(read) = reader.count_next().await {
                 match read {
                     Ok(_) => tokio::time::sleep(READ_INTERVAL).await,
                     Err(failure) => return failure.to_string(),
@@ -48,17 +51,17 @@ pub async fn beside<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Resu
     let sampling = async {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            most = most.max(nodes.resident_bytes());
+            peak = peak.max(nodes.resident_bytes());
         }
     };
-    let found = tokio::select! {
-        found = measured => found,
-        why = reading => return Err(why),
-        () = sampling => unreachable!("sampling has no end"),
+    let output = tokio::select! {
+        output = measured => output,
+        reason = reading => return Err(reason),
+        () = sampling => unreachable!("the sampling loop never returns"),
     };
-    let memory = before.zip(most).map(|(before, rss_bytes_max)| Memory {
+    let memory = before.zip(peak).map(|(before, rss_bytes_max)| MemoryUsage {
         rss_bytes_max,
         budget_bytes: before + nodes.config.limits.result_bytes_max,
     });
-    Ok((found, memory))
+    Ok((output, memory))
 }

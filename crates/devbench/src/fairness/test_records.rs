@@ -3,7 +3,7 @@
 use overlay_bench::record::{Record, Status};
 
 /// Returns the record of a successful request. Times are in milliseconds.
-pub fn ended(team: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
+pub fn ok_record(team: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
     Record {
         run: "run".into(),
         team: team.into(),

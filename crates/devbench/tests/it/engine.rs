@@ -7,15 +7,15 @@ use serde_json::Value;
 use crate::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, concentration, tenths};
 use crate::{PROGRAM, Sandbox};
 
-/// The workloads that answer with the rows of the range.
-const OF_THE_RANGE: [&str; 5] = ["cold_count", "warm_count", "warm_count_scan", "warm_rows", "remote_rows"];
+/// The workloads that count or return the rows of the range.
+const RANGE_WORKLOADS: [&str; 5] = ["cold_count", "warm_count", "warm_count_scan", "warm_rows", "remote_rows"];
 
 #[test]
 fn every_workload_returns_the_expected_rows() {
     let sandbox = Sandbox::with_dataset();
-    let data_set = sandbox.path("dataset");
-    let days = csv_text::days(&data_set).into_iter();
-    let all: Vec<Vec<String>> = days.flat_map(|day| csv_text::rows_of_day(&data_set, &day)).collect();
+    let dataset = sandbox.path("dataset");
+    let days = csv_text::days(&dataset).into_iter();
+    let all: Vec<Vec<String>> = days.flat_map(|day| csv_text::rows_of_day(&dataset, &day)).collect();
     let within = |row: &&Vec<String>| {
         row[PARAMETER] == "OZONE" && concentration(row).is_some_and(|value| (20.0..=41.5).contains(&value))
     };
@@ -23,33 +23,34 @@ fn every_workload_returns_the_expected_rows() {
     assert!(!range.is_empty());
     let sum = |rows: &[Vec<String>]| rows.iter().map(|row| tenths(row)).sum::<i64>();
     let row = &all[all.len() / 2];
-    let same = |other: &&Vec<String>| [FULL_AQS_ID, PARAMETER, UTC].iter().all(|column| other[*column] == row[*column]);
-    let points = all.iter().filter(same).count();
+    let has_same_key =
+        |other: &&Vec<String>| [FULL_AQS_ID, PARAMETER, UTC].iter().all(|column| other[*column] == row[*column]);
+    let points = all.iter().filter(has_same_key).count();
     let point = format!("{},{},{}", row[FULL_AQS_ID], row[PARAMETER], row[UTC].trim_end_matches('Z'));
 
     let arguments = ["engine", "--dataset", "dataset", "--range", "OZONE,20,41.5", "--point", &point, "--json"];
     let text = sandbox.check(&arguments, 0, &[]);
-    let said: Value = serde_json::from_str(&text).unwrap();
+    let report: Value = serde_json::from_str(&text).unwrap();
     let check = |name: &str, rows: usize, tenths: Option<i64>| {
-        let answer = &said[name];
-        assert_eq!(answer["rows"].as_u64(), Some(rows as u64), "{name}: {answer}");
-        assert_eq!(answer.get("tenths").and_then(Value::as_i64), tenths, "{name}: {answer}");
-        assert!(answer["ms"].as_f64().is_some_and(|ms| ms > 0.0), "{name}: {answer}");
+        let result = &report[name];
+        assert_eq!(result["rows"].as_u64(), Some(rows as u64), "{name}: {result}");
+        assert_eq!(result.get("tenths").and_then(Value::as_i64), tenths, "{name}: {result}");
+        assert!(result["ms"].as_f64().is_some_and(|ms| ms > 0.0), "{name}: {result}");
     };
     check("csv_to_memory", all.len(), Some(sum(&all)));
     check("csv_to_parquet", all.len(), None);
-    for name in OF_THE_RANGE {
+    for name in RANGE_WORKLOADS {
         let tenths = ["warm_rows", "remote_rows"].contains(&name).then(|| sum(&range));
         check(name, range.len(), tenths);
     }
     check("remote_point", points, None);
-    // The files stay for whoever reads the figures.
-    let cache = said["csv_to_parquet"]["path"].as_str().unwrap();
+    // With `--json`, the Parquet files are kept for inspection.
+    let cache = report["csv_to_parquet"]["path"].as_str().unwrap();
     let files = fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().path());
-    assert!(files.filter(|path| path.extension().is_some_and(|end| end == "parquet")).count() > 1);
-    let left = sandbox.leftovers();
-    assert_eq!(left.len(), 1, "{left:?}");
-    assert_eq!(fs::read_dir(&left[0]).unwrap().count(), 1, "nothing but the cache");
+    assert!(files.filter(|path| path.extension().is_some_and(|extension| extension == "parquet")).count() > 1);
+    let leftovers = sandbox.leftovers();
+    assert_eq!(leftovers.len(), 1, "{leftovers:?}");
+    assert_eq!(fs::read_dir(&leftovers[0]).unwrap().count(), 1, "only the cache remains");
 }
 
 #[test]

@@ -1,12 +1,15 @@
-//! Aggregates where the rows are: what holders give instead of rows, and how the reader puts it together.
+//! Two-phase aggregation: scanning nodes return partial aggregates instead of rows, and the Leader merges them.
 //!
-//! For `SELECT parameter, avg(concentration) ... GROUP BY parameter` nobody needs the rows. Each zone answers with one
-//! row a group, its *partial state*: the values of the keys, and numbers from which the aggregates follow. Such an
-//! answer takes the way of all rows: a zone enters it once, whole, whoever sends it, and what is missing is asked for
-//! again. So coverage, failover, turns and cancelling hold for aggregates as they are.
+//! A query such as `SELECT parameter, avg(concentration) ... GROUP BY parameter` does not need to transfer rows. Each
+//! zone yields one row per group, its *partial state*, which consists of the key values and the numbers from which the
+//! aggregates are computed. Partial states use the same exchange as ordinary rows: each zone is accepted exactly once
+//! and in full, from any node, and missing zones are requested again. Coverage, failover, time slicing and cancellation
+//! therefore apply unchanged.
 //!
-//! [`PartialAggregate`] is what is asked of the holders, who answer in [`crate::scan::zone_groups`]; [`merge`] makes the
-//! groups of the zones one, and [`exact_float_sum`] adds measurements so that neither the order of the zones nor their number changes a bit.
+//! [`PartialAggregate`] is the request that scanning nodes evaluate in [`crate::scan::zone_groups`].
+//!
+//! - [`merge`] combines the groups of all zones.
+//! - [`exact_float_sum`] sums measurements so that the result does not depend on the order or number of zones.
 
 pub mod exact_float_sum;
 pub mod merge;
@@ -25,22 +28,23 @@ use datafusion::physical_expr::expressions::{
     BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal, NegativeExpr, NotExpr,
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use overlay_columnar::float_order::{float_of_key, order_key};
+use overlay_columnar::float_order::{float_from_key, order_key};
 
 use crate::wire_predicate::{decode, encode};
 
-/// The most keys and states together; a statement that a person writes has a few. The planner lets more go the way of
-/// rows.
+/// The maximum number of keys and states combined. Hand-written statements have only a few. Above the limit, the
+/// planner transfers rows instead.
 const PARTS_MAX: usize = 64;
 
-/// The most that they take on the wire, as much as a statement may have. Constants are what can be long.
+/// The maximum encoded size of the keys and arguments, equal to the size limit of a statement. Only constants can be
+/// long.
 const WIRE_BYTES_MAX: usize = 64 << 10;
 
-/// The most parts of one expression: it is computed for all rows of a zone in one piece. The planner lets longer ones
-/// go the way of rows.
+/// The maximum number of nodes in one expression, which is evaluated on a whole zone without yielding. Above the limit,
+/// the planner transfers rows instead.
 const EXPRESSION_PARTS_MAX: usize = 64;
 
-/// The functions that a holder computes for others: each takes about as long for any value.
+/// The functions that scanning nodes evaluate in a partial aggregate. Each takes roughly constant time per value.
 const FUNCTIONS: [&str; 14] = [
     "date_trunc",
     "date_part",
@@ -58,127 +62,133 @@ const FUNCTIONS: [&str; 14] = [
     "distance_km",
 ];
 
-/// What a state is made of, whatever the aggregate is called.
+/// The kind of a partial state. Several aggregate functions may share one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StateKind {
-    /// How many rows, or how many values of the argument there are: one column.
+    /// The number of rows, or of non-NULL argument values, in one column.
     Count,
-    /// The number of the values and their sum, for `sum` and `avg`.
+    /// The count and sum of the values, for `sum` and `avg`.
     Sum,
-    /// The least value.
+    /// The minimum value.
     Min,
-    /// The greatest value.
+    /// The maximum value.
     Max,
 }
 
-/// An expression over the table, as it is sent.
+/// A serialized expression over the table's columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireExpression(pub Vec<u8>);
 
-/// One state, and of what.
+/// A partial state to compute, with its argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartialState {
     pub kind: StateKind,
-    /// `None`: of the rows, which are counted.
+    /// The aggregated expression, or `None` to count rows.
     pub argument: Option<WireExpression>,
 }
 
-/// What holders are to give of each zone instead of its rows.
+/// An aggregation that scanning nodes apply to each zone instead of returning its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartialAggregate {
-    /// What the rows of a group have in common; none: all rows are one group.
+    /// The grouping keys. If there are none, all rows form one group.
     pub keys: Vec<WireExpression>,
-    /// Of so many keys at the end only the values are wanted, as by `count(DISTINCT …)`, and not which of them come
-    /// together. So a holder may give the groups of one after the other, with NULL for the rest and each row in one state.
-    pub further_keys: usize,
+    /// The number of trailing keys for which only the distinct values matter, as for `count(DISTINCT …)`, and not their
+    /// combinations. A node may group by these keys one at a time, with NULL for the others, as long as each row
+    /// contributes to one state.
+    pub extra_keys: usize,
     pub states: Vec<PartialState>,
 }
 
-/// The same, ready to be computed: checked, and with its types.
+/// A [`PartialAggregate`] that has been decoded, validated and typed.
 #[derive(Debug)]
-pub struct OpenAggregate {
+pub struct BoundAggregate {
     pub keys: Vec<Arc<dyn PhysicalExpr>>,
-    pub further_keys: usize,
-    pub states: Vec<OpenState>,
-    /// One row a group: its keys, then the columns of its states.
+    pub extra_keys: usize,
+    pub states: Vec<BoundState>,
+    /// The output schema. Each row is one group: its keys, followed by its state columns.
     pub schema: SchemaRef,
 }
 
-/// See [`PartialState`].
+/// A [`PartialState`] that has been decoded, validated and typed.
 #[derive(Debug)]
-pub struct OpenState {
+pub struct BoundState {
     pub kind: StateKind,
     pub argument: Option<Arc<dyn PhysicalExpr>>,
-    /// Whether the argument is a float; else it is read as a whole number.
+    /// Whether the argument is a float. Other types are read as integers.
     pub is_float: bool,
 }
 
-impl OpenState {
-    /// How many columns it takes.
+impl BoundState {
+    /// Returns the number of columns that the state occupies.
     pub fn width(&self) -> usize {
         state_fields(self).len()
     }
 }
 
 impl WireExpression {
-    /// Fails if it cannot be sent.
-    pub fn of(expr: &Arc<dyn PhysicalExpr>) -> Result<WireExpression> {
+    /// Serializes `expr`. Fails if the expression has no wire format.
+    pub fn new(expr: &Arc<dyn PhysicalExpr>) -> Result<WireExpression> {
         encode(expr).map(WireExpression)
     }
 }
 
 impl PartialAggregate {
-    /// Reads and checks it over a table of this schema: a holder computes nothing for others that could take long,
-    /// whoever asks.
+    /// Decodes the aggregate and validates it against the `table` schema. Expensive expressions are rejected regardless
+    /// of the sender.
     ///
     /// # Errors
-    /// For damaged bytes, and for what the reader would not have asked for.
-    pub fn open(&self, functions: &TaskContext, table: &Schema) -> Result<OpenAggregate> {
+    /// Fails if an expression is corrupt, or if the planner would not have pushed the aggregate down.
+    pub fn bind(&self, functions: &TaskContext, table: &Schema) -> Result<BoundAggregate> {
         if self.keys.len() + self.states.len() > PARTS_MAX {
-            return Err(refused(format!("it has more than {PARTS_MAX} keys and states")));
+            return Err(invalid_aggregate(format!("it has more than {PARTS_MAX} keys and states")));
         }
         let arguments = self.states.iter().filter_map(|state| state.argument.as_ref());
         let bytes: usize = self.keys.iter().chain(arguments).map(|expr| expr.0.len()).sum();
         if bytes > WIRE_BYTES_MAX {
-            return Err(refused(format!("it has {bytes} bytes, and at most {WIRE_BYTES_MAX} are taken")));
+            return Err(invalid_aggregate(format!("its size of {bytes} bytes exceeds the limit of {WIRE_BYTES_MAX}")));
         }
-        if self.further_keys > self.keys.len() {
-            return Err(refused(format!("{} of its {} keys are further ones", self.further_keys, self.keys.len())));
+        if self.extra_keys > self.keys.len() {
+            return Err(invalid_aggregate(format!(
+                "it declares {} extra keys but has only {} keys",
+                self.extra_keys,
+                self.keys.len()
+            )));
         }
         let read = |expr: &WireExpression| decode(&expr.0, functions, table);
         let keys = self.keys.iter().map(read).collect::<Result<Vec<_>>>()?;
         if let Some(key) = keys.iter().find(|key| !is_key(key, table)) {
-            return Err(refused(format!("{key} is no key for a holder")));
+            return Err(invalid_aggregate(format!("{key} is not supported as a group key")));
         }
         let states = self.states.iter().map(|state| {
             let argument = state.argument.as_ref().map(read).transpose()?;
-            let is_computed = match (&argument, state.kind) {
+            let is_supported = match (&argument, state.kind) {
                 (None, kind) => kind == StateKind::Count,
                 (Some(argument), _) => is_argument(argument, table),
             };
-            if !is_computed {
-                return Err(refused(format!("a holder has no {:?} of {argument:?}", state.kind)));
+            if !is_supported {
+                return Err(invalid_aggregate(format!("{:?} of {argument:?} is not supported", state.kind)));
             }
             let is_float = argument.as_ref().is_some_and(|argument| is_float(argument, table));
-            Ok(OpenState { kind: state.kind, argument, is_float })
+            Ok(BoundState { kind: state.kind, argument, is_float })
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let schema = state_schema(&keys, &states, table)?;
-        Ok(OpenAggregate { keys, further_keys: self.further_keys, states, schema })
+        Ok(BoundAggregate { keys, extra_keys: self.extra_keys, states, schema })
     }
 }
 
-fn refused(why: String) -> DataFusionError {
-    DataFusionError::Plan(format!("a partial aggregate cannot be computed: {why}"))
+fn invalid_aggregate(reason: String) -> DataFusionError {
+    DataFusionError::Plan(format!("invalid partial aggregate: {reason}"))
 }
 
-/// Whether a holder groups by it: a text as it is in the table, or any number, time or truth.
+/// Returns whether scanning nodes can group by `expr`: an unmodified string column, or a numeric, temporal or Boolean
+/// expression.
 pub fn is_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let is_text = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)));
-    is_computable(expr, table) && (is_text && expr.is::<Column>() || is_number(expr, table))
+    let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)));
+    is_computable(expr, table) && (is_string && expr.is::<Column>() || is_number(expr, table))
 }
 
-/// Whether a holder adds it up or looks for the least.
+/// Returns whether scanning nodes can aggregate `expr`.
 pub fn is_argument(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     is_computable(expr, table) && is_number(expr, table)
 }
@@ -187,16 +197,16 @@ fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     expr.data_type(table).is_ok_and(|data_type| data_type == DataType::Float64)
 }
 
-/// Whether [`to_numbers`] takes its values.
+/// Returns whether [`to_numbers`] supports the type of `expr`.
 fn is_number(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     use DataType::{Boolean, Date32, Float64, Int8, Int16, Int32, Int64, Timestamp};
-    let is_known =
+    let is_supported =
         |data_type| matches!(data_type, Boolean | Date32 | Float64 | Int8 | Int16 | Int32 | Int64 | Timestamp(..));
-    expr.data_type(table).is_ok_and(is_known)
+    expr.data_type(table).is_ok_and(is_supported)
 }
 
-/// Whether it is made of parts that are all computed in about the time of a comparison, and depends on the row, and on
-/// it alone.
+/// Returns whether `expr` depends on the row and on nothing else, and each of its nodes costs about as much as a
+/// comparison.
 fn is_computable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     let (mut is_cheap, mut has_column, mut parts) = (true, false, 0);
     let walked = expr.apply(|part| {
@@ -207,14 +217,15 @@ fn is_computable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
             Some(call) => FUNCTIONS.contains(&call.name()),
             None => {
                 let is_value = part.is::<Column>() || part.is::<Literal>();
-                let is_compared = part.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_quick(*binary.op()))
-                    || part.is::<InListExpr>()
-                    || part.is::<IsNullExpr>()
-                    || part.is::<IsNotNullExpr>()
-                    || part.is::<NotExpr>();
-                // Texts are only compared, never made.
-                let is_made = part.is::<CaseExpr>() || part.is::<CastExpr>() || part.is::<NegativeExpr>();
-                is_value || (is_compared || is_made) && is_number(part, table)
+                let is_comparison =
+                    part.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_cheap_operator(*binary.op()))
+                        || part.is::<InListExpr>()
+                        || part.is::<IsNullExpr>()
+                        || part.is::<IsNotNullExpr>()
+                        || part.is::<NotExpr>();
+                // Strings may be compared but never computed.
+                let is_conversion = part.is::<CaseExpr>() || part.is::<CastExpr>() || part.is::<NegativeExpr>();
+                is_value || (is_comparison || is_conversion) && is_number(part, table)
             }
         };
         Ok(if is_cheap { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
@@ -222,47 +233,47 @@ fn is_computable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     walked.is_ok() && is_cheap && has_column
 }
 
-/// Whether it compares or computes; a regular expression does neither.
-fn is_quick(operator: Operator) -> bool {
+/// Returns whether `operator` is a comparison or a logical or arithmetic operator. Regular expression matches are not.
+fn is_cheap_operator(operator: Operator) -> bool {
     use Operator::{And, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq, Or};
-    let is_compared = matches!(operator, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom);
-    is_compared || matches!(operator, And | Or) || operator.is_numerical_operators()
+    let is_comparison = matches!(operator, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom);
+    is_comparison || matches!(operator, And | Or) || operator.is_numerical_operators()
 }
 
-/// The columns that a state takes, each with what it is called.
-fn state_fields(state: &OpenState) -> Vec<(&'static str, DataType)> {
-    let whole = |name| (name, DataType::Int64);
+/// Returns the names and types of a state's columns.
+fn state_fields(state: &BoundState) -> Vec<(&'static str, DataType)> {
+    let integer = |name| (name, DataType::Int64);
     match state.kind {
-        StateKind::Count => vec![whole("count")],
+        StateKind::Count => vec![integer("count")],
         StateKind::Sum if state.is_float => {
-            vec![whole("count"), whole("high"), whole("low"), ("beyond", DataType::Float64)]
+            vec![integer("count"), integer("high"), integer("low"), ("beyond", DataType::Float64)]
         }
-        StateKind::Sum => vec![whole("count"), whole("high"), whole("low")],
-        StateKind::Min => vec![whole("min")],
-        StateKind::Max => vec![whole("max")],
+        StateKind::Sum => vec![integer("count"), integer("high"), integer("low")],
+        StateKind::Min => vec![integer("min")],
+        StateKind::Max => vec![integer("max")],
     }
 }
 
-fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[OpenState], table: &Schema) -> Result<SchemaRef> {
+fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &Schema) -> Result<SchemaRef> {
     let mut fields = Vec::new();
-    for (place, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         let data_type = match key.data_type(table)? {
             text @ DataType::Dictionary(..) => text,
             _ => DataType::Int64,
         };
-        fields.push(Field::new(format!("key{place}"), data_type, true));
+        fields.push(Field::new(format!("key{index}"), data_type, true));
     }
-    for (place, state) in states.iter().enumerate() {
+    for (index, state) in states.iter().enumerate() {
         let columns = state_fields(state).into_iter();
-        fields.extend(columns.map(|(name, data_type)| Field::new(format!("{name}{place}"), data_type, true)));
+        fields.extend(columns.map(|(name, data_type)| Field::new(format!("{name}{index}"), data_type, true)));
     }
     Ok(Arc::new(Schema::new(fields)))
 }
 
-/// Numbers, times and truths as whole numbers that sort alike; those that are equal are the same number.
+/// Encodes numeric, temporal and Boolean values as integers, preserving order and equality.
 ///
 /// # Errors
-/// For a type that has none.
+/// Fails if the type has no such encoding.
 pub fn to_numbers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     match values.data_type() {
         DataType::Float64 => Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Int64Type>(order_key))),
@@ -271,19 +282,19 @@ pub fn to_numbers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// The values that such numbers stand for: the inverse of [`to_numbers`].
+/// Decodes integers into values of `data_type`. The inverse of [`to_numbers`].
 ///
 /// # Errors
-/// For a type that has none, or has no place for one of the numbers.
-pub fn of_numbers(numbers: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Fails if the type has no such encoding or a number is out of range for it.
+pub fn from_numbers(numbers: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
-        DataType::Float64 => Ok(Arc::new(numbers.as_primitive::<Int64Type>().unary::<_, Float64Type>(float_of_key))),
+        DataType::Float64 => Ok(Arc::new(numbers.as_primitive::<Int64Type>().unary::<_, Float64Type>(float_from_key))),
         DataType::Date32 => exact_cast(&exact_cast(numbers, &DataType::Int32)?, data_type),
         _ => exact_cast(numbers, data_type),
     }
 }
 
-/// Fails where a value has no place in the type.
+/// Casts `values`, failing if one is out of range for `data_type`.
 pub(crate) fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     cast_with_options(values, data_type, &CastOptions { safe: false, ..CastOptions::default() })
 }

@@ -1,7 +1,7 @@
-//! What became of every partition of a leaf's table: answered, pruned, not needed or missing.
+//! Records the outcome of every partition in each leaf: answered, pruned, not needed or missing.
 //!
-//! The sink is passed in, so that whoever runs a plan (the Leader, `--local`, a test) can judge the answer by it. It
-//! decides nothing about forwarding or retry.
+//! The caller that runs a plan (the Leader, `--local` or a test) supplies the sink and uses it to check that the result
+//! is complete. The sink has no effect on forwarding or retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,36 +11,36 @@ use overlay_core::api::response::NodeWork;
 use overlay_core::{Date, NodeId, PartitionId};
 use parking_lot::Mutex;
 
-use crate::message::{BranchFailure, How};
+use crate::message::{BranchFailure, ZoneAccess};
 
-/// What became of one partition in one leaf.
+/// The outcome of one partition in one leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionOutcome {
-    /// Every zone was accepted; the rows were counted from the batches when they were scanned.
-    Answered { rows: u64, how: How },
+    /// Every zone was accepted. `rows` was counted from the batches during the scan.
+    Answered { rows: u64, how: ZoneAccess },
     /// It contributed rows, and the query finished without its remaining zones. Valid only if the leaf may stop early.
     PartlyRead,
     /// Its statistics show that no row can match.
     Pruned,
-    /// The query had all it needed before.
+    /// The query finished before it needed this partition.
     NotNeeded,
-    /// Nobody gave all of it.
+    /// Some or all of its zones were not received.
     Missing(Gap),
 }
 
-/// Why a partition is missing, in the words of the last that tried.
+/// The reason that a partition is missing, as reported by the last attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// The node that was asked for it, or that last held it.
+    /// The node from which the partition was requested, or the last node that stored it.
     pub node: Option<NodeId>,
-    /// From the reader to that node, as far as it was known.
+    /// The route from the reader to that node, as far as it is known.
     pub route: Vec<NodeId>,
     pub code: FailureKind,
     pub message: String,
 }
 
 impl Gap {
-    /// The gap that a failed branch left.
+    /// Creates the gap caused by a failed branch.
     pub fn from_failure(failure: &BranchFailure) -> Gap {
         Gap {
             node: Some(failure.node.clone()),
@@ -51,23 +51,23 @@ impl Gap {
     }
 }
 
-/// How a leaf came to its end.
+/// The way in which a leaf's execution ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeafEnd {
     /// Planned, but never executed.
     NotExecuted,
     /// Every assigned partition has an outcome.
     Ended,
-    /// Whoever read it stopped reading.
+    /// The consumer stopped reading before the end.
     Dropped,
 }
 
-/// What one leaf of the plan did.
+/// The coverage and resource usage of one leaf.
 #[derive(Debug, Clone)]
 pub struct LeafReport {
-    /// Whose table it reads.
+    /// The dataset that the leaf reads.
     pub dataset: DatasetId,
-    /// Below a limit, a fetch or a join that can be satisfied early: only then may it leave something unread.
+    /// Whether the leaf is below a limit, fetch or join that can finish early. Only such a leaf may leave data unread.
     pub may_stop: bool,
     pub end: LeafEnd,
     pub outcomes: BTreeMap<PartitionId, PartitionOutcome>,
@@ -78,41 +78,41 @@ pub struct LeafReport {
 #[derive(Debug, Default)]
 pub struct CoverageSink {
     leaves: Mutex<BTreeMap<u32, LeafReport>>,
-    /// The days that a leaf would read if there were partitions of them.
-    lacking: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
+    /// For each leaf, the unassigned days that it would read if they had partitions.
+    unassigned: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
 }
 
 impl CoverageSink {
-    /// A leaf was planned that would read these days, of which there are no partitions.
-    pub fn lacks(&self, leaf: u32, days: BTreeSet<Date>) {
+    /// Records that a planned leaf needs `days`, which have no partitions.
+    pub fn record_unassigned_days(&self, leaf: u32, days: BTreeSet<Date>) {
         if !days.is_empty() {
-            self.lacking.lock().insert(leaf, days);
+            self.unassigned.lock().insert(leaf, days);
         }
     }
 
-    /// The days that the leaves of the final plan lack.
-    pub fn lacking(&self) -> BTreeSet<(DatasetId, Date)> {
-        let lacking = self.lacking.lock();
-        if lacking.is_empty() {
+    /// Returns the unassigned days that the leaves of the final plan need.
+    pub fn unassigned_days(&self) -> BTreeSet<(DatasetId, Date)> {
+        let unassigned = self.unassigned.lock();
+        if unassigned.is_empty() {
             return BTreeSet::new();
         }
         let leaves = self.leaves.lock();
-        lacking
+        unassigned
             .iter()
             .filter_map(|(leaf, days)| Some((leaves.get(leaf)?.dataset, days)))
             .flat_map(|(dataset, days)| days.iter().map(move |date| (dataset, *date)))
             .collect()
     }
 
-    /// A leaf of the final plan, before anything runs; `pruned` are the partitions its statistics ruled out.
-    pub fn planned(&self, leaf: u32, dataset: DatasetId, may_stop: bool, pruned: &[PartitionId]) {
+    /// Registers a leaf of the final plan before execution. `pruned` lists the partitions excluded by statistics.
+    pub fn register_leaf(&self, leaf: u32, dataset: DatasetId, may_stop: bool, pruned: &[PartitionId]) {
         let outcomes = pruned.iter().map(|id| (*id, PartitionOutcome::Pruned)).collect();
         let report = LeafReport { dataset, may_stop, end: LeafEnd::NotExecuted, outcomes, work: Vec::new() };
         self.leaves.lock().insert(leaf, report);
     }
 
-    /// A leaf came to its end. A gap from an earlier execution of the same leaf is kept.
-    pub fn ended(
+    /// Records the end of a leaf's execution. Gaps from earlier executions of the same leaf are retained.
+    pub fn finish_leaf(
         &self,
         leaf: u32,
         end: LeafEnd,
@@ -123,20 +123,20 @@ impl CoverageSink {
         let Some(report) = leaves.get_mut(&leaf) else { return };
         report.end = if report.end == LeafEnd::Dropped { LeafEnd::Dropped } else { end };
         for (id, outcome) in outcomes {
-            let keeps_known = match report.outcomes.get(&id) {
+            let keep_existing = match report.outcomes.get(&id) {
                 Some(PartitionOutcome::Missing(_)) => true,
                 // An earlier execution may have returned rows of this partition.
                 Some(_) => report.may_stop && outcome == PartitionOutcome::NotNeeded,
                 None => false,
             };
-            if !keeps_known {
+            if !keep_existing {
                 report.outcomes.insert(id, outcome);
             }
         }
         report.work.extend(work);
     }
 
-    /// Whether any leaf has gone on over a missing partition.
+    /// Returns whether any leaf continued despite a missing partition.
     pub fn has_gaps(&self) -> bool {
         let leaves = self.leaves.lock();
         leaves
@@ -149,12 +149,12 @@ impl CoverageSink {
         self.leaves.lock().values().map(|leaf| leaf.dataset).collect()
     }
 
-    /// The reports so far, by leaf.
+    /// Returns the current reports by leaf id.
     pub fn leaves(&self) -> BTreeMap<u32, LeafReport> {
         self.leaves.lock().clone()
     }
 
-    /// What nodes did for the leaves that have ended.
+    /// Returns the work that nodes performed for the finished leaves.
     pub fn work(&self) -> Vec<NodeWork> {
         self.leaves.lock().values().flat_map(|leaf| leaf.work.iter().cloned()).collect()
     }

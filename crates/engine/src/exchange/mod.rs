@@ -1,11 +1,12 @@
-//! Rows from wherever they lie: a leaf's reader asks holders over the links of the overlay, and each node on the way
-//! passes on.
+//! Transfers rows from the scanning nodes to the Leader. A leaf's reader sends requests over the cluster's links, and
+//! each node on the route relays requests and results.
 //!
-//! - [`leaf_reader`] assigns partitions to holders and asks again for what is missing.
-//! - [`scan_relay`] runs one `Scan` at one node: its own partitions, and a branch for each next hop; [`state_merge`] makes
-//!   one of the partial states that come by.
-//! - [`zone_deduplication`] lets every zone into the answer once, whole, or says why not; [`coverage`] says what became of each
-//!   partition.
+//! - [`leaf_reader`] assigns partitions to replicas and retries missing zones.
+//! - [`scan_relay`] executes one `Scan` request on one node: it scans local partitions and opens a branch per next hop.
+//! - `state_merge` merges the partial aggregates that pass through a node.
+//! - [`scan_cache`] records and replays complete scans.
+//! - [`zone_deduplication`] accepts each zone exactly once and in full, and rejects inconsistent responses.
+//! - [`coverage`] records the outcome of each partition.
 
 pub mod coverage;
 pub mod leaf_reader;

@@ -1,7 +1,7 @@
-//! Scans that were done before, by this node or another of its host: what they gave is sent again, and no row is looked
-//! at. The reader accepts it zone by zone like anything else.
+//! Records and replays scans. If this node or another on the same host has run a scan before, its results are sent
+//! again without reading any rows. The reader accepts them zone by zone, as usual.
 //!
-//! Only a scan that answered for every zone of its partitions is kept.
+//! A scan is cached only if it returned every zone of its partitions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,82 +12,82 @@ use overlay_core::PartitionId;
 use overlay_core::api::response::NodeWork;
 use tokio::sync::Semaphore;
 
-use crate::message::{How, ScanMessage, ZoneAnswer, ZoneScan};
+use crate::message::{ScanMessage, ZoneAccess, ZoneResult, ZoneScan};
 
-/// The zones of each message of a scan.
-pub type ScanRecording = Vec<Vec<ZoneAnswer>>;
+/// The zone results of a scan, grouped by message.
+pub type ScanRecording = Vec<Vec<ZoneResult>>;
 
-/// Where they are kept. Implemented in `node`.
+/// A store for scan recordings. Implemented by the node.
 pub trait ScanCache: Send + Sync {
-    /// What just these partitions gave.
+    /// Returns the recording of `scan` over exactly these partitions.
     fn get(&self, partitions: &[PartitionId], scan: &ZoneScan) -> Option<ScanRecording>;
 
-    /// Keeps it, soon, if there is room.
-    fn keep(self: Arc<Self>, partitions: &[PartitionId], scan: &ZoneScan, recording: ScanRecording);
+    /// Stores a recording asynchronously, if the cache has capacity.
+    fn insert(self: Arc<Self>, partitions: &[PartitionId], scan: &ZoneScan, recording: ScanRecording);
 
-    /// For one more recording.
-    fn room(&self) -> RecordingRoom;
+    /// Returns an empty memory reservation for a new recording.
+    fn reservation(&self) -> RecordingReservation;
 }
 
-/// Memory for rows that are held until it is known whether they are all. It is given back when this is dropped.
-pub struct RecordingRoom {
-    /// Bytes, of all recordings of a node.
+/// The memory reserved for a recording that is not yet known to be complete. Released on drop.
+pub struct RecordingReservation {
+    /// The byte budget shared by all recordings on the node.
     shared: Arc<Semaphore>,
-    taken: usize,
+    reserved: usize,
     bytes_max: usize,
 }
 
-impl RecordingRoom {
-    /// Nothing is taken yet.
-    pub fn new(shared: Arc<Semaphore>, bytes_max: usize) -> RecordingRoom {
-        RecordingRoom { shared, taken: 0, bytes_max }
+impl RecordingReservation {
+    /// Creates an empty reservation that can grow to `bytes_max`.
+    pub fn new(shared: Arc<Semaphore>, bytes_max: usize) -> RecordingReservation {
+        RecordingReservation { shared, reserved: 0, bytes_max }
     }
 
-    /// Whether there are so many bytes more; if not, the recording is to be given up.
-    pub fn take(&mut self, bytes: usize) -> bool {
-        let wanted = u32::try_from(bytes).ok().filter(|_| self.taken + bytes <= self.bytes_max);
-        let Some(permit) = wanted.and_then(|wanted| self.shared.try_acquire_many(wanted).ok()) else { return false };
+    /// Reserves `bytes` more. If this returns `false`, the caller must abandon the recording.
+    pub fn try_grow(&mut self, bytes: usize) -> bool {
+        let permits = u32::try_from(bytes).ok().filter(|_| self.reserved + bytes <= self.bytes_max);
+        let Some(permit) = permits.and_then(|permits| self.shared.try_acquire_many(permits).ok()) else { return false };
         permit.forget();
-        self.taken += bytes;
+        self.reserved += bytes;
         true
     }
 }
 
-impl Drop for RecordingRoom {
+impl Drop for RecordingReservation {
     fn drop(&mut self) {
-        self.shared.add_permits(self.taken);
+        self.shared.add_permits(self.reserved);
     }
 }
 
-/// The messages once more, as those of the node whose account `work` is; it is billed for sending them.
+/// Replays a recording on behalf of the node in `work`, which is charged for the bytes sent.
 pub fn replay(mut recording: ScanRecording, mut work: NodeWork) -> BoxStream<'static, ScanMessage> {
-    for answer in recording.iter_mut().flatten() {
-        (answer.node, answer.how) = (work.node.clone(), How::Cache);
-        (answer.cpu, answer.bytes_scanned) = (Duration::ZERO, 0);
-        work.bytes_sent += answer.payload.bytes_sent();
+    for result in recording.iter_mut().flatten() {
+        (result.node, result.access) = (work.node.clone(), ZoneAccess::Cache);
+        (result.cpu, result.bytes_scanned) = (Duration::ZERO, 0);
+        work.bytes_sent += result.payload.bytes_sent();
     }
     let done = ScanMessage::Done { work, skipped: Vec::new(), load: None };
     stream::iter(recording.into_iter().map(ScanMessage::Zones).chain([done])).boxed()
 }
 
-/// The same messages, which are kept if they end well.
+/// Passes `messages` through and caches them if the scan completes successfully.
 pub fn record(
     messages: BoxStream<'static, ScanMessage>,
     cache: Arc<dyn ScanCache>,
     partitions: Vec<PartitionId>,
     scan: Arc<ZoneScan>,
 ) -> BoxStream<'static, ScanMessage> {
-    let mut recording = Some((ScanRecording::new(), cache.room()));
-    let note = move |message: &ScanMessage| match (message, recording.take()) {
-        (ScanMessage::Zones(zones), Some((mut so_far, mut room))) => {
-            let bytes = zones.iter().map(|zone| zone.payload.bytes_sent() as usize + size_of::<ZoneAnswer>()).sum();
-            so_far.push(zones.clone());
-            recording = room.take(bytes).then_some((so_far, room));
+    let mut recording = Some((ScanRecording::new(), cache.reservation()));
+    let observe = move |message: &ScanMessage| match (message, recording.take()) {
+        (ScanMessage::Zones(zones), Some((mut recorded, mut reservation))) => {
+            let bytes = zones.iter().map(|zone| zone.payload.bytes_sent() as usize + size_of::<ZoneResult>()).sum();
+            recorded.push(zones.clone());
+            recording = reservation.try_grow(bytes).then_some((recorded, reservation));
         }
-        (ScanMessage::Done { skipped, .. }, Some((whole, _))) if skipped.is_empty() => {
-            Arc::clone(&cache).keep(&partitions, &scan, whole);
+        (ScanMessage::Done { skipped, .. }, Some((complete, _))) if skipped.is_empty() => {
+            Arc::clone(&cache).insert(&partitions, &scan, complete);
         }
         _ => {}
     };
-    messages.inspect(note).boxed()
+    messages.inspect(observe).boxed()
 }

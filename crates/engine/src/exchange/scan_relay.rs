@@ -1,7 +1,7 @@
-//! One `Scan` at one node: its own partitions from the store, and a branch for each next hop.
+//! Executes one `Scan` request on one node: scans local partitions and opens a branch for each next hop.
 //!
-//! The stream never fails as a whole. What goes wrong with a partition or a branch is a message in it, so that a dead
-//! worker does not take its neighbours' rows along.
+//! The stream never fails as a whole. A failed partition or branch is reported as a message, so that one failed worker
+//! does not discard the rows of the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,34 +18,35 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
-use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::executor::{Clock, ScanPool};
 
 use super::scan_cache::{self, ScanCache};
 use super::state_merge::{self, StateMerge};
-use crate::message::{BranchFailure, How, ScanMessage, ScanRequest, ZoneScan};
+use crate::message::{BranchFailure, ScanMessage, ScanRequest, ZoneAccess, ZoneScan};
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
 use crate::scan::zone_stage::ZoneStage;
-use crate::scan::{Output, PART_BYTES_MAX, Remaining, ScanJobs, ZoneOutcome};
+use crate::scan::{Output, PART_BYTES_MAX, RowBudget, ScanJobs, ZoneOutcome};
 use crate::storage::store::Store;
 
-/// What each hop keeps for itself of the time left, so that its report arrives before the asker gives up.
+/// The time that each hop subtracts from the deadline, so that its report arrives before the caller times out.
 pub const HOP_MARGIN: Duration = Duration::from_millis(100);
 
 /// The messages of a scan.
 pub type ScanStream = BoxStream<'static, ScanMessage>;
 
-/// Why another node's scan ended without its end.
+/// The reason that a remote scan ended prematurely.
 #[derive(Debug, Clone)]
 pub struct RemoteError {
     pub code: FailureKind,
     pub message: String,
 }
 
-/// Sends a scan to a neighbour. Implemented in `transport`. Nothing is sent before the stream is first polled.
+/// Sends a scan request to a neighbor. Implemented by the transport crate. Nothing is sent until the stream is first
+/// polled.
 pub trait RemoteScan: Send + Sync {
-    /// The neighbour's messages, then its end. An error in the stream speaks only for the link to `next`.
+    /// Returns the neighbor's messages. An error in the stream concerns only the link to `next`.
     fn scan(
         &self,
         next: &NodeId,
@@ -53,7 +54,7 @@ pub trait RemoteScan: Send + Sync {
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError>>;
 }
 
-/// What a node needs to run scans.
+/// Runs scans on this node and relays them to its neighbors.
 pub struct ScanRelay {
     pub me: NodeId,
     pub store: Arc<Store>,
@@ -63,15 +64,15 @@ pub struct ScanRelay {
     pub work_clock: Clock,
     /// The table's schema.
     pub schema: SchemaRef,
-    /// The functions that a predicate may name.
+    /// The functions that a predicate may call.
     pub functions: Arc<TaskContext>,
     pub cache: Option<Arc<dyn ScanCache>>,
 }
 
 impl ScanRelay {
-    /// Runs the request; `output` says whether the reader is in this process. Work ends when `stop` is raised or the
-    /// stream is dropped.
-    pub fn run(self: &Arc<Self>, mut request: ScanRequest, stop: Stop, output: Output) -> ScanStream {
+    /// Runs `request`. `output` specifies whether the reader is in this process. The work is cancelled when `stop` is
+    /// signalled or the stream is dropped.
+    pub fn run(self: &Arc<Self>, mut request: ScanRequest, stop: CancelToken, output: Output) -> ScanStream {
         request.hops.push(self.me.clone());
         let deadline = (self.clock)() + request.time_left;
         let partitions = request.orders.iter().flat_map(|order| order.partitions.iter().copied()).collect();
@@ -79,7 +80,7 @@ impl ScanRelay {
         let in_flight = request.in_flight.max(1);
         let run = Arc::new(ScanRun {
             relay: Arc::clone(self),
-            remaining: Arc::new(Remaining::new(request.limit)),
+            remaining: Arc::new(RowBudget::new(request.limit)),
             request,
             partitions,
             deadline,
@@ -88,26 +89,26 @@ impl ScanRelay {
         });
 
         let mut sources: Vec<BranchSource> = Vec::with_capacity(split.branches.len() + 2);
-        if !split.stray.is_empty() {
-            let partitions = split.stray.into_iter().flat_map(|order| order.partitions).collect();
-            let message = format!("{} is not on the path of the order", self.me);
+        if !split.misrouted.is_empty() {
+            let partitions = split.misrouted.into_iter().flat_map(|order| order.partitions).collect();
+            let message = format!("node {} is not on the requested path", self.me);
             let failure = run.failure(FailureKind::Internal, message, partitions, None);
-            sources.push(BranchSource::Refusal(Box::new(failure)));
+            sources.push(BranchSource::Rejection(Box::new(failure)));
         }
         if !split.own.is_empty() {
-            sources.push(BranchSource::Own(split.own));
+            sources.push(BranchSource::Local(split.own));
         }
         sources.extend(split.branches.into_iter().map(BranchSource::Branch));
-        // Own partitions are beside the branches, not instead of one of them.
+        // The local scan runs concurrently with the branches and does not count against their limit.
         let width = if in_flight == 1 { 1 } else { in_flight.saturating_add(1) };
-        let guard = stop.on_drop();
-        // What comes from several sides for another node; at the reader itself the plan merges.
-        let state_merge = (sources.len() > 1 && run.is_asked_from_afar()).then(|| run.state_merge()).flatten();
+        let guard = stop.cancel_on_drop();
+        // Merge only if several sources feed a remote reader. On the reader's own node, the plan does the merging.
+        let state_merge = (sources.len() > 1 && run.has_remote_reader()).then(|| run.state_merge()).flatten();
         let messages = stream::iter(sources)
             .map(move |source| match source {
-                BranchSource::Own(partitions) => run.own(partitions),
+                BranchSource::Local(partitions) => run.scan_local(partitions),
                 BranchSource::Branch(branch) => run.branch(branch),
-                BranchSource::Refusal(failure) => one(*failure),
+                BranchSource::Rejection(failure) => single_message(*failure),
             })
             .flatten_unordered(Some(width))
             .inspect(move |_| {
@@ -122,20 +123,20 @@ impl ScanRelay {
 }
 
 enum BranchSource {
-    Own(Vec<PartitionId>),
+    Local(Vec<PartitionId>),
     Branch(Branch),
-    Refusal(Box<ScanMessage>),
+    Rejection(Box<ScanMessage>),
 }
 
-/// One request under way at one node.
+/// The state of one running request on one node.
 struct ScanRun {
     relay: Arc<ScanRelay>,
     request: ScanRequest,
-    /// What was asked for, from here and from behind.
+    /// All requested partitions, both local and downstream.
     partitions: Vec<PartitionId>,
-    remaining: Arc<Remaining>,
+    remaining: Arc<RowBudget>,
     deadline: Moment,
-    stop: Stop,
+    stop: CancelToken,
     output: Output,
 }
 
@@ -168,17 +169,17 @@ impl ScanRun {
     fn stage(&self) -> datafusion::error::Result<Option<ZoneStage>> {
         let Some(stage) = &self.request.scan.stage else { return Ok(None) };
         if self.request.scan.projection.is_empty() || self.request.limit.is_some() {
-            return plan_err!("a partial stage without columns, or with a limit, is not for holders");
+            return plan_err!("a scan with a partial stage must project at least one column and must not have a limit");
         }
         let ScanRelay { functions, schema, .. } = self.relay.as_ref();
         ZoneStage::new(stage, functions, schema).map(Some)
     }
 
-    /// For partial states that come by, if any do that could become fewer.
+    /// Returns a merger for the partial aggregates that pass through this node, if merging can reduce them.
     fn state_merge(&self) -> Option<StateMerge> {
-        // A stage that cannot be is refused where it is carried out.
+        // An invalid stage is rejected by the node that executes it.
         let Ok(Some(ZoneStage::Groups(groups))) = self.stage() else { return None };
-        if groups.keeps_days_apart() {
+        if groups.has_per_partition_groups() {
             return None;
         }
         let time_left = self.deadline.since((self.relay.clock)());
@@ -192,8 +193,8 @@ impl ScanRun {
         })
     }
 
-    /// The account of this node, before it did anything.
-    fn no_work(&self) -> NodeWork {
+    /// Returns an empty work record for this node.
+    fn empty_work(&self) -> NodeWork {
         NodeWork {
             node: self.relay.me.clone(),
             route: self.request.hops.clone(),
@@ -204,20 +205,20 @@ impl ScanRun {
         }
     }
 
-    /// Whether the reader is another node.
-    fn is_asked_from_afar(&self) -> bool {
+    /// Returns whether the reader is on another node.
+    fn has_remote_reader(&self) -> bool {
         self.request.hops.len() > 1
     }
 
-    /// This node's own partitions.
-    fn own(self: &Arc<Self>, partitions: Vec<PartitionId>) -> ScanStream {
+    /// Returns the results for local partitions, from the scan cache if possible.
+    fn scan_local(self: &Arc<Self>, partitions: Vec<PartitionId>) -> ScanStream {
         let ScanRequest { scan, limit, attempt, .. } = &self.request;
-        // Who asks again wants some zones only, or found fault with what came.
-        let is_whole =
+        // A retry bypasses the cache, because it needs only some zones or has rejected the earlier results.
+        let is_cacheable =
             self.output == Output::ForPeer && limit.is_none() && *attempt == 0 && self.request.zones.is_empty();
-        let Some(cache) = self.relay.cache.clone().filter(|_| is_whole) else { return self.scan(partitions) };
+        let Some(cache) = self.relay.cache.clone().filter(|_| is_cacheable) else { return self.scan(partitions) };
         match cache.get(&partitions, scan) {
-            Some(recording) => scan_cache::replay(recording, self.no_work()),
+            Some(recording) => scan_cache::replay(recording, self.empty_work()),
             None => scan_cache::record(self.scan(partitions.clone()), cache, partitions, Arc::clone(scan)),
         }
     }
@@ -230,20 +231,20 @@ impl ScanRun {
                 return stream::iter([failure]).boxed();
             }
         };
-        let mut held = Vec::with_capacity(partitions.len());
-        let mut lacking = Vec::new();
+        let mut stored = Vec::with_capacity(partitions.len());
+        let mut missing = Vec::new();
         for id in partitions {
             match self.relay.store.find(&id) {
-                Some(partition) => held.push((id, partition, self.request.zones.get(&id).cloned())),
-                None => lacking.push(id),
+                Some(partition) => stored.push((id, partition, self.request.zones.get(&id).cloned())),
+                None => missing.push(id),
             }
         }
-        let lacking = (!lacking.is_empty()).then(|| {
-            let message = format!("{} does not hold this version of the partition", self.relay.me);
-            self.failure(FailureKind::FailedPrecondition, message, lacking, None)
+        let missing = (!missing.is_empty()).then(|| {
+            let message = format!("node {} does not store this version of the partition", self.relay.me);
+            self.failure(FailureKind::FailedPrecondition, message, missing, None)
         });
         let jobs = ScanJobs {
-            me: self.relay.me.clone(),
+            node: self.relay.me.clone(),
             pool: Arc::clone(&self.relay.pool),
             share: self.request.share(),
             work_clock: Arc::clone(&self.relay.work_clock),
@@ -255,77 +256,78 @@ impl ScanRun {
             output: self.output,
             part_bytes_max: PART_BYTES_MAX,
         };
-        let work = self.no_work();
+        let work = self.empty_work();
         let run = Arc::clone(self);
         let scanned =
-            stream::unfold((Some((jobs.run(held).boxed(), work, Vec::new())), run), |(state, run)| async move {
+            stream::unfold((Some((jobs.run(stored).boxed(), work, Vec::new())), run), |(state, run)| async move {
                 let (mut zones, mut work, mut skipped) = state?;
                 loop {
                     let outcome = tokio::select! {
                         biased;
                         outcome = zones.next() => outcome,
-                        reason = run.stop.raised() => {
-                            // What is not answered by now the reader finds missing by itself.
+                        reason = run.stop.cancelled() => {
+                            // The reader detects the outstanding zones itself, so no partitions are listed.
                             let message = run.failure(stop_code(reason), reason.to_string(), Vec::new(), None);
                             return Some((message, (None, run)));
                         }
                     };
                     match outcome {
-                        Some(ZoneOutcome::Answered(answers, took)) => {
-                            work.cpu += took;
-                            // Rows that the zone map decided were counted, but not looked at; every part of a zone says
-                            // how many it has.
-                            let scanned = answers.iter().filter(|answer| answer.how == How::Scanned && answer.last);
-                            work.rows_scanned += scanned.map(|answer| answer.rows_scanned).sum::<u64>();
-                            work.bytes_scanned += answers.iter().map(|answer| answer.bytes_scanned).sum::<u64>();
-                            if run.is_asked_from_afar() {
+                        Some(ZoneOutcome::Completed(results, cpu)) => {
+                            work.cpu += cpu;
+                            // Do not count zones decided by their zone map, whose rows were not read. Every part of a
+                            // zone repeats the row count, so count only the last.
+                            let scanned =
+                                results.iter().filter(|result| result.access == ZoneAccess::Scanned && result.last);
+                            work.rows_scanned += scanned.map(|result| result.rows_scanned).sum::<u64>();
+                            work.bytes_scanned += results.iter().map(|result| result.bytes_scanned).sum::<u64>();
+                            if run.has_remote_reader() {
                                 work.bytes_sent +=
-                                    answers.iter().map(|answer| answer.payload.bytes_sent()).sum::<u64>();
+                                    results.iter().map(|result| result.payload.bytes_sent()).sum::<u64>();
                             }
-                            return Some((ScanMessage::Zones(answers), (Some((zones, work, skipped)), run)));
+                            return Some((ScanMessage::Zones(results), (Some((zones, work, skipped)), run)));
                         }
                         Some(ZoneOutcome::Skipped(id)) => {
                             if skipped.last() != Some(&id) {
                                 skipped.push(id);
                             }
                         }
-                        Some(ZoneOutcome::Failed(id, why)) => {
-                            let message = run.failure(FailureKind::Internal, why, vec![id], None);
+                        Some(ZoneOutcome::Failed(id, reason)) => {
+                            let message = run.failure(FailureKind::Internal, reason, vec![id], None);
                             return Some((message, (Some((zones, work, skipped)), run)));
                         }
-                        Some(ZoneOutcome::Refused(code, why)) => {
-                            let message = run.failure(code, why, Vec::new(), None);
+                        Some(ZoneOutcome::QueryFailed(code, reason)) => {
+                            let message = run.failure(code, reason, Vec::new(), None);
                             return Some((message, (None, run)));
                         }
                         None => return Some((ScanMessage::Done { work, skipped, load: None }, (None, run))),
                     }
                 }
             });
-        stream::iter(lacking).chain(scanned).boxed()
+        stream::iter(missing).chain(scanned).boxed()
     }
 
-    /// The partitions that lie behind one neighbour.
+    /// Returns the results for the partitions that are routed through one neighbor.
     fn branch(self: &Arc<Self>, branch: Branch) -> ScanStream {
         let run = Arc::clone(self);
-        async move { run.ask(branch).await }.flatten_stream().boxed()
+        async move { run.forward(branch).await }.flatten_stream().boxed()
     }
 
-    async fn ask(self: Arc<Self>, branch: Branch) -> ScanStream {
+    async fn forward(self: Arc<Self>, branch: Branch) -> ScanStream {
         let next = branch.next;
         let partitions: Vec<PartitionId> =
             branch.orders.iter().flat_map(|order| order.partitions.iter().copied()).collect();
         let time_left = self.deadline.since((self.relay.clock)()).saturating_sub(HOP_MARGIN);
         if time_left.is_zero() {
-            let message = "no time is left to ask";
-            return one(self.failure(FailureKind::DeadlineExceeded, message, partitions, Some(&next)));
+            let message = "deadline exceeded before the request could be forwarded";
+            return single_message(self.failure(FailureKind::DeadlineExceeded, message, partitions, Some(&next)));
         }
         if self.request.hops.contains(&next) {
-            let message = format!("the path would come back to {next}");
-            return one(self.failure(FailureKind::Internal, message, partitions, Some(&next)));
+            let message = format!("routing loop: the path returns to node {next}");
+            return single_message(self.failure(FailureKind::Internal, message, partitions, Some(&next)));
         }
-        let limit = self.remaining.left();
+        let limit = self.remaining.remaining();
         if limit == Some(0) {
-            return one(ScanMessage::Done { work: self.no_work(), skipped: partitions, load: None });
+            return single_message(ScanMessage::Done { work: self.empty_work(), skipped: partitions, load: None });
         }
         let zones: BTreeMap<_, _> =
             partitions.iter().filter_map(|id| self.request.zones.get(id).map(|zones| (*id, zones.clone()))).collect();
@@ -333,16 +335,16 @@ impl ScanRun {
         let opened = tokio::select! {
             biased;
             opened = self.relay.remote.scan(&next, request) => opened,
-            reason = self.stop.raised() => Err(stopped(reason)),
+            reason = self.stop.cancelled() => Err(cancellation_error(reason)),
         };
         match opened {
-            Ok(messages) => self.pass_on(next, partitions, messages),
-            Err(error) => one(self.failure(error.code, error.message, partitions, Some(&next))),
+            Ok(messages) => self.relay_messages(next, partitions, messages),
+            Err(error) => single_message(self.failure(error.code, error.message, partitions, Some(&next))),
         }
     }
 
-    /// Passes a neighbour's messages on, undecoded, until its end, its failure, or ours.
-    fn pass_on(
+    /// Relays a neighbor's messages without decoding them, until its stream ends or fails or this scan is cancelled.
+    fn relay_messages(
         self: Arc<Self>,
         next: NodeId,
         partitions: Vec<PartitionId>,
@@ -353,12 +355,12 @@ impl ScanRun {
             let message = tokio::select! {
                 biased;
                 message = messages.next() => message?,
-                reason = run.stop.raised() => Err(stopped(reason)),
+                reason = run.stop.cancelled() => Err(cancellation_error(reason)),
             };
             Some(match message {
                 Ok(message) => {
-                    if let ScanMessage::Zones(answers) = &message {
-                        run.remaining.take(answers.iter().map(|answer| answer.rows).sum());
+                    if let ScanMessage::Zones(results) = &message {
+                        run.remaining.take(results.iter().map(|result| result.rows).sum());
                     }
                     (message, (Some(messages), run, next, partitions))
                 }
@@ -372,17 +374,17 @@ impl ScanRun {
     }
 }
 
-fn one(message: ScanMessage) -> ScanStream {
+fn single_message(message: ScanMessage) -> ScanStream {
     stream::iter([message]).boxed()
 }
 
-fn stop_code(reason: StopReason) -> FailureKind {
+fn stop_code(reason: CancelReason) -> FailureKind {
     match reason {
-        StopReason::Deadline => FailureKind::DeadlineExceeded,
-        StopReason::Cancelled => FailureKind::Unavailable,
+        CancelReason::Deadline => FailureKind::DeadlineExceeded,
+        CancelReason::Cancelled => FailureKind::Unavailable,
     }
 }
 
-fn stopped(reason: StopReason) -> RemoteError {
+fn cancellation_error(reason: CancelReason) -> RemoteError {
     RemoteError { code: stop_code(reason), message: reason.to_string() }
 }

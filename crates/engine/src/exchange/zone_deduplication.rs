@@ -1,57 +1,72 @@
-//! Lets each (partition, zone) of a leaf into the answer once, whole.
+//! Accepts each zone of a leaf exactly once and in full.
 //!
-//! The argument for exactly once: a zone's rows are released in one step, when its last part is there, and the zone
-//! is marked in the same step; a zone that is marked is never released again, whoever sends it and however often; and
-//! a partition counts as answered only when every one of its zones is marked and the rows counted while scanning are
-//! the rows that the manifest names. So rows can neither be doubled by retries, replicas or cycles, nor lost without
-//! the partition staying open.
+//! Three rules provide the exactly-once guarantee:
 //!
-//! What a reply says of itself is believed only within what the manifest names: a partition has no more zones than
-//! rows, a zone no more rows than were scanned for it, and all zones together no more than the partition. So a wrong
-//! number is neither an answer nor the size of anything that is kept here.
+//! - When the last part of a zone arrives, its rows are released and the zone is marked as accepted in one step.
+//! - An accepted zone is never released again, regardless of the sender or the number of duplicates.
+//! - A partition is complete only when all of its zones are accepted and the number of scanned rows matches the
+//!   manifest.
 //!
-//! It decides nothing about whom to ask; see [`super::leaf_reader`].
+//! Retries, replicas and routing cycles therefore cannot duplicate rows, and lost rows leave their partition
+//! incomplete.
+//!
+//! The counts in a response are checked against the manifest. A partition has no more zones than rows, a zone returns
+//! no more rows than were scanned, and all zones together have no more rows than the partition. An invalid count can
+//! therefore affect neither the result nor the size of an allocation.
+//!
+//! This module does not choose replicas; see [`super::leaf_reader`].
 
 use std::collections::BTreeMap;
 
 use overlay_columnar::RowSlice;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId};
 use overlay_ingest::ZONE_ROWS;
 
-use crate::message::{How, ZoneAnswer};
+use crate::message::{ZoneAccess, ZoneResult};
 
-/// The most zones that a partition can have: more rows than a day has bytes do not go into more. Each is kept track of.
+/// The maximum number of zones in a partition, which bounds the tracking state. A partition cannot have more rows than
+/// its size limit in bytes.
 const ZONES_MAX: u64 = DAY_BYTES_MAX.div_ceil(ZONE_ROWS as u64);
 
-/// A reply that cannot be right: whatever the cause, the answer must not be given.
+/// An inconsistent response. The query must fail, whatever the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    #[error("{node} answered for partition {answered}, which was not asked of this leaf")]
+    #[error("node {node} returned partition {answered}, which this leaf did not request")]
     WrongPartition { node: String, answered: PartitionId },
-    #[error("{node} was asked for partition {asked} and scanned {answered}")]
+    #[error("node {node} scanned partition {answered} instead of the requested partition {asked}")]
     Swapped { node: String, asked: PartitionId, answered: PartitionId },
-    #[error("{node} says partition {partition} has {} and sent zone {zone}", plural(zones, "zone"))]
+    #[error(
+        "node {node} sent zone {zone} of partition {partition} but reported that it has only {}",
+        plural(zones, "zone")
+    )]
     NoSuchZone { node: String, partition: PartitionId, zone: u32, zones: u32 },
-    #[error("{node} says partition {partition} has {}, before it was {known}", plural(said, "zone"))]
+    #[error(
+        "node {node} reported {} for partition {partition}, but an earlier response reported {known}",
+        plural(said, "zone")
+    )]
     ZoneCount { node: String, partition: PartitionId, said: u32, known: u32 },
-    #[error("{node} says partition {partition} has {}; it has {max} at the most", plural(zones, "zone"))]
+    #[error("node {node} reported {} for partition {partition}, which can have at most {max}", plural(zones, "zone"))]
     TooManyZones { node: String, partition: PartitionId, zones: u32, max: u64 },
     #[error(
-        "{node} sent {} of {scanned} scanned in zone {zone} of partition {partition}, which has {max} at the most",
+        "node {node} sent {} of {scanned} scanned in zone {zone} of partition {partition}, which has at most \
+             {max} rows",
         plural(rows, "row")
     )]
     TooManyRows { node: String, partition: PartitionId, zone: u32, rows: u64, scanned: u64, max: u64 },
-    #[error("{node} sent zone {zone} of partition {partition} twice for one request")]
+    #[error("node {node} sent zone {zone} of partition {partition} twice for one request")]
     Repeated { node: String, partition: PartitionId, zone: u32 },
-    #[error("{node} sent a state of several zones, of which zone {zone} of partition {partition} was accepted before")]
+    #[error(
+        "node {node} sent a merged aggregate that includes zone {zone} of partition {partition}, which was already \
+         accepted"
+    )]
     Overlap { node: String, partition: PartitionId, zone: u32 },
-    #[error("{node} sent a state of several zones with a part of partition {partition}")]
+    #[error("node {node} sent a merged aggregate that covers only part of partition {partition}")]
     PartOfPartition { node: String, partition: PartitionId },
     #[error(
-        "partition {partition}: {} {} scanned, the manifest names {named}",
+        "partition {partition}: {} {} scanned, but the manifest lists {named}",
         plural(counted, "row"),
         agree(counted, "was", "were")
     )]
@@ -59,7 +74,8 @@ pub enum Violation {
 }
 
 impl Violation {
-    /// Who said what cannot be. Nobody, where what several nodes said does not add up.
+    /// Returns the node that sent the invalid response, or `None` if the combined responses of several nodes are
+    /// inconsistent.
     pub fn node(&self) -> Option<&str> {
         match self {
             Violation::WrongPartition { node, .. }
@@ -76,48 +92,48 @@ impl Violation {
     }
 }
 
-/// What to do with one answer, before its rows are looked at.
+/// The action to take for a zone result, decided from its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interest {
-    /// Decode it and offer it.
-    Wanted,
-    /// Accepted before, from somebody else: drop it.
-    Known,
+    /// The zone is outstanding: decode the result and offer it.
+    Needed,
+    /// The zone was already accepted from another node or attempt: discard the result.
+    Duplicate,
 }
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// From the manifest; `None` while nobody has counted.
-    rows_named: Option<u64>,
-    /// Per zone: rows scanned, and by which request. Empty until the first answer says how many zones there are.
+    /// The row count in the manifest, or `None` if it has not been computed yet.
+    manifest_rows: Option<u64>,
+    /// The origin of each accepted zone. Empty until the first result reports the number of zones.
     zones: Vec<Option<ZoneOrigin>>,
-    open: usize,
+    outstanding: usize,
     rows_scanned: u64,
-    how: Option<How>,
+    access: Option<ZoneAccess>,
     /// Whether an accepted zone contributed a row.
     has_rows: bool,
-    /// Accepted rows that wait for the rest of the partition.
-    held: Vec<RowSlice>,
+    /// Accepted rows that are buffered until the partition is complete.
+    buffered: Vec<RowSlice>,
 }
 
 impl Progress {
-    /// Where nobody has counted, no more is known than what a day can have.
+    /// Returns the manifest's row count or, if it is unknown, the upper bound for any partition.
     fn rows_max(&self) -> u64 {
-        self.rows_named.unwrap_or(DAY_BYTES_MAX)
+        self.manifest_rows.unwrap_or(DAY_BYTES_MAX)
     }
 
-    /// A partition without rows has one zone.
+    /// Returns the maximum number of zones. An empty partition has one zone.
     fn zones_max(&self) -> u64 {
         self.rows_max().clamp(1, ZONES_MAX)
     }
 
-    /// Whether a zone can have so many rows: of the answer, or of all its parts so far.
-    fn check_rows(&self, answer: &ZoneAnswer, rows: u64) -> Result<(), Violation> {
-        let (scanned, max) = (answer.rows_scanned, self.rows_max());
+    /// Checks that the zone can have `rows` rows, which is the count of one result or of all its parts so far.
+    fn check_rows(&self, result: &ZoneResult, rows: u64) -> Result<(), Violation> {
+        let (scanned, max) = (result.rows_scanned, self.rows_max());
         if rows <= scanned && scanned <= max {
             return Ok(());
         }
-        let (node, partition, zone) = (answer.node.to_string(), answer.partition, answer.zone);
+        let (node, partition, zone) = (result.node.to_string(), result.partition, result.zone);
         Err(Violation::TooManyRows { node, partition, zone, rows, scanned, max })
     }
 }
@@ -136,81 +152,81 @@ struct PartialZone {
     row_count: u64,
 }
 
-/// A zone that arrived cut by a limit, held aside until enough other rows are there.
+/// A zone that was truncated by a limit. It is set aside until it completes the limit together with other rows.
 #[derive(Debug)]
 struct TruncatedZone {
-    answer: ZoneAnswer,
+    result: ZoneResult,
     rows: Vec<RowSlice>,
     attempt: u32,
 }
 
-/// The state of one execution of one leaf.
+/// Tracks the accepted zones during one execution of a leaf.
 #[derive(Debug)]
-pub struct Acceptance {
+pub struct ZoneTracker {
     limit: Option<u64>,
-    /// Rows are released a whole partition at a time, or when the limit is reached: where a partition may be reported
-    /// as missing, none of its rows may have gone out before.
+    /// Whether rows are released only when their partition is complete or the limit is reached. This ensures that a
+    /// partition reported as missing has contributed no rows.
     whole_partitions: bool,
     accepted_rows: u64,
     accepted_zones: u64,
     partitions: BTreeMap<PartitionId, Progress>,
-    /// Zones of which not all parts are there, by zone and sender.
+    /// Partially received zones, keyed by partition, zone and sender.
     parts: BTreeMap<(PartitionId, u32, overlay_core::NodeId), PartialZone>,
-    cut: Vec<TruncatedZone>,
+    truncated: Vec<TruncatedZone>,
 }
 
-impl Acceptance {
-    /// Expects every zone of these partitions; the rows are those of the manifest, where known.
-    /// With `whole_partitions`, rows of a partition go out together or not at all.
+impl ZoneTracker {
+    /// Creates a tracker that expects every zone of `partitions`, each listed with its manifest row count if known.
+    /// With `whole_partitions`, the rows of a partition are released together or not at all.
     pub fn new(
         partitions: impl IntoIterator<Item = (PartitionId, Option<u64>)>,
         limit: Option<u64>,
         whole_partitions: bool,
-    ) -> Acceptance {
-        let progress = |rows_named| Progress { rows_named, ..Progress::default() };
-        Acceptance {
+    ) -> ZoneTracker {
+        let progress = |manifest_rows| Progress { manifest_rows, ..Progress::default() };
+        ZoneTracker {
             limit,
             whole_partitions,
             accepted_rows: 0,
             accepted_zones: 0,
             partitions: partitions.into_iter().map(|(id, rows)| (id, progress(rows))).collect(),
             parts: BTreeMap::new(),
-            cut: Vec::new(),
+            truncated: Vec::new(),
         }
     }
 
-    /// Rows released so far.
+    /// Returns the number of rows released so far.
     #[cfg(test)]
     pub fn accepted_rows(&self) -> u64 {
         self.accepted_rows
     }
 
-    /// Zones accepted so far, with and without rows.
+    /// Returns the number of zones accepted so far, including those without rows.
     pub fn accepted_zones(&self) -> u64 {
         self.accepted_zones
     }
 
-    /// Rows that may still be released, or `None` without a limit.
+    /// Returns the number of rows that may still be released, or `None` if there is no limit.
     pub fn rows_left(&self) -> Option<u64> {
         self.limit.map(|limit| limit - self.accepted_rows.min(limit))
     }
 
-    /// Whether the limit is reached by released rows.
+    /// Returns whether the released rows have reached the limit.
     pub fn satisfied(&self) -> bool {
         self.rows_left() == Some(0)
     }
 
-    /// Looks at an answer's header.
-    pub fn interest(&self, answer: &ZoneAnswer, attempt: u32) -> Result<Interest, Violation> {
-        let node = || answer.node.to_string();
-        let partition = answer.partition;
+    /// Validates the header of a zone result and returns whether the zone is still needed.
+    pub fn interest(&self, result: &ZoneResult, attempt: u32) -> Result<Interest, Violation> {
+        let node = || result.node.to_string();
+        let partition = result.partition;
         let Some(progress) = self.partitions.get(&partition) else {
             return Err(Violation::WrongPartition { node: node(), answered: partition });
         };
-        if answer.asked != partition {
-            return Err(Violation::Swapped { node: node(), asked: answer.asked, answered: partition });
+        if result.requested != partition {
+            return Err(Violation::Swapped { node: node(), asked: result.requested, answered: partition });
         }
-        let (zone, zones) = (answer.zone, answer.zone_count);
+        let (zone, zones) = (result.zone, result.zone_count);
         if zone >= zones {
             return Err(Violation::NoSuchZone { node: node(), partition, zone, zones });
         }
@@ -218,42 +234,43 @@ impl Acceptance {
         if u64::from(zones) > max {
             return Err(Violation::TooManyZones { node: node(), partition, zones, max });
         }
-        progress.check_rows(answer, answer.rows)?;
+        progress.check_rows(result, result.rows)?;
         if !progress.zones.is_empty() && progress.zones.len() != zones as usize {
-            let known = in_32_bits(progress.zones.len());
+            let known = to_u32(progress.zones.len());
             return Err(Violation::ZoneCount { node: node(), partition, said: zones, known });
         }
         match progress.zones.get(zone as usize).and_then(Option::as_ref) {
-            None => Ok(Interest::Wanted),
-            Some(accepted) if accepted.attempt == attempt && accepted.node == answer.node => {
+            None => Ok(Interest::Needed),
+            Some(accepted) if accepted.attempt == attempt && accepted.node == result.node => {
                 Err(Violation::Repeated { node: node(), partition, zone })
             }
-            Some(_) => Ok(Interest::Known),
+            Some(_) => Ok(Interest::Duplicate),
         }
     }
 
-    /// Looks at answers whose rows are one state, which cannot be taken apart.
+    /// Checks the results of zones that were merged into one partial aggregate, which cannot be split again.
     ///
     /// # Errors
-    /// If a zone was accepted before, and so would count twice.
-    pub fn check_apart(&self, answers: &[ZoneAnswer], attempt: u32) -> Result<(), Violation> {
-        for answer in answers {
-            if self.interest(answer, attempt)? == Interest::Known {
-                let ZoneAnswer { partition, zone, .. } = *answer;
-                return Err(Violation::Overlap { node: answer.node.to_string(), partition, zone });
+    /// Fails if a zone was already accepted and would be counted twice.
+    pub fn check_no_overlap(&self, results: &[ZoneResult], attempt: u32) -> Result<(), Violation> {
+        for result in results {
+            if self.interest(result, attempt)? == Interest::Duplicate {
+                let ZoneResult { partition, zone, .. } = *result;
+                return Err(Violation::Overlap { node: result.node.to_string(), partition, zone });
             }
         }
         Ok(())
     }
 
-    /// Looks at the same answers once they were offered.
+    /// Checks the results of merged zones after they have been offered.
     ///
     /// # Errors
-    /// If one of their partitions is not whole by now. It might stay missing, and be in the answer all the same.
-    pub fn check_whole(&self, answers: &[(NodeId, PartitionId)]) -> Result<(), Violation> {
-        let is_open =
-            |id| self.partitions.get(id).is_none_or(|progress| progress.zones.is_empty() || progress.open > 0);
-        match answers.iter().find(|(_, partition)| is_open(partition)) {
+    /// Fails if one of their partitions is incomplete. It could be reported as missing although it contributed to the
+    /// result.
+    pub fn check_complete(&self, results: &[(NodeId, PartitionId)]) -> Result<(), Violation> {
+        let is_incomplete =
+            |id| self.partitions.get(id).is_none_or(|progress| progress.zones.is_empty() || progress.outstanding > 0);
+        match results.iter().find(|(_, partition)| is_incomplete(partition)) {
             Some((node, partition)) => {
                 Err(Violation::PartOfPartition { node: node.to_string(), partition: *partition })
             }
@@ -261,149 +278,153 @@ impl Acceptance {
         }
     }
 
-    /// Takes an answer whose rows were decoded; gives the batches that are released by it, in order.
+    /// Offers a zone result with its decoded rows. Returns the batches that it releases, in order.
     pub fn offer(
         &mut self,
-        answer: ZoneAnswer,
+        result: ZoneResult,
         rows: Option<RowSlice>,
         attempt: u32,
     ) -> Result<Vec<RowSlice>, Violation> {
-        if self.interest(&answer, attempt)? == Interest::Known {
+        if self.interest(&result, attempt)? == Interest::Duplicate {
             return Ok(Vec::new());
         }
-        let Some((answer, rows)) = self.complete(answer, rows, attempt)? else { return Ok(Vec::new()) };
-        if answer.cut && !self.fills_limit(&answer) {
-            self.cut.push(TruncatedZone { answer, rows, attempt });
+        let Some((result, rows)) = self.complete(result, rows, attempt)? else { return Ok(Vec::new()) };
+        if result.truncated && !self.fills_limit(&result) {
+            self.truncated.push(TruncatedZone { result, rows, attempt });
             return Ok(Vec::new());
         }
-        let mut released = self.accept(&answer, rows, attempt)?;
-        while let Some(index) = self.cut.iter().position(|cut| self.fills_limit(&cut.answer)) {
-            let cut = self.cut.swap_remove(index);
-            if self.interest(&cut.answer, cut.attempt)? == Interest::Wanted {
-                released.extend(self.accept(&cut.answer, cut.rows, cut.attempt)?);
+        let mut released = self.accept(&result, rows, attempt)?;
+        while let Some(index) = self.truncated.iter().position(|zone| self.fills_limit(&zone.result)) {
+            let zone = self.truncated.swap_remove(index);
+            if self.interest(&zone.result, zone.attempt)? == Interest::Needed {
+                released.extend(self.accept(&zone.result, zone.rows, zone.attempt)?);
             }
         }
         if self.satisfied() {
-            // Nothing will be missing any more.
-            released.extend(self.partitions.values_mut().flat_map(|progress| std::mem::take(&mut progress.held)));
+            // Once the limit is reached, no partition can be reported as missing.
+            released.extend(self.partitions.values_mut().flat_map(|progress| std::mem::take(&mut progress.buffered)));
         }
         Ok(released)
     }
 
-    /// Ends a request: parts without a last part and cut zones that did not fill the limit count as unanswered.
+    /// Ends an attempt. Discards partially received zones and truncated zones that did not complete the limit; they
+    /// remain outstanding.
     pub fn end_attempt(&mut self) {
         self.parts.clear();
-        self.cut.clear();
+        self.truncated.clear();
     }
 
-    /// Every zone that is still wanted; an empty list means the whole partition.
+    /// Returns the outstanding zones of each incomplete partition. An empty list means the whole partition.
     pub fn missing(&self) -> BTreeMap<PartitionId, Vec<u32>> {
-        let open = |progress: &Progress| {
-            let open = progress.zones.iter().enumerate().filter(|(_, zone)| zone.is_none());
-            open.map(|(index, _)| in_32_bits(index)).collect::<Vec<_>>()
+        let outstanding_zones = |progress: &Progress| {
+            let zones = progress.zones.iter().enumerate().filter(|(_, zone)| zone.is_none());
+            zones.map(|(index, _)| to_u32(index)).collect::<Vec<_>>()
         };
         self.partitions
             .iter()
-            .filter(|(_, progress)| progress.zones.is_empty() || progress.open > 0)
+            .filter(|(_, progress)| progress.zones.is_empty() || progress.outstanding > 0)
             .map(|(id, progress)| {
-                (*id, if progress.open == progress.zones.len() { Vec::new() } else { open(progress) })
+                (
+                    *id,
+                    if progress.outstanding == progress.zones.len() { Vec::new() } else { outstanding_zones(progress) },
+                )
             })
             .collect()
     }
 
-    /// The partitions of which every zone was accepted: rows counted while scanning, and how.
-    pub fn answered(&self) -> impl Iterator<Item = (PartitionId, u64, How)> + '_ {
+    /// Returns the complete partitions, each with its number of scanned rows and its access method.
+    pub fn answered(&self) -> impl Iterator<Item = (PartitionId, u64, ZoneAccess)> + '_ {
         self.partitions
             .iter()
-            .filter(|(_, progress)| !progress.zones.is_empty() && progress.open == 0)
-            .map(|(id, progress)| (*id, progress.rows_scanned, progress.how.unwrap_or(How::ZoneMap)))
+            .filter(|(_, progress)| !progress.zones.is_empty() && progress.outstanding == 0)
+            .map(|(id, progress)| (*id, progress.rows_scanned, progress.access.unwrap_or(ZoneAccess::ZoneMap)))
     }
 
     /// Returns the partitions that have released rows but still have unread zones.
     pub fn partly_read(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.partitions
             .iter()
-            .filter(|(_, progress)| progress.open > 0 && progress.has_rows && progress.held.is_empty())
+            .filter(|(_, progress)| progress.outstanding > 0 && progress.has_rows && progress.buffered.is_empty())
             .map(|(id, _)| *id)
     }
 
-    fn fills_limit(&self, answer: &ZoneAnswer) -> bool {
-        self.limit.is_some_and(|limit| self.accepted_rows + answer.rows >= limit)
+    fn fills_limit(&self, result: &ZoneResult) -> bool {
+        self.limit.is_some_and(|limit| self.accepted_rows + result.rows >= limit)
     }
 
-    /// The zone with all its parts, once the last is there.
+    /// Buffers one part of a zone, and returns the whole zone once the last part has arrived.
     fn complete(
         &mut self,
-        mut answer: ZoneAnswer,
+        mut result: ZoneResult,
         rows: Option<RowSlice>,
         attempt: u32,
-    ) -> Result<Option<(ZoneAnswer, Vec<RowSlice>)>, Violation> {
-        if answer.part == 0 && answer.last {
-            return Ok(Some((answer, rows.into_iter().collect())));
+    ) -> Result<Option<(ZoneResult, Vec<RowSlice>)>, Violation> {
+        if result.part == 0 && result.last {
+            return Ok(Some((result, rows.into_iter().collect())));
         }
-        let key = (answer.partition, answer.zone, answer.node.clone());
-        if answer.part == 0 {
+        let key = (result.partition, result.zone, result.node.clone());
+        if result.part == 0 {
             self.parts.insert(key.clone(), PartialZone { attempt, next: 0, rows: Vec::new(), row_count: 0 });
         }
         let Some(parts) = self.parts.get_mut(&key) else { return Ok(None) };
-        if parts.attempt != attempt || parts.next != answer.part {
-            // A part is lost or out of turn: the zone stays open and is asked for again.
+        if parts.attempt != attempt || parts.next != result.part {
+            // A part was lost or arrived out of order. The zone remains outstanding and is requested again.
             self.parts.remove(&key);
             return Ok(None);
         }
         parts.next = parts.next.saturating_add(1);
-        parts.row_count += answer.rows;
+        parts.row_count += result.rows;
         parts.rows.extend(rows);
-        if let Some(progress) = self.partitions.get(&answer.partition) {
-            progress.check_rows(&answer, parts.row_count)?;
+        if let Some(progress) = self.partitions.get(&result.partition) {
+            progress.check_rows(&result, parts.row_count)?;
         }
-        if !answer.last {
+        if !result.last {
             return Ok(None);
         }
         let Some(parts) = self.parts.remove(&key) else { return Ok(None) };
-        answer.rows = parts.row_count;
-        Ok(Some((answer, parts.rows)))
+        result.rows = parts.row_count;
+        Ok(Some((result, parts.rows)))
     }
 
-    fn accept(&mut self, answer: &ZoneAnswer, rows: Vec<RowSlice>, attempt: u32) -> Result<Vec<RowSlice>, Violation> {
+    fn accept(&mut self, result: &ZoneResult, rows: Vec<RowSlice>, attempt: u32) -> Result<Vec<RowSlice>, Violation> {
         let left = self.rows_left();
-        let Some(progress) = self.partitions.get_mut(&answer.partition) else { return Ok(Vec::new()) };
+        let Some(progress) = self.partitions.get_mut(&result.partition) else { return Ok(Vec::new()) };
         if progress.zones.is_empty() {
-            progress.zones = vec![None; answer.zone_count as usize];
-            progress.open = progress.zones.len();
+            progress.zones = vec![None; result.zone_count as usize];
+            progress.outstanding = progress.zones.len();
         }
-        progress.zones[answer.zone as usize] = Some(ZoneOrigin { node: answer.node.clone(), attempt });
-        progress.open -= 1;
+        progress.zones[result.zone as usize] = Some(ZoneOrigin { node: result.node.clone(), attempt });
+        progress.outstanding -= 1;
         self.accepted_zones += 1;
-        progress.rows_scanned += answer.rows_scanned;
-        progress.how = Some(progress.how.map_or(answer.how, |how| how.min(answer.how)));
+        progress.rows_scanned += result.rows_scanned;
+        progress.access = Some(progress.access.map_or(result.access, |access| access.min(result.access)));
         let counted = progress.rows_scanned;
-        if let Some(named) = progress.rows_named
-            && (counted > named || (progress.open == 0 && counted < named))
+        if let Some(named) = progress.manifest_rows
+            && (counted > named || (progress.outstanding == 0 && counted < named))
         {
-            return Err(Violation::RowCount { partition: answer.partition, counted, named });
+            return Err(Violation::RowCount { partition: result.partition, counted, named });
         }
-        let wanted = left.map_or(answer.rows, |left| left.min(answer.rows));
-        self.accepted_rows += wanted;
-        progress.has_rows |= wanted > 0;
-        let rows = first_rows(rows, wanted as usize);
+        let count = left.map_or(result.rows, |left| left.min(result.rows));
+        self.accepted_rows += count;
+        progress.has_rows |= count > 0;
+        let rows = first_rows(rows, count as usize);
         if !self.whole_partitions {
             return Ok(rows);
         }
-        progress.held.extend(rows);
-        Ok(if progress.open == 0 { std::mem::take(&mut progress.held) } else { Vec::new() })
+        progress.buffered.extend(rows);
+        Ok(if progress.outstanding == 0 { std::mem::take(&mut progress.buffered) } else { Vec::new() })
     }
 }
 
-fn first_rows(batches: Vec<RowSlice>, mut wanted: usize) -> Vec<RowSlice> {
+fn first_rows(batches: Vec<RowSlice>, mut remaining: usize) -> Vec<RowSlice> {
     let mut released = Vec::with_capacity(batches.len());
-    for arrived in batches {
-        let rows = wanted.min(arrived.rows());
+    for batch in batches {
+        let rows = remaining.min(batch.rows());
         if rows == 0 {
             break;
         }
-        wanted -= rows;
-        released.push(arrived.slice(0, rows));
+        remaining -= rows;
+        released.push(batch.slice(0, rows));
     }
     released
 }
@@ -422,9 +443,9 @@ mod tests {
         PartitionId { date: overlay_core::Date::new(2020, 8, day).unwrap(), digest: day.into() }
     }
 
-    fn zone(day: u8, zone: u32, rows: u64) -> (ZoneAnswer, Option<RowSlice>) {
-        let answer = ZoneAnswer {
-            asked: id(day),
+    fn zone(day: u8, zone: u32, rows: u64) -> (ZoneResult, Option<RowSlice>) {
+        let result = ZoneResult {
+            requested: id(day),
             partition: id(day),
             zone,
             zone_count: 2,
@@ -434,14 +455,14 @@ mod tests {
             rows_scanned: 10,
             bytes_scanned: 0,
             cpu: std::time::Duration::ZERO,
-            how: How::Scanned,
-            cut: false,
+            access: ZoneAccess::Scanned,
+            truncated: false,
             node: "B".into(),
             payload: ZonePayload::None,
         };
         let values = Int64Array::from_iter_values((0..rows as i64).map(|row| i64::from(day) * 1000 + row));
         let schema = Arc::new(Schema::new(vec![Field::new("row", DataType::Int64, false)]));
-        (answer, Some(RecordBatch::try_new(schema, vec![Arc::new(values)]).unwrap().into()))
+        (result, Some(RecordBatch::try_new(schema, vec![Arc::new(values)]).unwrap().into()))
     }
 
     fn rows(released: &[RowSlice]) -> usize {
@@ -449,83 +470,92 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_is_released_once_whoever_sends_it() {
-        let mut acceptance = Acceptance::new([(id(1), Some(20))], None, false);
-        let (answer, batch) = zone(1, 0, 4);
-        assert_eq!(rows(&acceptance.offer(answer.clone(), batch.clone(), 0).unwrap()), 4);
-        let other = ZoneAnswer { node: "C".into(), ..answer.clone() };
+    fn releases_zone_once_regardless_of_sender() {
+        let mut acceptance = ZoneTracker::new([(id(1), Some(20))], None, false);
+        let (result, batch) = zone(1, 0, 4);
+        assert_eq!(rows(&acceptance.offer(result.clone(), batch.clone(), 0).unwrap()), 4);
+        let other = ZoneResult { node: "C".into(), ..result.clone() };
         assert_eq!(rows(&acceptance.offer(other, batch.clone(), 0).unwrap()), 0);
-        assert_eq!(rows(&acceptance.offer(answer.clone(), batch.clone(), 1).unwrap()), 0);
+        assert_eq!(rows(&acceptance.offer(result.clone(), batch.clone(), 1).unwrap()), 0);
         assert_eq!(acceptance.missing(), BTreeMap::from([(id(1), vec![1])]));
-        assert!(matches!(acceptance.offer(answer, batch, 0), Err(Violation::Repeated { .. })));
+        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::Repeated { .. })));
     }
 
     #[test]
-    fn a_partition_is_answered_when_its_rows_are_those_of_the_manifest() {
-        for (named, fits) in [(Some(20), true), (None, true), (Some(21), false), (Some(10), false)] {
-            let mut acceptance = Acceptance::new([(id(1), named)], None, false);
+    fn partition_row_count_must_match_manifest() {
+        for (manifest_rows, is_valid) in [(Some(20), true), (None, true), (Some(21), false), (Some(10), false)] {
+            let mut acceptance = ZoneTracker::new([(id(1), manifest_rows)], None, false);
             let (first, batch) = zone(1, 0, 0);
             acceptance.offer(first, batch, 0).unwrap();
             let (second, batch) = zone(1, 1, 3);
             let end = acceptance.offer(second, batch, 0);
-            assert_eq!(end.is_ok(), fits, "{named:?}: {end:?}");
-            if fits {
+            assert_eq!(end.is_ok(), is_valid, "{manifest_rows:?}: {end:?}");
+            if is_valid {
                 assert!(acceptance.missing().is_empty());
-                assert_eq!(acceptance.answered().collect::<Vec<_>>(), [(id(1), 20, How::Scanned)]);
+                assert_eq!(acceptance.answered().collect::<Vec<_>>(), [(id(1), 20, ZoneAccess::Scanned)]);
             }
         }
     }
 
     #[test]
-    fn a_state_of_several_zones_is_taken_whole_or_not_at_all() {
-        let mut acceptance = Acceptance::new([(id(1), Some(20)), (id(2), Some(20)), (id(3), Some(20))], None, true);
+    fn merged_state_must_cover_complete_new_partitions() {
+        let mut acceptance = ZoneTracker::new([(id(1), Some(20)), (id(2), Some(20)), (id(3), Some(20))], None, true);
         let mut take = |zones: &[(u8, u32)], node: &str, attempt| {
             let answers = zones.iter().map(|(day, number)| {
                 let (answer, rows) = zone(*day, *number, 2);
-                (ZoneAnswer { node: node.into(), ..answer }, rows)
+                (ZoneResult { node: node.into(), ..answer }, rows)
             });
             let (answers, rows): (Vec<_>, Vec<_>) = answers.unzip();
-            acceptance.check_apart(&answers, attempt)?;
+            acceptance.check_no_overlap(&answers, attempt)?;
             let merged: Vec<_> = answers.iter().map(|answer| (answer.node.clone(), answer.partition)).collect();
             for (answer, rows) in answers.into_iter().zip(rows) {
                 acceptance.offer(answer, rows, attempt)?;
             }
-            acceptance.check_whole(&merged)
+            acceptance.check_complete(&merged)
         };
-        take(&[(1, 0), (1, 1)], "B", 0).expect("all of a partition");
-        assert!(matches!(take(&[(1, 0), (1, 1)], "B", 0), Err(Violation::Repeated { .. })), "the same again");
+        take(&[(1, 0), (1, 1)], "B", 0).expect("the partition is complete");
+        assert!(
+            matches!(take(&[(1, 0), (1, 1)], "B", 0), Err(Violation::Repeated { .. })),
+            "the same zones were sent twice"
+        );
         assert!(matches!(take(&[(1, 1), (2, 0), (2, 1)], "C", 0), Err(Violation::Overlap { zone: 1, .. })));
-        take(&[(2, 0), (2, 1)], "C", 0).expect("nothing of it was taken before");
-        assert!(matches!(take(&[(3, 0)], "C", 0), Err(Violation::PartOfPartition { .. })), "the rest may stay missing");
+        take(&[(2, 0), (2, 1)], "C", 0).expect("none of the zones was accepted before");
+        assert!(
+            matches!(take(&[(3, 0)], "C", 0), Err(Violation::PartOfPartition { .. })),
+            "the partition is incomplete"
+        );
     }
 
     #[test]
-    fn a_partition_that_was_not_asked_for_is_refused() {
-        let mut acceptance = Acceptance::new([(id(1), None)], None, false);
-        let (answer, batch) = zone(2, 0, 1);
-        assert!(matches!(acceptance.offer(answer, batch, 0), Err(Violation::WrongPartition { .. })));
-        let (answer, batch) = zone(1, 0, 1);
-        let swapped = ZoneAnswer { asked: id(2), ..answer };
+    fn rejects_unrequested_partition_and_invalid_zone() {
+        let mut acceptance = ZoneTracker::new([(id(1), None)], None, false);
+        let (result, batch) = zone(2, 0, 1);
+        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::WrongPartition { .. })));
+        let (result, batch) = zone(1, 0, 1);
+        let swapped = ZoneResult { requested: id(2), ..result };
         assert!(matches!(acceptance.offer(swapped, batch, 0), Err(Violation::Swapped { .. })));
-        let (mut answer, batch) = zone(1, 2, 1);
-        assert!(matches!(acceptance.offer(answer.clone(), batch.clone(), 0), Err(Violation::NoSuchZone { .. })));
-        answer.zone = 0;
-        acceptance.offer(answer.clone(), batch.clone(), 0).unwrap();
-        answer.zone_count = 3;
-        assert!(matches!(acceptance.offer(answer, batch, 0), Err(Violation::ZoneCount { .. })));
+        let (mut result, batch) = zone(1, 2, 1);
+        assert!(matches!(acceptance.offer(result.clone(), batch.clone(), 0), Err(Violation::NoSuchZone { .. })));
+        result.zone = 0;
+        acceptance.offer(result.clone(), batch.clone(), 0).unwrap();
+        result.zone_count = 3;
+        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::ZoneCount { .. })));
     }
 
-    /// What a neighbour may say of a partition of 20 rows, or of one that nobody has counted.
+    /// Covers responses for a partition of 20 rows and for one with an unknown row count.
     #[test]
-    fn what_the_manifest_rules_out_is_refused_before_anything_is_kept_or_counted() {
-        let check = |named: Option<u64>, lie: &dyn Fn(&mut ZoneAnswer), expected: &str| {
-            let (mut answer, _) = zone(1, 0, 4);
-            lie(&mut answer);
-            let mut acceptance = Acceptance::new([(id(1), named)], None, false);
-            let said = acceptance.offer(answer, None, 0).map(drop).map_err(|violation| violation.to_string());
+    fn rejects_counts_that_contradict_manifest() {
+        let check = |manifest_rows: Option<u64>, tamper: &dyn Fn(&mut ZoneResult), expected: &str| {
+            let (mut result, _) = zone(1, 0, 4);
+            tamper(&mut result);
+            let mut acceptance = ZoneTracker::new([(id(1), manifest_rows)], None, false);
+            let outcome = acceptance.offer(result, None, 0).map(drop).map_err(|violation| violation.to_string());
             match expected {
-                "" => assert_eq!(said, Ok(())),
-                words => assert!(said.as_ref().is_err_and(|said| said.contains(words)), "{words}: {said:?}"),
+                "" => assert_eq!(outcome, Ok(())),
+                fragment => assert!(
+                    outcome.as_ref().is_err_and(|message| message.contains(fragment)),
+                    "{fragment}: {outcome:?}"
+                ),
             }
         };
         check(Some(20), &|_| (), "");
@@ -539,9 +569,9 @@ mod tests {
         check(Some(20), &|answer| answer.rows_scanned = 20, "");
         check(Some(20), &|answer| answer.rows_scanned = 21, "21 scanned");
         check(None, &|answer| answer.rows_scanned = u64::MAX, "scanned");
-        // Part after part, and zone after zone.
+        // The bounds also apply to the sum over parts and over zones.
         for in_parts in [true, false] {
-            let mut acceptance = Acceptance::new([(id(1), Some(20))], Some(1_000), false);
+            let mut acceptance = ZoneTracker::new([(id(1), Some(20))], Some(1_000), false);
             let ended = (0..3).try_for_each(|number| {
                 let (mut answer, rows) = zone(1, if in_parts { 0 } else { number }, 8);
                 (answer.zone_count, answer.last) = (4, !in_parts);
@@ -553,37 +583,37 @@ mod tests {
     }
 
     #[test]
-    fn parts_wait_for_the_last_and_a_lost_part_leaves_the_zone_open() {
-        let mut acceptance = Acceptance::new([(id(1), None)], None, false);
+    fn releases_zone_only_after_all_parts_arrive() {
+        let mut acceptance = ZoneTracker::new([(id(1), None)], None, false);
         let part = |part, last| {
-            let (mut answer, batch) = zone(1, 0, 2);
-            (answer.part, answer.last) = (part, last);
-            (answer, batch)
+            let (mut result, batch) = zone(1, 0, 2);
+            (result.part, result.last) = (part, last);
+            (result, batch)
         };
-        let (answer, batch) = part(0, false);
-        assert_eq!(rows(&acceptance.offer(answer, batch, 0).unwrap()), 0);
-        let (answer, batch) = part(2, true);
-        assert_eq!(rows(&acceptance.offer(answer, batch, 0).unwrap()), 0, "part 1 is missing");
+        let (result, batch) = part(0, false);
+        assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), 0);
+        let (result, batch) = part(2, true);
+        assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), 0, "part 1 is missing");
         for (number, last, released) in [(0, false, 0), (1, false, 0), (2, true, 6)] {
-            let (answer, batch) = part(number, last);
-            assert_eq!(rows(&acceptance.offer(answer, batch, 1).unwrap()), released);
+            let (result, batch) = part(number, last);
+            assert_eq!(rows(&acceptance.offer(result, batch, 1).unwrap()), released);
         }
         assert_eq!(acceptance.accepted_rows(), 6);
     }
 
     #[test]
-    fn a_cut_zone_counts_only_when_it_fills_the_limit() {
-        let mut acceptance = Acceptance::new([(id(1), None), (id(2), None)], Some(6), false);
+    fn accepts_truncated_zone_only_if_it_reaches_limit() {
+        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), false);
         let (mut cut, batch) = zone(1, 0, 4);
-        cut.cut = true;
+        cut.truncated = true;
         assert_eq!(rows(&acceptance.offer(cut, batch, 0).unwrap()), 0);
         let (whole, batch) = zone(2, 0, 3);
-        assert_eq!(rows(&acceptance.offer(whole, batch, 0).unwrap()), 6, "3, then 3 of the 4 held aside");
+        assert_eq!(rows(&acceptance.offer(whole, batch, 0).unwrap()), 6, "3 rows, then 3 of the 4 truncated rows");
         assert!(acceptance.satisfied());
 
-        let mut acceptance = Acceptance::new([(id(1), None)], Some(6), false);
+        let mut acceptance = ZoneTracker::new([(id(1), None)], Some(6), false);
         let (mut cut, batch) = zone(1, 0, 4);
-        cut.cut = true;
+        cut.truncated = true;
         acceptance.offer(cut, batch, 0).unwrap();
         acceptance.end_attempt();
         assert_eq!(acceptance.missing(), BTreeMap::from([(id(1), vec![])]));
@@ -591,20 +621,24 @@ mod tests {
     }
 
     #[test]
-    fn where_gaps_are_allowed_a_partition_goes_out_whole_or_not_at_all() {
-        let mut acceptance = Acceptance::new([(id(1), None), (id(2), None)], None, true);
+    fn partial_results_contain_only_complete_partitions() {
+        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], None, true);
         for (zone_index, released) in [(1, 0), (0, 7)] {
-            let (mut answer, batch) = zone(1, zone_index, 3 + u64::from(zone_index));
-            answer.zone = zone_index;
-            assert_eq!(rows(&acceptance.offer(answer, batch, 0).unwrap()), released);
+            let (mut result, batch) = zone(1, zone_index, 3 + u64::from(zone_index));
+            result.zone = zone_index;
+            assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), released);
         }
         let (half, batch) = zone(2, 0, 5);
-        assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 0, "the other half may stay missing");
+        assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 0, "the partition is incomplete");
 
-        let mut acceptance = Acceptance::new([(id(1), None), (id(2), None)], Some(6), true);
+        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), true);
         let (half, batch) = zone(1, 0, 4);
         assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 0);
         let (half, batch) = zone(2, 0, 4);
-        assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 6, "the limit is reached: nothing else is needed");
+        assert_eq!(
+            rows(&acceptance.offer(half, batch, 0).unwrap()),
+            6,
+            "reaching the limit releases incomplete partitions"
+        );
     }
 }

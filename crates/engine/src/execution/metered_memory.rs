@@ -1,4 +1,4 @@
-//! What the plan of one query holds, told to the query's meter; and what it is refused, in words for its client.
+//! Reports a query's memory reservations to its meter, and explains failed reservations to the client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool
 use datafusion::execution::runtime_env::RuntimeEnv;
 use overlay_scheduler::meter::Meter;
 
-/// The same environment; what is reserved of its memory is told to the meter as well.
+/// Returns a copy of `environment` whose memory pool also reports reservations to `meter`.
 pub fn metered(environment: &RuntimeEnv, meter: &Arc<Meter>) -> Arc<RuntimeEnv> {
     let pool = MeteredPool { pool: Arc::clone(&environment.memory_pool), meter: Arc::clone(meter) };
     Arc::new(RuntimeEnv { memory_pool: Arc::new(pool), ..environment.clone() })
 }
 
-/// A pool shared with others, as one query sees it.
+/// One query's view of the shared memory pool.
 #[derive(Debug)]
 struct MeteredPool {
     pool: Arc<dyn MemoryPool>,
@@ -23,18 +23,19 @@ struct MeteredPool {
 }
 
 impl MeteredPool {
-    fn refusal(&self, reservation: &MemoryReservation, additional: usize) -> String {
-        // Behind its name stand the number of its thread and what it computes.
+    fn out_of_memory_message(&self, reservation: &MemoryReservation, additional: usize) -> String {
+        // The consumer's name is followed by its partition number and its expressions, which are omitted.
         let operator = reservation.consumer().name().split(['[', '(']).next().unwrap_or_default().trim();
-        let cap = match self.memory_limit() {
+        let limit = match self.memory_limit() {
             MemoryLimit::Finite(bytes) => size(bytes),
-            MemoryLimit::Infinite | MemoryLimit::Unknown => "all there is".to_owned(),
+            MemoryLimit::Infinite | MemoryLimit::Unknown => "unlimited".to_owned(),
         };
         let shared =
-            if reservation.consumer().can_spill() { ", in equal parts for all sorts and groupings" } else { "" };
+            if reservation.consumer().can_spill() { ", divided equally among all sorts and aggregations" } else { "" };
         format!(
-            "{operator} wants {} beside the {} that it has; this statement holds {} and all together {}, of {cap} \
-             (limits.memory_bytes_max){shared}. Nothing is spilled to disk: ask for fewer rows, columns or groups",
+            "out of memory: {operator} needs {} in addition to its current {}; this statement uses {} and all \
+                 statements use {} of {limit} (limits.memory_bytes_max){shared}. Operators do not spill to disk; \
+                 select fewer rows, columns or groups",
             size(additional),
             size(reservation.size()),
             size(self.meter.bytes_held()),
@@ -64,21 +65,21 @@ impl MemoryPool for MeteredPool {
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
         self.pool.grow(reservation, additional);
-        self.meter.hold(additional);
+        self.meter.record_allocation(additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
         self.pool.shrink(reservation, shrink);
-        self.meter.let_go(shrink);
+        self.meter.record_release(shrink);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         if self.pool.try_grow(reservation, additional).is_err() {
-            let words = self.refusal(reservation, additional);
-            self.meter.refused(words.clone());
-            return Err(DataFusionError::ResourcesExhausted(words));
+            let message = self.out_of_memory_message(reservation, additional);
+            self.meter.record_allocation_error(message.clone());
+            return Err(DataFusionError::ResourcesExhausted(message));
         }
-        self.meter.hold(additional);
+        self.meter.record_allocation(additional);
         Ok(())
     }
 
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_meter_is_told_of_its_own() {
+    fn meters_each_query_separately() {
         let shared = RuntimeEnvBuilder::new().with_memory_pool(Arc::new(GreedyMemoryPool::new(100))).build().unwrap();
         let (one, other) = (Arc::<Meter>::default(), Arc::<Meter>::default());
         let pools = [&one, &other].map(|meter| Arc::clone(&metered(&shared, meter).memory_pool));
@@ -109,7 +110,7 @@ mod tests {
         };
         let first = reserve(&pools[0], 60).unwrap();
         let second = reserve(&pools[1], 30).unwrap();
-        assert!(reserve(&pools[1], 30).is_err(), "they share one bound");
+        assert!(reserve(&pools[1], 30).is_err(), "both queries share one limit");
         assert_eq!((one.bytes_held(), other.bytes_held(), shared.memory_pool.reserved()), (60, 30, 90));
         first.shrink(20);
         drop(second);

@@ -1,17 +1,18 @@
-//! Lets queries with large results begin one after the other, so that those that run together find room for their rows.
+//! Staggers queries with large results, so that the results of concurrent queries fit in the result store.
 //!
-//! Rows of a query that runs cannot be evicted, and a query that finds no room in the result store fails. Without this,
-//! sixty large answers at once would each come half way and most of them fail. So a query reserves what its result may
-//! take, by the estimate of its plan, before it reads a row; where that is not free it waits.
+//! The rows of a running query cannot be evicted, and a query fails if the store is full. Without reservations, sixty
+//! concurrent large queries would each produce half a result and most would fail. A query therefore reserves its
+//! estimated result size before it reads a row, and waits if that much is not free.
 //!
-//! Room goes to the flow that holds least of it, inside a flow by arrival. Where that one's query does not fit yet,
-//! those of other flows may pass it as long as their flow keeps within its equal part of all room: a giant does not
-//! hold up the small queries of others, and they do not take the room that it waits for.
+//! The flow with the fewest reserved bytes is served first, and each flow is served in arrival order. If the next query
+//! does not fit yet, queries of other flows may overtake it while their flow stays within an equal share of the
+//! capacity. A very large query thus neither blocks the small queries of other flows nor is starved by them.
 //!
-//! Who waits holds no rows, and who holds room never waits for any: so those that wait never wait for each other. A
-//! reservation is an estimate: the store itself is the bound, here is only the order. A query without an estimate (an
-//! aggregate, a join) reserves nothing, and one that waited for half of its time goes ahead and takes its chance. So
-//! nobody waits for ever, and there are never more that wait than queries that run.
+//! A waiting query holds no rows, and a query with a reservation never waits for another, so there is no deadlock.
+//! Reservations are estimates that only order queries; the store enforces the actual limit. A query without an
+//! estimate, such as an aggregate or a join, reserves nothing. A query that has waited for half of its remaining time
+//! proceeds without a reservation. Every wait is therefore finite, and the queue is never longer than the number of
+//! running queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,12 +23,12 @@ use overlay_scheduler::share::Flow;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// What a dictionary key takes, and its share of the values beside it.
+/// The estimated size of a dictionary key plus its share of the dictionary values.
 const DICTIONARY_BYTES: u64 = 6;
-/// A text without dictionary, as a guess.
-const TEXT_BYTES: u64 = 24;
+/// The estimated size of a string that is not dictionary-encoded.
+const STRING_BYTES: u64 = 24;
 
-/// The part of the result store that is not reserved.
+/// Grants reservations on the capacity of the result store.
 pub struct ResultReservations(Arc<ReservationPool>);
 
 struct ReservationPool {
@@ -37,40 +38,40 @@ struct ReservationPool {
 
 struct ReservationState {
     free: u64,
-    /// What each flow has reserved; none that has nothing.
-    held: BTreeMap<Flow, u64>,
-    /// In order of arrival.
+    /// The bytes reserved by each flow. Flows without reservations have no entry.
+    reserved: BTreeMap<Flow, u64>,
+    /// The waiting queries, in arrival order.
     waiting: VecDeque<Waiter>,
 }
 
 struct Waiter {
     flow: Flow,
     bytes: u64,
-    tell: oneshot::Sender<Reservation>,
+    sender: oneshot::Sender<Reservation>,
 }
 
-/// Room that is free again when this goes.
+/// Reserved capacity that is released on drop.
 pub struct Reservation {
-    room: Arc<ReservationPool>,
+    pool: Arc<ReservationPool>,
     flow: Flow,
     bytes: u64,
 }
 
 impl ResultReservations {
-    /// As much room as the store has.
+    /// Creates a pool with the capacity of the result store.
     pub fn new(result_bytes_max: u64) -> ResultReservations {
-        let state = ReservationState { free: result_bytes_max, held: BTreeMap::new(), waiting: VecDeque::new() };
+        let state = ReservationState { free: result_bytes_max, reserved: BTreeMap::new(), waiting: VecDeque::new() };
         ResultReservations(Arc::new(ReservationPool { bytes_max: result_bytes_max, state: Mutex::new(state) }))
     }
 
-    /// What is reserved now.
+    /// Returns the number of bytes currently reserved.
     pub fn reserved_bytes(&self) -> u64 {
-        self.0.state().held.values().sum()
+        self.0.state().reserved.values().sum()
     }
 
-    /// Waits until there is room for so many rows, for at most half of the time left; none if there was none by then,
-    /// or nobody knows how many rows there will be. What is larger than all room waits until it is alone.
-    pub async fn wait_for(
+    /// Reserves space for `rows` rows, waiting for at most half of `time_left`. Returns `None` on timeout or if the row
+    /// count is unknown. A request larger than the capacity waits until it can reserve all of it.
+    pub async fn reserve(
         &self,
         rows: Option<u64>,
         schema: &SchemaRef,
@@ -79,13 +80,13 @@ impl ResultReservations {
     ) -> Option<Reservation> {
         let row_bytes: u64 = schema.fields().iter().map(|field| value_bytes(field.data_type())).sum();
         let bytes = rows?.saturating_mul(row_bytes).min(self.0.bytes_max);
-        let (tell, told) = oneshot::channel();
-        self.0.state().waiting.push_back(Waiter { flow: flow.clone(), bytes, tell });
-        // Who gives up may have been in the way of others.
-        let _serves_the_others = ServeOnDrop(Arc::clone(&self.0));
+        let (sender, receiver) = oneshot::channel();
+        self.0.state().waiting.push_back(Waiter { flow: flow.clone(), bytes, sender });
+        // If this query stops waiting, the queries that it was blocking may be able to proceed.
+        let _serve_on_exit = ServeOnDrop(Arc::clone(&self.0));
         self.0.serve();
-        // The other end goes only with its waiter, which is told first.
-        tokio::time::timeout(time_left / 2, told).await.ok().and_then(Result::ok)
+        // The sender is dropped only with its waiter, which sends a reservation first.
+        tokio::time::timeout(time_left / 2, receiver).await.ok().and_then(Result::ok)
     }
 }
 
@@ -94,39 +95,39 @@ impl ReservationPool {
         self.state.lock()
     }
 
-    /// Gives room to whoever may have some now.
+    /// Grants reservations to all waiters that can proceed.
     fn serve(self: &Arc<Self>) {
         loop {
-            let Some(Waiter { flow, bytes, tell }) = self.state().take_next(self.bytes_max) else { return };
-            // Somebody who has gone in this moment drops it, which gives it back.
-            let _ = tell.send(Reservation { room: Arc::clone(self), flow, bytes });
+            let Some(Waiter { flow, bytes, sender }) = self.state().take_next(self.bytes_max) else { return };
+            // If the receiver was just dropped, the reservation is dropped too, which releases it.
+            let _ = sender.send(Reservation { pool: Arc::clone(self), flow, bytes });
         }
     }
 }
 
 impl ReservationState {
-    /// Takes out the one that is next and fits, and books its room.
+    /// Removes the next waiter whose request fits, and records its reservation.
     fn take_next(&mut self, bytes_max: u64) -> Option<Waiter> {
-        self.waiting.retain(|waiter| !waiter.tell.is_closed());
-        let mut firsts: Vec<usize> = Vec::new();
-        for (at, waiter) in self.waiting.iter().enumerate() {
-            if !firsts.iter().any(|first| self.waiting[*first].flow == waiter.flow) {
-                firsts.push(at);
+        self.waiting.retain(|waiter| !waiter.sender.is_closed());
+        let mut flow_heads: Vec<usize> = Vec::new();
+        for (index, waiter) in self.waiting.iter().enumerate() {
+            if !flow_heads.iter().any(|first| self.waiting[*first].flow == waiter.flow) {
+                flow_heads.push(index);
             }
         }
-        let held = |at: usize| self.held.get(&self.waiting[at].flow).copied().unwrap_or(0);
-        // Stable: of flows that hold alike, the one that waits longest.
-        firsts.sort_by_key(|at| held(*at));
-        let idle = self.held.keys().filter(|flow| self.waiting.iter().all(|waiter| waiter.flow != **flow));
-        let part = bytes_max / (firsts.len() + idle.count()).max(1) as u64;
-        let fits = |place: usize, at: usize| {
-            let bytes = self.waiting[at].bytes;
-            bytes <= self.free && (place == 0 || held(at) + bytes <= part)
+        let reserved_by_flow = |index: usize| self.reserved.get(&self.waiting[index].flow).copied().unwrap_or(0);
+        // The sort is stable, so among flows with equal reservations the longest waiter comes first.
+        flow_heads.sort_by_key(|index| reserved_by_flow(*index));
+        let idle = self.reserved.keys().filter(|flow| self.waiting.iter().all(|waiter| waiter.flow != **flow));
+        let fair_share = bytes_max / (flow_heads.len() + idle.count()).max(1) as u64;
+        let fits = |rank: usize, index: usize| {
+            let bytes = self.waiting[index].bytes;
+            bytes <= self.free && (rank == 0 || reserved_by_flow(index) + bytes <= fair_share)
         };
-        let at = firsts.iter().enumerate().find(|(place, at)| fits(*place, **at)).map(|(_, at)| *at)?;
+        let at = flow_heads.iter().enumerate().find(|(rank, at)| fits(*rank, **at)).map(|(_, at)| *at)?;
         let waiter = self.waiting.remove(at)?;
         self.free -= waiter.bytes;
-        *self.held.entry(waiter.flow.clone()).or_default() += waiter.bytes;
+        *self.reserved.entry(waiter.flow.clone()).or_default() += waiter.bytes;
         Some(waiter)
     }
 }
@@ -141,24 +142,24 @@ impl Drop for ServeOnDrop {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut state = self.room.state();
+        let mut state = self.pool.state();
         state.free += self.bytes;
-        let held = state.held.get_mut(&self.flow).map(|held| {
+        let held = state.reserved.get_mut(&self.flow).map(|held| {
             *held -= self.bytes;
             *held
         });
         if held == Some(0) {
-            state.held.remove(&self.flow);
+            state.reserved.remove(&self.flow);
         }
         drop(state);
-        self.room.serve();
+        self.pool.serve();
     }
 }
 
-fn value_bytes(kind: &DataType) -> u64 {
-    match kind {
+fn value_bytes(data_type: &DataType) -> u64 {
+    match data_type {
         DataType::Dictionary(..) => DICTIONARY_BYTES,
-        kind => kind.primitive_width().map_or(TEXT_BYTES, |bytes| bytes as u64),
+        kind => kind.primitive_width().map_or(STRING_BYTES, |bytes| bytes as u64),
     }
 }
 
@@ -180,107 +181,123 @@ mod tests {
         Flow(Some(name.into()))
     }
 
-    /// A wait, and the room that it ended with.
-    type Asked<'a> = (LocalBoxFuture<'a, Option<Reservation>>, Option<Reservation>);
+    /// A pending request, and the reservation once it is granted.
+    type ReservationRequest<'a> = (LocalBoxFuture<'a, Option<Reservation>>, Option<Reservation>);
 
-    /// A story in a room for 100 rows: `a60` asks for 60 of flow a, expected to wait if a `?` follows; `-1` ends the
-    /// first that asked, whether it waits or has room; `=2` says that the second has room by now.
-    async fn check(story: &str) {
-        let (room, schema) = (ResultReservations::new(8 * 100), schema());
+    /// Runs a script against a pool for 100 rows. The steps are:
+    ///
+    /// - `a60` requests 60 rows for flow `a`. With a trailing `?`, the request must wait.
+    /// - `-1` drops the first request, whether it is waiting or granted.
+    /// - `=2` asserts that the second request has been granted.
+    async fn check(script: &str) {
+        let (pool, schema) = (ResultReservations::new(8 * 100), schema());
         let flows = ["a", "b", "c"].map(flow);
-        let mut asked: Vec<Asked<'_>> = Vec::new();
-        for step in story.split_whitespace() {
+        let mut requests: Vec<ReservationRequest<'_>> = Vec::new();
+        for step in script.split_whitespace() {
             let (kind, rest) = step.split_at(1);
-            let number: u64 = rest.trim_end_matches('?').parse().expect("a number");
+            let number: u64 = rest.trim_end_matches('?').parse().expect("each step has a number");
             let at = (number as usize).wrapping_sub(1);
             match kind {
-                "-" => asked[at] = (Box::pin(std::future::pending()), None),
+                "-" => requests[at] = (Box::pin(std::future::pending()), None),
                 "=" => {
-                    let (waits, has) = &mut asked[at];
-                    *has = waits.as_mut().now_or_never().expect("it has room").map(Some).expect("in time");
+                    let (future, granted) = &mut requests[at];
+                    *granted = future
+                        .as_mut()
+                        .now_or_never()
+                        .expect("the request was granted")
+                        .map(Some)
+                        .expect("the request did not time out");
                 }
                 _ => {
-                    let flow = flows.iter().find(|flow| flow.to_string() == kind).expect("a flow");
-                    let mut waits: LocalBoxFuture<'_, _> = Box::pin(room.wait_for(Some(number), &schema, flow, HOUR));
-                    let has = waits.as_mut().now_or_never();
-                    assert_eq!(has.is_none(), rest.ends_with('?'), "{step} in {story}");
-                    asked.push((waits, has.flatten()));
+                    let flow = flows.iter().find(|flow| flow.to_string() == kind).expect("the flow exists");
+                    let mut future: LocalBoxFuture<'_, _> = Box::pin(pool.reserve(Some(number), &schema, flow, HOUR));
+                    let granted = future.as_mut().now_or_never();
+                    assert_eq!(granted.is_none(), rest.ends_with('?'), "{step} in {script}");
+                    requests.push((future, granted.flatten()));
                 }
             }
-            for (at, (waits, has)) in asked.iter_mut().enumerate() {
-                let is_next = story.split_whitespace().any(|step| step == format!("={}", at + 1));
-                if has.is_none() && !is_next {
-                    assert!(waits.as_mut().now_or_never().is_none(), "{} has room after {step} in {story}", at + 1);
+            for (at, (future, granted)) in requests.iter_mut().enumerate() {
+                let is_next = script.split_whitespace().any(|step| step == format!("={}", at + 1));
+                if granted.is_none() && !is_next {
+                    assert!(
+                        future.as_mut().now_or_never().is_none(),
+                        "request {} was granted after {step} in {script}",
+                        at + 1
+                    );
                 }
             }
         }
-        drop(asked);
-        let state = room.0.state();
-        assert_eq!((state.free, state.held.len(), state.waiting.len()), (800, 0, 0), "{story}");
+        drop(requests);
+        let state = pool.0.state();
+        assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "{script}");
     }
 
     #[tokio::test]
-    async fn a_flow_is_served_in_order() {
+    async fn serves_each_flow_in_arrival_order() {
         check("a60 a60? a10? -1 =2 =3").await;
-        // Who gives up is not in the way any more.
+        // An abandoned request no longer blocks later ones.
         check("a60 a60? a10? -2 =3").await;
         check("a100 a100? a100? -2 -1 =3").await;
     }
 
     #[tokio::test]
-    async fn the_flow_that_holds_least_comes_first() {
+    async fn serves_flow_with_smallest_reservation_first() {
         check("a60 a40 a40? b40? -2 =4 -1 =3").await;
         check("a60 b40 b40? c30? -1 =4 -2 =3").await;
     }
 
     #[tokio::test]
-    async fn others_pass_a_giant_within_their_part() {
-        // The giant of b waits for everything; a has half of it, and no more as long as b waits.
+    async fn other_flows_overtake_large_request_within_their_share() {
+        // Flow b waits for the whole capacity. Meanwhile, flow a may use at most half of it.
         check("a60 b100? a10? -1 =2").await;
         check("a40 b100? a10 a10? -1 =4 -3 -4 =2").await;
-        // Larger than all room is as large as all.
+        // A request larger than the capacity is clamped to it.
         check("a10 b999? -1 =2").await;
     }
 
     #[tokio::test]
-    async fn who_waited_for_half_of_its_time_goes_ahead() {
-        let (room, flow) = (ResultReservations::new(8), flow("a"));
-        let all = room.wait_for(Some(1), &schema(), &flow, HOUR).await;
+    async fn proceeds_without_reservation_after_half_the_time() {
+        let (pool, flow) = (ResultReservations::new(8), flow("a"));
+        let all = pool.reserve(Some(1), &schema(), &flow, HOUR).await;
         assert!(all.is_some());
-        assert!(room.wait_for(Some(1), &schema(), &flow, Duration::from_millis(2)).await.is_none());
-        assert!(room.wait_for(None, &schema(), &flow, HOUR).await.is_none(), "who cannot say does not wait");
-        assert_eq!(room.0.state().waiting.len(), 0);
+        assert!(pool.reserve(Some(1), &schema(), &flow, Duration::from_millis(2)).await.is_none());
+        assert!(
+            pool.reserve(None, &schema(), &flow, HOUR).await.is_none(),
+            "a query without an estimate does not wait"
+        );
+        assert_eq!(pool.0.state().waiting.len(), 0);
     }
 
-    /// Whatever is asked and given back: never more than there is, and all of it in the end.
+    /// Reservations never exceed the capacity, and all of it is free at the end.
     #[tokio::test]
-    async fn random_traffic_leaves_all_room_free() {
+    async fn random_requests_do_not_leak_capacity() {
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (room, schema) = (ResultReservations::new(8 * 100), schema());
+            let (pool, schema) = (ResultReservations::new(8 * 100), schema());
             let flows = ["a", "b", "c"].map(flow);
-            let mut asked = Vec::new();
+            let mut requests = Vec::new();
             for _ in 0..60 {
                 let flow = &flows[random.usize(..3)];
-                let mut waits = Box::pin(room.wait_for(Some(random.u64(0..120)), &schema, flow, HOUR));
-                let has = waits.as_mut().now_or_never().flatten();
-                asked.push((waits, has));
-                while asked.len() > random.usize(0..8) {
-                    let _ = asked.swap_remove(random.usize(..asked.len()));
+                let mut future = Box::pin(pool.reserve(Some(random.u64(0..120)), &schema, flow, HOUR));
+                let granted = future.as_mut().now_or_never().flatten();
+                requests.push((future, granted));
+                while requests.len() > random.usize(0..8) {
+                    let _ = requests.swap_remove(random.usize(..requests.len()));
                 }
-                // A task that never pauses is told after a while that nothing is ready.
+                // Yield to reset Tokio's cooperative budget, which would otherwise make every poll return `Pending`.
                 tokio::task::yield_now().await;
-                for (waits, has) in &mut asked {
-                    if has.is_none() {
-                        *has = waits.as_mut().now_or_never().flatten();
+                for (future, granted) in &mut requests {
+                    if granted.is_none() {
+                        *granted = future.as_mut().now_or_never().flatten();
                     }
                 }
-                let held: u64 = asked.iter().flat_map(|(_, has)| has).map(|reserved| reserved.bytes).sum();
-                assert_eq!(held + room.0.state().free, 800, "seed {seed}");
+                let reserved_bytes: u64 =
+                    requests.iter().flat_map(|(_, granted)| granted).map(|reserved| reserved.bytes).sum();
+                assert_eq!(reserved_bytes + pool.0.state().free, 800, "seed {seed}");
             }
-            drop(asked);
-            let state = room.0.state();
-            assert_eq!((state.free, state.held.len(), state.waiting.len()), (800, 0, 0), "seed {seed}");
+            drop(requests);
+            let state = pool.0.state();
+            assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "seed {seed}");
         }
     }
 }

@@ -1,23 +1,24 @@
-//! Plans take turns: what the operators of a plan compute, they compute in turns of their query's.
+//! Runs the operators of a plan in time slices that are charged to its query.
 //!
-//! DataFusion polls an operator on whatever task it likes: joins and aggregates in the task that asks for rows, what is
-//! repartitioned in tasks of its own. So each operator stands behind a [`ScheduledExec`]. The one that is polled first
-//! in a task waits for a turn, computes in it, and hands it back with the rows, or as soon as it has to wait for some;
-//! those below it see that their thread is in a turn and pass the poll on. So a plan computes no more than its share
-//! while others want the cores, wherever DataFusion runs it, and all that it takes is charged.
+//! DataFusion polls operators on various tasks: joins and aggregates on the consumer's task, and repartitioned inputs
+//! on tasks that it spawns. Every operator is therefore wrapped in a [`ScheduledExec`]. The first wrapper that a task
+//! polls acquires a time slice, and releases it when the poll returns a batch or has to wait. Wrappers below it see
+//! that the thread already holds a slice and forward the poll. Under contention, a plan thus gets no more than its
+//! share of the CPU on any task, and all of its CPU time is charged.
 //!
-//! DataFusion's operators ask each other for rows for as long as there are any, so a join with few rows in and many out
-//! below an aggregate would compute for hours in one poll. Here each pair of operators is a place to pause: whoever
-//! asks for rows when the turn has lasted for long enough ([`PIECE`], or [`PIECE_IF_WANTED`]) is told to come back, and
-//! the thread is free for others, or for good if nobody waits for the plan any more. Inside one operator there is no
-//! such place. But joins that look at many pairs and keep few ask their condition all the while, and
-//! [`super::yielding_join`] lets them pause there: [`PlanScheduling::pause`].
+//! DataFusion's operators keep polling their inputs while rows are available, so a join with a huge output below an
+//! aggregate could run for hours in one poll. The wrappers make each operator boundary a yield point. Once the slice
+//! has lasted long enough ([`TIME_SLICE`] or [`CONTENDED_TIME_SLICE`]), they return `Pending`. This frees the thread
+//! for other queries, and lets an abandoned plan be dropped. There are no such yield points inside an operator.
+//! However, a selective join evaluates its condition frequently, and [`super::yielding_join`] calls
+//! [`PlanScheduling::pause`] there.
 //!
-//! What still does not yield, such as a large sort, keeps its turn for as long as it computes; [`overlay_scheduler::cpu_pool`]
-//! lends the others one for it meanwhile. That one must not go to another task of the same plan, and so on until every
-//! thread for plans computes for it: a plan has no more turns at a time than the pool has threads.
+//! An operator that still does not yield, such as a large sort, keeps its slice until it finishes. Meanwhile,
+//! [`overlay_scheduler::cpu_pool`] adds a slot for other queries. The same plan must not take that slot too, or it
+//! could eventually occupy every planning thread. A plan therefore holds at most as many slices at a time as the pool
+//! has threads.
 //!
-//! Invariant: no turn is held by a stream that is not being polled.
+//! Invariant: a stream holds a time slice only while it is being polled.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -41,8 +42,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use overlay_core::moment::Moment;
-use overlay_scheduler::cancellation::Stop;
-use overlay_scheduler::cpu_pool::{CpuPool, Turn};
+use overlay_scheduler::cancellation::CancelToken;
+use overlay_scheduler::cpu_pool::{CpuPool, TimeSlice};
 use overlay_scheduler::executor::{Clock, ScanPool};
 use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::Share;
@@ -53,75 +54,77 @@ use super::yielding_join::yielding;
 
 const NAME: &str = "ScheduledExec";
 
-/// Whose turns a plan takes, and who is told what was computed in them.
+/// The scheduling state of one plan: its CPU share and the meter that is charged for its CPU time.
 #[derive(Clone)]
 pub struct PlanScheduling {
     pub pool: CpuPool,
     pub share: Share,
     pub meter: Arc<Meter>,
-    /// Raised when nobody waits for the plan any more.
-    pub stop: Stop,
-    /// Tells what was computed; see [`Clock`].
+    /// Signalled when the plan's result is no longer needed.
+    pub stop: CancelToken,
+    /// Measures CPU time; see [`Clock`].
     work_clock: Clock,
-    /// What all of its turns took, in nanoseconds.
-    taken: Arc<AtomicU64>,
-    /// One permit for each turn that the plan may have at the same time.
-    at_once: Arc<Semaphore>,
+    /// The total CPU time of the plan's slices, in nanoseconds.
+    cpu_nanos: Arc<AtomicU64>,
+    /// One permit for each slice that the plan may hold concurrently.
+    concurrency: Arc<Semaphore>,
 }
 
 impl PlanScheduling {
-    /// For one plan.
-    pub fn new(pool: CpuPool, share: Share, meter: Arc<Meter>, stop: Stop, work_clock: Clock) -> PlanScheduling {
-        let at_once = Arc::new(Semaphore::new(pool.width()));
-        PlanScheduling { pool, share, meter, stop, work_clock, taken: Arc::default(), at_once }
+    /// Creates the scheduling state for one plan.
+    pub fn new(pool: CpuPool, share: Share, meter: Arc<Meter>, stop: CancelToken, work_clock: Clock) -> PlanScheduling {
+        let concurrency = Arc::new(Semaphore::new(pool.width()));
+        PlanScheduling { pool, share, meter, stop, work_clock, cpu_nanos: Arc::default(), concurrency }
     }
 
-    /// How long it may compute now before it pauses.
-    fn piece(&self) -> Duration {
-        let is_long = Duration::from_nanos(self.taken.load(Ordering::Relaxed)) > PLAN_IS_LONG;
-        if is_long { PIECE_OF_LONG } else { PIECE }
+    /// Returns how long the plan may currently run before it yields.
+    fn slice_duration(&self) -> Duration {
+        let is_long = Duration::from_nanos(self.cpu_nanos.load(Ordering::Relaxed)) > LONG_PLAN_THRESHOLD;
+        if is_long { LONG_PLAN_TIME_SLICE } else { TIME_SLICE }
     }
 
-    /// A turn, with the plan's permit to have one more. None once the semaphore is closed.
-    async fn next(self) -> Option<(Turn, OwnedSemaphorePermit)> {
-        let permit = self.at_once.acquire_owned().await.ok()?;
-        Some((self.pool.long_turn(&self.share).await, permit))
+    /// Acquires a concurrency permit and then a time slice. Returns `None` if the semaphore is closed.
+    async fn acquire_slice(self) -> Option<(TimeSlice, OwnedSemaphorePermit)> {
+        let permit = self.concurrency.acquire_owned().await.ok()?;
+        Some((self.pool.long_time_slice(&self.share).await, permit))
     }
 
-    /// A place to pause for what computes inside of one poll: if this thread's turn has lasted long enough, it is given
-    /// back, and the thread waits for the plan's next one. Returns at once outside of a turn. The runtime goes on with
-    /// another thread meanwhile; on one that has no other, nothing is waited for.
+    /// Yields from inside a long poll. If this thread's slice has expired, releases it and blocks until the plan's next
+    /// slice.
+    ///
+    /// Returns immediately if the thread holds no slice. Tokio moves its other tasks to another thread while this one
+    /// is blocked, so the call also does nothing on a single-threaded runtime.
     pub fn pause(&self) {
-        let since = COMPUTING.with_borrow(|computing| computing.as_ref().map(|computing| computing.since));
-        if !since.is_some_and(|since| self.is_piece_over(since)) {
+        let started = ACTIVE_SLICE.with_borrow(|computing| computing.as_ref().map(|computing| computing.started));
+        if !started.is_some_and(|since| self.is_slice_expired(since)) {
             return;
         }
         let Ok(runtime) = Handle::try_current() else { return };
         if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
             return;
         }
-        let Some(permit) = self.end_turn() else { return };
-        let turn = tokio::task::block_in_place(|| runtime.block_on(self.pool.long_turn(&self.share)));
-        self.begin_turn(turn, permit);
+        let Some(permit) = self.end_slice() else { return };
+        let turn = tokio::task::block_in_place(|| runtime.block_on(self.pool.long_time_slice(&self.share)));
+        self.begin_slice(turn, permit);
     }
 
-    fn is_piece_over(&self, since: Moment) -> bool {
-        let computed = (self.work_clock)().since(since);
-        computed > self.piece() || computed > PIECE_IF_WANTED && self.pool.is_wanted_by_another(&self.share)
+    fn is_slice_expired(&self, started: Moment) -> bool {
+        let elapsed = (self.work_clock)().since(started);
+        elapsed > self.slice_duration() || elapsed > CONTENDED_TIME_SLICE && self.pool.is_other_query_next(&self.share)
     }
 
-    /// This thread computes in that turn from now on.
-    fn begin_turn(&self, turn: Turn, permit: OwnedSemaphorePermit) {
-        let since = (self.work_clock)();
-        COMPUTING.set(Some(Computing { since, turn, permit }));
+    /// Starts a time slice on this thread.
+    fn begin_slice(&self, turn: TimeSlice, permit: OwnedSemaphorePermit) {
+        let started = (self.work_clock)();
+        ACTIVE_SLICE.set(Some(ActiveSlice { started, turn, permit }));
     }
 
-    /// Gives this thread's turn back, and tells what was computed in it.
-    fn end_turn(&self) -> Option<OwnedSemaphorePermit> {
-        let Computing { since, turn, permit } = COMPUTING.take()?;
+    /// Releases this thread's time slice and charges the CPU time used.
+    fn end_slice(&self) -> Option<OwnedSemaphorePermit> {
+        let ActiveSlice { started, turn, permit } = ACTIVE_SLICE.take()?;
         drop(turn);
-        let cpu = (self.work_clock)().since(since);
-        self.taken.fetch_add(u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        let cpu = (self.work_clock)().since(started);
+        self.cpu_nanos.fetch_add(u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         self.meter.add(Usage { cpu, ..Usage::default() });
         Some(permit)
     }
@@ -133,61 +136,62 @@ impl fmt::Debug for PlanScheduling {
     }
 }
 
-/// The plan with each of its operators in turns. It gives the same rows.
-pub fn in_turns(plan: Arc<dyn ExecutionPlan>, taking: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
+/// Wraps every operator of `plan` so that it runs in time slices. The result rows are unchanged.
+pub fn with_scheduling(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
     let children: Result<Vec<_>> =
-        plan.children().into_iter().map(|child| in_turns(Arc::clone(child), taking)).collect();
-    let input = yielding(replace_children_if_necessary(plan, children?)?, taking)?;
-    Ok(Arc::new(ScheduledExec { input, taking: taking.clone() }))
+        plan.children().into_iter().map(|child| with_scheduling(Arc::clone(child), scheduling)).collect();
+    let input = yielding(replace_children_if_necessary(plan, children?)?, scheduling)?;
+    Ok(Arc::new(ScheduledExec { input, scheduling: scheduling.clone() }))
 }
 
-/// What DataFusion says of a plan in turns, as it would say it of the plan itself: an operator a line, each below the
-/// one that reads it.
-pub fn without_scheduling(said: &str) -> String {
-    let mut left_out: Vec<usize> = Vec::new();
-    let mut lines = String::with_capacity(said.len());
-    for line in said.lines() {
+/// Removes the [`ScheduledExec`] lines from DataFusion's indented display of a plan, and unindents their children.
+pub fn without_scheduling(displayed: &str) -> String {
+    let mut removed_depths: Vec<usize> = Vec::new();
+    let mut lines = String::with_capacity(displayed.len());
+    for line in displayed.lines() {
         let operator = line.trim_start();
         let depth = line.len() - operator.len();
-        left_out.truncate(left_out.partition_point(|above| *above < depth));
+        removed_depths.truncate(removed_depths.partition_point(|above| *above < depth));
         if operator.starts_with(NAME) {
-            left_out.push(depth);
+            removed_depths.push(depth);
             continue;
         }
-        lines.extend([&line[(2 * left_out.len()).min(depth)..], "\n"]);
+        lines.extend([&line[(2 * removed_depths.len()).min(depth)..], "\n"]);
     }
     lines
 }
 
-/// How long a plan computes before it pauses, while nobody else comes before it. Longer than most plans take in all: a
-/// pause costs a wait for the next turn, and with 10 ms a tenth of the time of a query that groups a million rows by
-/// the hour. Higher: who is cancelled computes on for longer.
-const PIECE: Duration = Duration::from_millis(100);
-/// The same while another query comes next: what a small one waits for, several times before it is done.
-const PIECE_IF_WANTED: Duration = Duration::from_millis(3);
-/// The same of a plan that has computed for longer than [`PLAN_IS_LONG`] in all, whoever waits.
-const PIECE_OF_LONG: Duration = PIECE_IF_WANTED;
-/// A few times what a group by over a million rows takes of all cores.
-const PLAN_IS_LONG: Duration = Duration::from_millis(250);
+/// How long a plan runs before it yields if no other query is waiting.
+///
+/// This exceeds the total time of most plans, because each yield costs a wait for the next slice. With 10 ms, those
+/// waits took a tenth of the time of a query that groups a million rows by hour. A higher value delays cancellation.
+const TIME_SLICE: Duration = Duration::from_millis(100);
+/// The slice duration while another query is next in line. A small query waits this long several times before it
+/// finishes.
+const CONTENDED_TIME_SLICE: Duration = Duration::from_millis(3);
+/// The slice duration once a plan has used more than [`LONG_PLAN_THRESHOLD`], regardless of contention.
+const LONG_PLAN_TIME_SLICE: Duration = CONTENDED_TIME_SLICE;
+/// The CPU time after which a plan counts as long: a few times the total CPU time of grouping a million rows.
+const LONG_PLAN_THRESHOLD: Duration = Duration::from_millis(250);
 
 thread_local! {
-    /// The turn in which this thread computes now.
-    static COMPUTING: RefCell<Option<Computing>> = const { RefCell::new(None) };
+    /// The time slice that this thread currently holds.
+    static ACTIVE_SLICE: RefCell<Option<ActiveSlice>> = const { RefCell::new(None) };
 }
 
-/// A turn that a thread computes in.
-struct Computing {
-    /// When it began, by the clock of work.
-    since: Moment,
-    turn: Turn,
+/// A time slice that a thread is running in.
+struct ActiveSlice {
+    /// The start of the slice on the work clock.
+    started: Moment,
+    turn: TimeSlice,
     permit: OwnedSemaphorePermit,
 }
 
-/// An operator that computes in turns; to everybody else it is that operator.
+/// Runs an operator in time slices. The wrapper is transparent: properties and downcasts refer to the wrapped operator.
 #[derive(Debug)]
 struct ScheduledExec {
     input: Arc<dyn ExecutionPlan>,
-    taking: PlanScheduling,
+    scheduling: PlanScheduling,
 }
 
 impl DisplayAs for ScheduledExec {
@@ -222,14 +226,17 @@ impl ExecutionPlan for ScheduledExec {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         match <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(ScheduledExec { input, taking: self.taking.clone() })),
-            Err(children) => Err(DataFusionError::Internal(format!("turns have one child, not {}", children.len()))),
+            Ok([input]) => Ok(Arc::new(ScheduledExec { input, scheduling: self.scheduling.clone() })),
+            Err(children) => Err(DataFusionError::Internal(format!(
+                "ScheduledExec requires exactly one child, got {}",
+                children.len()
+            ))),
         }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = self.input.execute(partition, context)?;
-        Ok(Box::pin(ScheduledStream { rows, taking: self.taking.clone(), awaited: None }))
+        Ok(Box::pin(ScheduledStream { rows, scheduling: self.scheduling.clone(), pending_slice: None }))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
@@ -245,36 +252,39 @@ impl ExecutionPlan for ScheduledExec {
     }
 }
 
-/// The rows of an operator.
+/// The output stream of a [`ScheduledExec`].
 struct ScheduledStream {
     rows: SendableRecordBatchStream,
-    taking: PlanScheduling,
-    /// The turn that is waited for. None while nobody asks for rows.
-    awaited: Option<BoxFuture<'static, Option<(Turn, OwnedSemaphorePermit)>>>,
+    scheduling: PlanScheduling,
+    /// The pending request for a time slice, or `None` while the stream has no active consumer.
+    pending_slice: Option<BoxFuture<'static, Option<(TimeSlice, OwnedSemaphorePermit)>>>,
 }
 
 impl Stream for ScheduledStream {
     type Item = Result<RecordBatch>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(since) = COMPUTING.with_borrow(|computing| computing.as_ref().map(|computing| computing.since)) {
-            // Who asked before from a task of its own does not any more.
-            self.awaited = None;
-            if self.taking.is_piece_over(since) {
+        if let Some(started) =
+            ACTIVE_SLICE.with_borrow(|computing| computing.as_ref().map(|computing| computing.started))
+        {
+            // The stream is now polled within a slice, so drop any request from an earlier poll outside of one.
+            self.pending_slice = None;
+            if self.scheduling.is_slice_expired(started) {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
             return self.rows.poll_next_unpin(context);
         }
-        let mut awaited = self.awaited.take().unwrap_or_else(|| self.taking.clone().next().boxed());
-        let Poll::Ready(given) = awaited.as_mut().poll(context) else {
-            self.awaited = Some(awaited);
+        let mut pending_slice =
+            self.pending_slice.take().unwrap_or_else(|| self.scheduling.clone().acquire_slice().boxed());
+        let Poll::Ready(granted) = pending_slice.as_mut().poll(context) else {
+            self.pending_slice = Some(pending_slice);
             return Poll::Pending;
         };
-        let (turn, permit) = given.expect("the semaphore of a plan is never closed");
-        let ScheduledStream { rows, taking, .. } = &mut *self;
-        taking.begin_turn(turn, permit);
-        let _until_it_is_polled = EndTurnOnDrop(taking);
+        let (turn, permit) = granted.expect("the semaphore of a plan is never closed");
+        let ScheduledStream { rows, scheduling, .. } = &mut *self;
+        scheduling.begin_slice(turn, permit);
+        let _guard = EndSliceOnDrop(scheduling);
         rows.poll_next_unpin(context)
     }
 }
@@ -285,12 +295,12 @@ impl RecordBatchStream for ScheduledStream {
     }
 }
 
-/// Ends this thread's turn, be it by a panic.
-struct EndTurnOnDrop<'a>(&'a PlanScheduling);
+/// Ends this thread's time slice on drop, including during a panic.
+struct EndSliceOnDrop<'a>(&'a PlanScheduling);
 
-impl Drop for EndTurnOnDrop<'_> {
+impl Drop for EndSliceOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.end_turn();
+        self.0.end_slice();
     }
 }
 

@@ -17,52 +17,53 @@ use overlay_scheduler::share::Flow;
 
 use super::*;
 
-/// Every time a source is asked takes so long on the test's clock: all of it together is no reason to lend a turn.
+/// The simulated duration of one poll of a source. The total is too short for the pool to add a slot.
 const TICK: Duration = Duration::from_micros(10);
 
-/// Gives batches of one row; each is asked for twice: the first time it is not there yet. Keeps how many turns were
-/// given whenever it was asked, and whose batches were made in which order.
+/// A source of one-row batches that returns `Pending` once before each batch. It records the number of active time
+/// slices at each poll, and the order in which sources produce batches.
 #[derive(Debug)]
 struct Source {
     name: &'static str,
     batches: usize,
-    seen: Arc<Seen>,
+    recorder: Arc<PollRecorder>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct PollRecorder {
     pool: Mutex<Option<CpuPool>>,
     clock: AtomicU32,
-    turns_given: Mutex<Vec<usize>>,
+    active_slices: Mutex<Vec<usize>>,
     order: Mutex<Vec<&'static str>>,
 }
 
-impl fmt::Debug for Seen {
+impl fmt::Debug for PollRecorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Seen")
+        f.write_str("PollRecorder")
     }
 }
 
-impl Seen {
-    /// With a pool of so many threads, whose clock only sources advance.
-    fn with_threads(threads: usize) -> Arc<Seen> {
-        let seen = Arc::new(Seen::default());
-        *seen.pool.lock().expect("no panic") = Some(CpuPool::new(threads, seen.clock()).expect("threads"));
-        seen
+impl PollRecorder {
+    /// Creates a recorder with a pool of `threads` threads. Only sources advance its clock.
+    fn with_threads(threads: usize) -> Arc<PollRecorder> {
+        let recorder = Arc::new(PollRecorder::default());
+        *recorder.pool.lock().expect("lock is not poisoned") =
+            Some(CpuPool::new(threads, recorder.clock()).expect("pool threads start"));
+        recorder
     }
 
     fn clock(self: &Arc<Self>) -> Clock {
-        let seen = Arc::clone(self);
-        Arc::new(move || Moment::after(TICK * seen.clock.load(Ordering::Relaxed)))
+        let recorder = Arc::clone(self);
+        Arc::new(move || Moment::after(TICK * recorder.clock.load(Ordering::Relaxed)))
     }
 
     fn pool(&self) -> CpuPool {
-        self.pool.lock().expect("no panic").clone().expect("it was put there")
+        self.pool.lock().expect("lock is not poisoned").clone().expect("pool is initialized")
     }
 
-    fn asked(&self) {
+    fn record_poll(&self) {
         self.clock.fetch_add(1, Ordering::Relaxed);
-        self.turns_given.lock().expect("no panic").push(self.pool().load().0);
+        self.active_slices.lock().expect("lock is not poisoned").push(self.pool().load().0);
     }
 }
 
@@ -77,143 +78,151 @@ impl PartitionStream for Source {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let (name, seen, left) = (self.name, Arc::clone(&self.seen), AtomicUsize::new(self.batches));
-        let mut is_there = false;
+        let (name, recorder, remaining) = (self.name, Arc::clone(&self.recorder), AtomicUsize::new(self.batches));
+        let mut is_pending = false;
         let batches = stream::poll_fn(move |context| {
-            seen.asked();
-            is_there = !is_there;
-            if is_there {
+            recorder.record_poll();
+            is_pending = !is_pending;
+            if is_pending {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if left.load(Ordering::Relaxed) == 0 {
+            if remaining.load(Ordering::Relaxed) == 0 {
                 return Poll::Ready(None);
             }
-            let n = left.fetch_sub(1, Ordering::Relaxed) as i64;
-            seen.order.lock().expect("no panic").push(name);
+            let n = remaining.fetch_sub(1, Ordering::Relaxed) as i64;
+            recorder.order.lock().expect("lock is not poisoned").push(name);
             Poll::Ready(Some(Ok(RecordBatch::try_new(schema(), vec![Arc::new(Int64Array::from(vec![n]))])?)))
         });
         Box::pin(RecordBatchStreamAdapter::new(schema(), batches))
     }
 }
 
-fn source(name: &'static str, batches: usize, seen: &Arc<Seen>) -> Arc<dyn ExecutionPlan> {
-    let source: Arc<dyn PartitionStream> = Arc::new(Source { name, batches, seen: Arc::clone(seen) });
-    Arc::new(StreamingTableExec::try_new(schema(), vec![source], None, Vec::new(), false, None).expect("a plan"))
+fn source(name: &'static str, batches: usize, recorder: &Arc<PollRecorder>) -> Arc<dyn ExecutionPlan> {
+    let source: Arc<dyn PartitionStream> = Arc::new(Source { name, batches, recorder: Arc::clone(recorder) });
+    Arc::new(StreamingTableExec::try_new(schema(), vec![source], None, Vec::new(), false, None).expect("plan is valid"))
 }
 
-/// A source below an operator that asks it in the same task, and others that run in tasks of their own, two deep.
-fn plan(name: &'static str, batches: usize, seen: &Arc<Seen>) -> Arc<dyn ExecutionPlan> {
-    let passed_on = LocalLimitExec::new(source(name, batches, seen), usize::MAX);
-    let spread = RepartitionExec::try_new(Arc::new(passed_on), Partitioning::RoundRobinBatch(2)).expect("a plan");
-    let by_value = Partitioning::Hash(vec![col("n", &schema()).expect("a column")], 2);
-    let spread = RepartitionExec::try_new(Arc::new(spread), by_value).expect("a plan");
-    Arc::new(CoalescePartitionsExec::new(Arc::new(spread)))
+/// Builds a plan with a source, an operator that polls it on the same task, and two repartitions that spawn their own
+/// tasks.
+fn plan(name: &'static str, batches: usize, recorder: &Arc<PollRecorder>) -> Arc<dyn ExecutionPlan> {
+    let limit = LocalLimitExec::new(source(name, batches, recorder), usize::MAX);
+    let round_robin =
+        RepartitionExec::try_new(Arc::new(limit), Partitioning::RoundRobinBatch(2)).expect("plan is valid");
+    let by_value = Partitioning::Hash(vec![col("n", &schema()).expect("column exists")], 2);
+    let hashed = RepartitionExec::try_new(Arc::new(round_robin), by_value).expect("plan is valid");
+    Arc::new(CoalescePartitionsExec::new(Arc::new(hashed)))
 }
 
-fn taking(flow: &str, query: u128, seen: &Arc<Seen>) -> PlanScheduling {
+fn scheduling_for(flow: &str, query: u128, recorder: &Arc<PollRecorder>) -> PlanScheduling {
     let share = Share { flow: Flow(Some(flow.into())), client: 1, query: QueryId(query), weight: 1 };
-    PlanScheduling::new(seen.pool(), share, Arc::default(), Stop::default(), seen.clock())
+    PlanScheduling::new(recorder.pool(), share, Arc::default(), CancelToken::default(), recorder.clock())
 }
 
 async fn rows(plan: Arc<dyn ExecutionPlan>) -> usize {
     let batches: Vec<RecordBatch> =
-        execute_stream(plan, Arc::default()).expect("it starts").try_collect().await.expect("it ends well");
+        execute_stream(plan, Arc::default()).expect("plan starts").try_collect().await.expect("plan succeeds");
     batches.iter().map(RecordBatch::num_rows).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_task_of_a_plan_computes_in_a_turn() {
+async fn every_task_runs_in_a_time_slice() {
     for threads in [1, 3] {
-        let seen = Seen::with_threads(threads);
-        let taking = taking("a", 1, &seen);
-        let in_turns = in_turns(plan("a", 40, &seen), &taking).expect("a plan");
-        assert!(in_turns.is::<CoalescePartitionsExec>(), "to others it is the plan that it was");
-        assert_eq!(rows(in_turns).await, 40);
-        let given = std::mem::take(&mut *seen.turns_given.lock().expect("no panic"));
-        assert_eq!(given.len(), 82, "each batch and the end, twice");
-        assert!(given.iter().all(|given| (1..=threads).contains(given)), "{given:?} of {threads}");
-        // Tasks that DataFusion runs for the plan may end after it.
-        while taking.pool.load() != (0, 0) {
+        let recorder = PollRecorder::with_threads(threads);
+        let scheduling = scheduling_for("a", 1, &recorder);
+        let scheduled = with_scheduling(plan("a", 40, &recorder), &scheduling).expect("plan is valid");
+        assert!(scheduled.is::<CoalescePartitionsExec>(), "the wrapper is transparent to downcasts");
+        assert_eq!(rows(scheduled).await, 40);
+        let slice_counts = std::mem::take(&mut *recorder.active_slices.lock().expect("lock is not poisoned"));
+        assert_eq!(slice_counts.len(), 82, "two polls per batch and two for the end");
+        assert!(slice_counts.iter().all(|count| (1..=threads).contains(count)), "{slice_counts:?} of {threads}");
+        // Tasks that DataFusion spawned may outlive the plan.
+        while scheduling.pool.load() != (0, 0) {
             tokio::task::yield_now().await;
         }
-        // Sources alone advance the clock, and nobody else's time is in a poll of one thread.
-        let spent = taking.meter.take().cpu;
+        // Only sources advance the clock. With one thread, a slice cannot include the time of another task.
+        let spent = scheduling.meter.take().cpu;
         assert!(spent >= 82 * TICK, "{spent:?}");
         assert!(threads > 1 || spent == 82 * TICK, "{spent:?} is counted twice");
     }
 }
 
-/// Five plans of one team and one of another, all alike: the one gets every second turn, not every sixth.
+/// Runs five identical plans for one team and one for another. The single plan gets every second slice, not every
+/// sixth.
 #[tokio::test]
-async fn plans_compute_by_the_shares_of_their_teams() {
-    let seen = Seen::with_threads(1);
+async fn divides_time_slices_by_team() {
+    let recorder = PollRecorder::with_threads(1);
     let plans = (1..=6).map(|query| {
         let (name, flow) = if query == 6 { ("alone", "b") } else { ("of five", "a") };
-        let taking = taking(flow, query, &seen);
-        rows(in_turns(source(name, 20, &seen), &taking).expect("a plan"))
+        let scheduling = scheduling_for(flow, query, &recorder);
+        rows(with_scheduling(source(name, 20, &recorder), &scheduling).expect("plan is valid"))
     });
-    let held = seen.pool().turn(&taking("held", 0, &seen).share).now_or_never().expect("the pool is idle");
+    let blocker = recorder
+        .pool()
+        .time_slice(&scheduling_for("held", 0, &recorder).share)
+        .now_or_never()
+        .expect("the pool is idle");
     let mut all = futures::future::join_all(plans);
-    assert!((&mut all).now_or_never().is_none(), "all wait for a turn");
-    drop(held);
+    assert!((&mut all).now_or_never().is_none(), "all plans wait for a time slice");
+    drop(blocker);
     assert_eq!(all.await, [20; 6]);
-    let order = seen.order.lock().expect("no panic");
-    let last = order.iter().rposition(|name| *name == "alone").expect("it made batches") + 1;
+    let order = recorder.order.lock().expect("lock is not poisoned");
+    let last = order.iter().rposition(|name| *name == "alone").expect("the single plan produced batches") + 1;
     assert!(last <= 80, "the last of twenty batches was the {last}th of 120");
 }
 
-/// A plan that is dropped while it computes, or waits for its turn, leaves none behind.
+/// Dropping a plan releases its time slice, whether the plan is running or waiting.
 #[tokio::test]
-async fn a_plan_that_is_dropped_gives_its_turn_back() {
-    let seen = Seen::with_threads(1);
-    let taking = taking("a", 1, &seen);
+async fn dropped_plan_releases_time_slice() {
+    let recorder = PollRecorder::with_threads(1);
+    let scheduling = scheduling_for("a", 1, &recorder);
     for steps in 0..20 {
-        let in_turns = in_turns(plan("a", 40, &seen), &taking).expect("a plan");
-        let mut batches = execute_stream(in_turns, Arc::default()).expect("it starts");
-        let held = taking.pool.turn(&taking.share).now_or_never().expect("all turns are back");
-        assert!(batches.next().now_or_never().is_none(), "it waits for its turn");
-        drop(held);
+        let scheduled = with_scheduling(plan("a", 40, &recorder), &scheduling).expect("plan is valid");
+        let mut batches = execute_stream(scheduled, Arc::default()).expect("plan starts");
+        let blocker =
+            scheduling.pool.time_slice(&scheduling.share).now_or_never().expect("all time slices were released");
+        assert!(batches.next().now_or_never().is_none(), "the plan waits for a time slice");
+        drop(blocker);
         for _ in 0..steps {
             tokio::task::yield_now().await;
             let _ = batches.next().now_or_never();
         }
         drop(batches);
-        // Tasks that DataFusion runs for it hear of the end at their next pause.
-        while taking.pool.load() != (0, 0) {
+        // Tasks that DataFusion spawned are cancelled at their next yield point.
+        while scheduling.pool.load() != (0, 0) {
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// What computes for long inside of one poll, as a join does that looks at many pairs, gives its turn to others
-/// meanwhile, and soon if they come next.
+/// An operator that runs for long in one poll, such as a join over many pairs, yields its slice early if another query
+/// is next.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn who_pauses_inside_of_a_poll_lets_others_have_the_turn() {
-    let seen = Seen::with_threads(1);
-    let (taking, other) = (taking("a", 1, &seen), taking("b", 2, &seen).share);
-    let pool = seen.pool();
-    let computing = tokio::spawn(async move {
-        let (turn, permit) = taking.clone().next().await.expect("the semaphore is open");
-        taking.begin_turn(turn, permit);
-        taking.pause();
-        assert_eq!(taking.pool.load().0, 1, "it has just begun");
-        while taking.pool.load().1 == 0 {
+async fn pause_yields_time_slice_to_waiting_query() {
+    let recorder = PollRecorder::with_threads(1);
+    let (scheduling, other) = (scheduling_for("a", 1, &recorder), scheduling_for("b", 2, &recorder).share);
+    let pool = recorder.pool();
+    let task = tokio::spawn(async move {
+        let (turn, permit) = scheduling.clone().acquire_slice().await.expect("the semaphore is open");
+        scheduling.begin_slice(turn, permit);
+        scheduling.pause();
+        assert_eq!(scheduling.pool.load().0, 1, "the slice has not expired yet");
+        while scheduling.pool.load().1 == 0 {
             std::thread::yield_now();
         }
-        seen.clock.fetch_add((2 * PIECE_IF_WANTED).div_duration_f64(TICK) as u32, Ordering::Relaxed);
-        taking.pause();
-        let is_computing = taking.pool.load() == (1, 0);
-        is_computing && taking.end_turn().is_some() && taking.end_turn().is_none()
+        recorder.clock.fetch_add((2 * CONTENDED_TIME_SLICE).div_duration_f64(TICK) as u32, Ordering::Relaxed);
+        scheduling.pause();
+        let is_computing = scheduling.pool.load() == (1, 0);
+        is_computing && scheduling.end_slice().is_some() && scheduling.end_slice().is_none()
     });
     while pool.load().0 == 0 {
         tokio::task::yield_now().await;
     }
-    let turn = pool.turn(&other).await;
-    // Not one more beside it: who paused waits for this one.
+    let turn = pool.time_slice(&other).await;
+    // The paused plan must wait for this slice instead of running concurrently.
     while pool.load() != (1, 1) {
         tokio::task::yield_now().await;
     }
     drop(turn);
-    assert!(computing.await.expect("no panic"), "it goes on in a turn");
+    assert!(task.await.expect("task does not panic"), "the plan resumes in a new time slice");
 }

@@ -1,8 +1,8 @@
-//! Joins that pause, and end when nobody waits for them any more.
+//! Makes joins yield the CPU and respond to cancellation.
 //!
-//! A join that compares many pairs and keeps few gives no rows between which it could pause: it computes for as long as
-//! there are pairs. But it asks its condition about some thousand pairs at a time. So the condition is a place to
-//! pause, and fails once the flag of its plan is raised.
+//! A join that compares many pairs and keeps few produces no batches between which it could yield. It does, however,
+//! evaluate its condition on a few thousand pairs at a time. This module wraps the condition so that it yields, and
+//! fails once the plan is cancelled.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -19,11 +19,11 @@ use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
 
 use super::scheduled_plan::PlanScheduling;
 
-/// The same operator; if it is a join with a condition, it computes in turns, and ends soon after their `stop` was
-/// raised.
-pub fn yielding(plan: Arc<dyn ExecutionPlan>, taking: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
+/// Wraps the condition of a join so that the join yields and ends soon after cancellation. Returns other operators, and
+/// joins without a condition, unchanged.
+pub fn yielding(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
     let with_pauses = |filter: &JoinFilter| {
-        let condition = Condition { inner: Arc::clone(filter.expression()), taking: taking.clone() };
+        let condition = YieldingCondition { inner: Arc::clone(filter.expression()), scheduling: scheduling.clone() };
         JoinFilter::new(Arc::new(condition), filter.column_indices().to_vec(), Arc::clone(filter.schema()))
     };
     if let Some(join) = plan.downcast_ref::<HashJoinExec>()
@@ -42,41 +42,41 @@ pub fn yielding(plan: Arc<dyn ExecutionPlan>, taking: &PlanScheduling) -> Result
     Ok(plan)
 }
 
-/// A condition that pauses, and fails once the flag is raised.
+/// A join condition that yields before each evaluation and fails once the plan is cancelled.
 #[derive(Debug)]
-struct Condition {
+struct YieldingCondition {
     inner: Arc<dyn PhysicalExpr>,
-    taking: PlanScheduling,
+    scheduling: PlanScheduling,
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for YieldingCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.inner, f)
     }
 }
 
-impl PartialEq for Condition {
-    fn eq(&self, other: &Condition) -> bool {
+impl PartialEq for YieldingCondition {
+    fn eq(&self, other: &YieldingCondition) -> bool {
         self.inner.eq(&other.inner)
     }
 }
 
-impl Eq for Condition {}
+impl Eq for YieldingCondition {}
 
-impl Hash for Condition {
+impl Hash for YieldingCondition {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.inner.hash(state);
     }
 }
 
-impl PhysicalExpr for Condition {
+impl PhysicalExpr for YieldingCondition {
     fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
         self.inner.return_field(schema)
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        self.taking.pause();
-        match self.taking.stop.reason() {
+        self.scheduling.pause();
+        match self.scheduling.stop.reason() {
             Some(reason) => Err(DataFusionError::Execution(reason.to_string())),
             None => self.inner.evaluate(batch),
         }
@@ -88,8 +88,11 @@ impl PhysicalExpr for Condition {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         match <[Arc<dyn PhysicalExpr>; 1]>::try_from(children) {
-            Ok([inner]) => Ok(Arc::new(Condition { inner, taking: self.taking.clone() })),
-            Err(children) => Err(DataFusionError::Internal(format!("a condition is one, not {}", children.len()))),
+            Ok([inner]) => Ok(Arc::new(YieldingCondition { inner, scheduling: self.scheduling.clone() })),
+            Err(children) => Err(DataFusionError::Internal(format!(
+                "a join condition requires exactly one child, got {}",
+                children.len()
+            ))),
         }
     }
 

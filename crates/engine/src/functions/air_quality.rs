@@ -1,7 +1,7 @@
-//! What air quality means in SQL: `aqi`, `aqi_category`, `aqi_category_name`, `aqi_color` and `is_mobile`.
+//! The air-quality SQL functions `aqi`, `aqi_category`, `aqi_category_name`, `aqi_color` and `is_mobile`.
 //!
-//! The rules are [`overlay_ingest::airnow::air_quality`]'s; here they get columns. What is asked for that is not known there is
-//! an error and never NULL: a name that AirNow does not have, a day on which other breakpoints counted.
+//! They apply the rules in [`overlay_ingest::airnow::air_quality`] to columns. Input that those rules do not cover,
+//! such as an unknown AirNow parameter or a date with other breakpoints, is an error and never NULL.
 
 use std::sync::{Arc, LazyLock};
 
@@ -24,7 +24,7 @@ enum Function {
     IsMobile,
 }
 
-/// For the registry of a session.
+/// Returns the functions, for registration in a session.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
         [Function::Aqi, Function::Category, Function::CategoryName, Function::Color, Function::IsMobile].map(
@@ -44,22 +44,23 @@ struct AirQuality {
 }
 
 impl AirQuality {
-    /// What to write.
+    /// Returns the correct usage, for error messages.
     fn usage(&self) -> &'static str {
         match self.function {
             Function::Aqi => {
-                "aqi(parameter, concentration, '2012' | '2024' | utc), as in aqi(parameter, concentration, utc)"
+                "aqi(parameter, concentration, '2012' | '2024' | utc), for example aqi(parameter, concentration, \
+                     utc)"
             }
-            Function::Category => "aqi_category(aqi) of an index, which a category is not",
-            Function::CategoryName => "aqi_category_name(aqi) of an index, which a category is not",
-            Function::Color => "aqi_color(aqi) of an index, which a category is not",
+            Function::Category => "aqi_category(aqi) with an index value, not a category",
+            Function::CategoryName => "aqi_category_name(aqi) with an index value, not a category",
+            Function::Color => "aqi_color(aqi) with an index value, not a category",
             Function::IsMobile => "is_mobile(full_aqs_id)",
         }
     }
 }
 
-/// A text as it is read here. Dictionaries are: each of their texts is looked at once.
-fn as_text(data_type: &DataType) -> Option<DataType> {
+/// Coerces a string argument. Dictionaries are preserved, so that each distinct string is processed once.
+fn as_string(data_type: &DataType) -> Option<DataType> {
     match data_type {
         DataType::Dictionary(_, values) if **values == DataType::Utf8 => Some(data_type.clone()),
         DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null | DataType::Dictionary(..) => {
@@ -69,7 +70,8 @@ fn as_text(data_type: &DataType) -> Option<DataType> {
     }
 }
 
-/// A mean of indices is rounded to one. Not a category, which is an Int8: taken for an index, all of them would be good.
+/// Coerces an index argument. Fractional values such as averages are rounded later. Rejects Int8, the type of a
+/// category, because every category read as an index would be "Good".
 fn as_index(data_type: &DataType) -> Option<DataType> {
     let is_index = data_type.is_null() || (data_type.is_numeric() && *data_type != DataType::Int8);
     is_index.then_some(DataType::Float64)
@@ -79,12 +81,12 @@ fn as_concentration(data_type: &DataType) -> Option<DataType> {
     (data_type.is_numeric() || data_type.is_null()).then_some(DataType::Float64)
 }
 
-/// Either the name of a standard, or a time.
+/// Coerces the argument that selects the standard, which is either its name or a time.
 fn as_standard(data_type: &DataType) -> Option<DataType> {
     match data_type {
         DataType::Timestamp(_, Some(_)) => Some(DataType::Timestamp(TimeUnit::Second, Some("UTC".into()))),
         DataType::Timestamp(_, None) | DataType::Date32 => Some(DataType::Timestamp(TimeUnit::Second, None)),
-        other => as_text(other),
+        other => as_string(other),
     }
 }
 
@@ -103,18 +105,18 @@ impl ScalarUDFImpl for AirQuality {
         &self.signature
     }
 
-    fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
-        let types = match (self.function, given) {
+    fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
+        let types = match (self.function, arg_types) {
             (Function::Aqi, [parameter, concentration, standard]) => {
-                vec![as_text(parameter), as_concentration(concentration), as_standard(standard)]
+                vec![as_string(parameter), as_concentration(concentration), as_standard(standard)]
             }
             (Function::Category | Function::CategoryName | Function::Color, [index]) => vec![as_index(index)],
-            (Function::IsMobile, [id]) => vec![as_text(id)],
+            (Function::IsMobile, [id]) => vec![as_string(id)],
             _ => vec![None],
         };
         match types.into_iter().collect() {
             Some(types) => Ok(types),
-            None => plan_err!("write {}", self.usage()),
+            None => plan_err!("invalid arguments; use {}", self.usage()),
         }
     }
 
@@ -136,17 +138,17 @@ impl ScalarUDFImpl for AirQuality {
             }
             (Function::Category, [index]) => Arc::new(categories(index)?),
             (Function::CategoryName, [index]) => {
-                let names = categories(index)?.iter().map(|found| category_name(found?)).collect::<StringArray>();
+                let names = categories(index)?.iter().map(|category| category_name(category?)).collect::<StringArray>();
                 Arc::new(names)
             }
             (Function::Color, [index]) => {
-                Arc::new(categories(index)?.iter().map(|found| category_color(found?)).collect::<StringArray>())
+                Arc::new(categories(index)?.iter().map(|category| category_color(category?)).collect::<StringArray>())
             }
             (Function::IsMobile, [id]) => {
-                let texts = TextLookup::of(id, is_mobile)?;
-                Arc::new((0..id.len()).map(|row| texts.at(row).copied()).collect::<BooleanArray>())
+                let lookup = StringLookup::new(id, is_mobile)?;
+                Arc::new((0..id.len()).map(|row| lookup.get(row).copied()).collect::<BooleanArray>())
             }
-            _ => return internal_err!("{} was given {} arguments", self.name(), values.len()),
+            _ => return internal_err!("{} was called with {} arguments", self.name(), values.len()),
         };
         Ok(match is_constant {
             true => ColumnarValue::Scalar(ScalarValue::try_from_array(&computed, 0)?),
@@ -155,65 +157,65 @@ impl ScalarUDFImpl for AirQuality {
     }
 }
 
-/// What became of the texts of a column, each distinct one worked out once where they are listed.
-struct TextLookup<T> {
-    of_values: Vec<Option<T>>,
-    /// By row, where texts are listed.
+/// The results of a function over a string column, computed once per dictionary entry if the column has a dictionary.
+struct StringLookup<T> {
+    results: Vec<Option<T>>,
+    /// The dictionary key of each row, if the column has a dictionary.
     keys: Option<ArrayRef>,
 }
 
-impl<T> TextLookup<T> {
-    fn of(column: &ArrayRef, work: impl Fn(&str) -> T) -> Result<TextLookup<T>> {
+impl<T> StringLookup<T> {
+    fn new(column: &ArrayRef, function: impl Fn(&str) -> T) -> Result<StringLookup<T>> {
         let (values, keys) = match column.as_any_dictionary_opt() {
-            Some(listed) => (Arc::clone(listed.values()), Some(cast(listed.keys(), &DataType::Int64)?)),
+            Some(dictionary) => (Arc::clone(dictionary.values()), Some(cast(dictionary.keys(), &DataType::Int64)?)),
             None => (Arc::clone(column), None),
         };
-        let Some(texts) = values.as_string_opt::<i32>() else {
-            return internal_err!("texts came as {}", values.data_type());
+        let Some(strings) = values.as_string_opt::<i32>() else {
+            return internal_err!("expected a string array, got {}", values.data_type());
         };
-        Ok(TextLookup { of_values: texts.iter().map(|text| text.map(&work)).collect(), keys })
+        Ok(StringLookup { results: strings.iter().map(|text| text.map(&function)).collect(), keys })
     }
 
-    /// `None` where there is no text.
-    fn at(&self, row: usize) -> Option<&T> {
-        let place = match &self.keys {
+    /// Returns the result for `row`, or `None` if its string is NULL.
+    fn get(&self, row: usize) -> Option<&T> {
+        let index = match &self.keys {
             Some(keys) => {
                 let keys = keys.as_primitive::<Int64Type>();
                 keys.is_valid(row).then(|| usize::try_from(keys.value(row)).ok())??
             }
             None => row,
         };
-        self.of_values.get(place)?.as_ref()
+        self.results.get(index)?.as_ref()
     }
 }
 
-/// The indices of concentrations. Nothing is said of a text that no row has.
+/// Computes the AQI of each row. An invalid dictionary entry is an error only if a row uses it.
 fn indices(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) -> Result<Int32Array> {
-    let parameters = TextLookup::of(parameter, |name| Parameter::named(name).ok_or_else(|| name.to_owned()))?;
+    let parameters = StringLookup::new(parameter, |name| Parameter::from_name(name).ok_or_else(|| name.to_owned()))?;
     let concentrations = concentration.as_primitive::<Float64Type>();
     let standards = match standard.data_type() {
         DataType::Timestamp(..) => None,
-        _ => Some(TextLookup::of(standard, |name| match name {
+        _ => Some(StringLookup::new(standard, |name| match name {
             "2012" => Ok(Standard::Of2012),
             "2024" => Ok(Standard::Of2024),
             other => Err(other.to_owned()),
         })?),
     };
-    let at = |row: usize| -> Result<Option<i32>> {
-        let Some(parameter) = parameters.at(row) else { return Ok(None) };
+    let aqi_at = |row: usize| -> Result<Option<i32>> {
+        let Some(parameter) = parameters.get(row) else { return Ok(None) };
         let pollutant = match parameter {
             Ok(Parameter::Pollutant(pollutant)) => *pollutant,
             Ok(Parameter::WithoutIndex) => return Ok(None),
             Err(name) => {
                 let known = Parameter::names().collect::<Vec<_>>().join(", ");
-                return exec_err!("AirNow has no parameter {name:?}; there are {known}");
+                return exec_err!("unrecognized AirNow parameter {name:?}; valid parameters are {known}");
             }
         };
         let standard = match &standards {
-            Some(named) => match named.at(row) {
+            Some(lookup) => match lookup.get(row) {
                 Some(Ok(standard)) => *standard,
                 Some(Err(name)) => {
-                    return exec_err!("there is no standard {name:?}; write '2012', '2024', or a time such as utc");
+                    return exec_err!("unrecognized AQI standard {name:?}; use '2012', '2024', or a time such as utc");
                 }
                 None => return Ok(None),
             },
@@ -227,24 +229,24 @@ fn indices(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) 
         };
         Ok(concentrations.is_valid(row).then(|| pollutant.aqi(standard, concentrations.value(row))).flatten())
     };
-    (0..parameter.len()).map(at).collect()
+    (0..parameter.len()).map(aqi_at).collect()
 }
 
 fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
-    let known = Date::of_unix_seconds(seconds).and_then(|day| Standard::on(day, pollutant));
-    match known {
+    let applicable = Date::from_unix_seconds(seconds).and_then(|day| Standard::on(day, pollutant));
+    match applicable {
         Some(standard) => Ok(standard),
         None => exec_err!(
-            "which index counted then is not known here: that of ozone is since 28 December 2015, the others since 18 March 2013; \
-             '2012' or '2024' in the place of the time gives one all the same"
+            "no AQI standard is available for this date: supported dates start on 2015-12-28 for ozone and on \
+                 2013-03-18 for other pollutants; pass '2012' or '2024' instead of the time"
         ),
     }
 }
 
 fn categories(index: &ArrayRef) -> Result<Int8Array> {
     let Some(indices) = index.as_primitive_opt::<Float64Type>() else {
-        return internal_err!("indices came as {}", index.data_type());
+        return internal_err!("expected Float64 index values, got {}", index.data_type());
     };
     let category_of = |index: f64| if index.is_nan() { None } else { category(index.round() as i64) };
-    Ok(indices.iter().map(|found| category_of(found?)).collect())
+    Ok(indices.iter().map(|value| category_of(value?)).collect())
 }

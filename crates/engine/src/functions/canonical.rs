@@ -1,8 +1,8 @@
-//! Equal values in one form.
+//! Functions that convert equal values to one canonical representation.
 //!
-//! DataFusion sorts and hashes some values by their parts, so that two that are equal differ: the two zeros of a float,
-//! and intervals such as a day and 24 hours. These functions give each value the one form that all its equals have. In
-//! the names of columns only their argument is seen.
+//! DataFusion sorts and hashes some values by their representation, so equal values can be treated as different.
+//! Examples are -0.0 and 0.0, and intervals of one day and of 24 hours. These functions are invisible in column names,
+//! which show only the argument.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,45 +21,45 @@ use overlay_columnar::text::values::as_intervals;
 use super::strict::{self, Notation};
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
-/// As PostgreSQL and DuckDB compare a month with days.
+/// The length of a month in comparisons, as in PostgreSQL and DuckDB.
 const MONTH_DAYS: i128 = 30;
 
-/// For which values the form is.
+/// A canonical representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Canonical {
-    /// Floats: -0.0 becomes 0.0.
+    /// For floats: replaces -0.0 with 0.0.
     Zero,
-    /// Intervals and differences of times: whole days, and time for what is left.
+    /// For intervals and durations: whole days plus the remaining time.
     Days,
-    /// Either of them: its length as a number of nanoseconds.
+    /// For intervals and durations: the length in nanoseconds.
     Nanos,
-    /// Floats: the nearest whole number, of two that are equally near the even one.
-    Whole,
-    /// Floats: a string with the first 15 significant digits, from which PostgreSQL makes a decimal.
+    /// For floats: the nearest integer, with ties rounded to even.
+    Integer,
+    /// For floats: a string of the first 15 significant digits, which PostgreSQL uses to cast to a decimal.
     Digits,
 }
 
-const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos, Canonical::Whole, Canonical::Digits];
+const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos, Canonical::Integer, Canonical::Digits];
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
-    ALL.map(|form| {
-        let return_type = move |[argument]: [&DataType; 1]| form.return_type(argument);
-        strict::function(form.name(), Notation::Hidden, None, return_type, move |[values]| form.apply(values))
+    ALL.map(|canonical| {
+        let return_type = move |[argument]: [&DataType; 1]| canonical.return_type(argument);
+        strict::function(canonical.name(), Notation::Hidden, None, return_type, move |[values]| canonical.apply(values))
     })
 });
 
-/// All of them, for the registry of a session.
+/// Returns the functions, for registration in a session.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     FUNCTIONS.iter().cloned()
 }
 
 impl Canonical {
-    /// The expression, its values in this form.
-    pub fn of(self, expr: Expr) -> Expr {
+    /// Wraps `expr` in a conversion to this representation.
+    pub fn wrap(self, expr: Expr) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&FUNCTIONS[self as usize]), vec![expr]))
     }
 
-    /// What is inside, if the expression is of this form; else itself.
+    /// Removes this conversion from `expr`. Returns any other expression unchanged.
     pub fn strip(self, expr: Expr) -> Expr {
         match expr {
             Expr::ScalarFunction(mut call) if call.func == FUNCTIONS[self as usize] && call.args.len() == 1 => {
@@ -69,8 +69,8 @@ impl Canonical {
         }
     }
 
-    /// Whether the expression is in this form by such a function.
-    pub fn is_form_of(self, expr: &Expr) -> bool {
+    /// Returns whether `expr` is a conversion to this representation.
+    pub fn is_applied_to(self, expr: &Expr) -> bool {
         matches!(expr, Expr::ScalarFunction(call) if call.func == FUNCTIONS[self as usize])
     }
 
@@ -79,7 +79,7 @@ impl Canonical {
             Canonical::Zero => "positive_zero",
             Canonical::Days => "interval_days",
             Canonical::Nanos => "interval_nanos",
-            Canonical::Whole => "nearest_whole",
+            Canonical::Integer => "nearest_whole",
             Canonical::Digits => "significant_digits",
         }
     }
@@ -89,7 +89,7 @@ impl Canonical {
             Canonical::Zero => argument.clone(),
             Canonical::Days => DataType::Interval(IntervalUnit::MonthDayNano),
             Canonical::Nanos => DataType::Int64,
-            Canonical::Whole => DataType::Float64,
+            Canonical::Integer => DataType::Float64,
             Canonical::Digits => DataType::Utf8,
         }
     }
@@ -103,7 +103,7 @@ impl Canonical {
             }
             Canonical::Days => Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_days)?),
             Canonical::Nanos => Arc::new(as_intervals(values)?.try_unary::<_, Int64Type, _>(nanos_of)?),
-            Canonical::Whole => {
+            Canonical::Integer => {
                 let floats = cast(values, &DataType::Float64)?;
                 let floats = floats.as_primitive::<Float64Type>();
                 Arc::new(floats.unary::<_, Float64Type>(f64::round_ties_even))
@@ -134,11 +134,12 @@ fn length(interval: IntervalMonthDayNano) -> i128 {
 
 /// Returns the length of an interval in nanoseconds. Fails beyond 292 years.
 pub fn nanos_of(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
-    i64::try_from(length(interval))
-        .map_err(|_| ArrowError::ComputeError("a window cannot use an interval of more than 292 years".to_owned()))
+    i64::try_from(length(interval)).map_err(|_| {
+        ArrowError::ComputeError("interval out of range: window functions support at most 292 years".to_owned())
+    })
 }
 
-/// Returns the same length in days and time, both with its sign. Such intervals sort by their length.
+/// Normalizes an interval to days and time with the same sign. Normalized intervals sort by length.
 fn as_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let days = i32::try_from(length(interval) / DAY_NANOS);
     let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_is_24_hours_and_a_month_30_days() {
+    fn day_is_24_hours_and_month_is_30_days() {
         let check = |months, days, nanos, expected: Option<i64>| {
             let length = nanos_of(IntervalMonthDayNano::new(months, days, nanos)).ok();
             assert_eq!(length, expected, "{months} {days} {nanos}");
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_of_times_has_whole_days() {
+    fn normalizes_duration_to_whole_days() {
         let days = |nanos| as_days(IntervalMonthDayNano::new(0, 0, nanos)).unwrap();
         let hour = 3_600_000_000_000;
         assert_eq!(days(95 * hour), IntervalMonthDayNano::new(0, 3, 23 * hour));
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_sign_of_zero_changes() {
+    fn changes_only_negative_zero() {
         let values = Float64Array::from(vec![Some(-0.0), Some(0.0), None, Some(-1.5), Some(f64::NEG_INFINITY)]);
         let changed = Canonical::Zero.apply(&values).unwrap();
         let bits = |values: &Float64Array| values.iter().map(|value| value.map(f64::to_bits)).collect::<Vec<_>>();

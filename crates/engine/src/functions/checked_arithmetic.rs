@@ -1,7 +1,7 @@
-//! Operators over integers of 64 bits that fail where the result does not fit.
+//! 64-bit integer operators that fail on overflow.
 //!
-//! They are functions, so that they cross the wire by name and run at the nodes that hold the rows. In the names of
-//! columns they read as the operators that they stand for.
+//! They are implemented as functions so that they can be serialized by name and evaluated on the scanning nodes. Column
+//! names show them as the operators that they replace.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,9 +14,9 @@ use datafusion::logical_expr::{Operator, ScalarUDF};
 
 use super::strict::{self, Notation};
 
-/// One of the operators.
+/// An integer operator with overflow checking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Exact {
+pub enum CheckedOperator {
     Add,
     Subtract,
     Multiply,
@@ -25,34 +25,41 @@ pub enum Exact {
     ShiftLeft,
 }
 
-const ALL: [Exact; 6] = [Exact::Add, Exact::Subtract, Exact::Multiply, Exact::Divide, Exact::Modulo, Exact::ShiftLeft];
+const ALL: [CheckedOperator; 6] = [
+    CheckedOperator::Add,
+    CheckedOperator::Subtract,
+    CheckedOperator::Multiply,
+    CheckedOperator::Divide,
+    CheckedOperator::Modulo,
+    CheckedOperator::ShiftLeft,
+];
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
-    ALL.map(|exact| {
-        let (notation, arg_types) = (Notation::Infix(exact.operator()), Some([DataType::Int64, DataType::Int64]));
-        strict::function(exact.name(), notation, arg_types, |_| DataType::Int64, move |args| exact.apply(args))
+    ALL.map(|checked| {
+        let (notation, arg_types) = (Notation::Infix(checked.operator()), Some([DataType::Int64, DataType::Int64]));
+        strict::function(checked.name(), notation, arg_types, |_| DataType::Int64, move |args| checked.apply(args))
     })
 });
 
-/// All of them, for the registry of a session.
+/// Returns the functions, for registration in a session.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     FUNCTIONS.iter().cloned()
 }
 
-impl Exact {
-    /// The one for an operator that can leave 64 bits.
-    pub fn of(operator: Operator) -> Option<Exact> {
-        ALL.into_iter().find(|exact| exact.operator() == operator)
+impl CheckedOperator {
+    /// Returns the checked version of `operator`, or `None` if it cannot overflow.
+    pub fn from_operator(operator: Operator) -> Option<CheckedOperator> {
+        ALL.into_iter().find(|checked| checked.operator() == operator)
     }
 
     pub fn operator(self) -> Operator {
         match self {
-            Exact::Add => Operator::Plus,
-            Exact::Subtract => Operator::Minus,
-            Exact::Multiply => Operator::Multiply,
-            Exact::Divide => Operator::Divide,
-            Exact::Modulo => Operator::Modulo,
-            Exact::ShiftLeft => Operator::BitwiseShiftLeft,
+            CheckedOperator::Add => Operator::Plus,
+            CheckedOperator::Subtract => Operator::Minus,
+            CheckedOperator::Multiply => Operator::Multiply,
+            CheckedOperator::Divide => Operator::Divide,
+            CheckedOperator::Modulo => Operator::Modulo,
+            CheckedOperator::ShiftLeft => Operator::BitwiseShiftLeft,
         }
     }
 
@@ -62,12 +69,12 @@ impl Exact {
 
     fn name(self) -> &'static str {
         match self {
-            Exact::Add => "exact_add",
-            Exact::Subtract => "exact_subtract",
-            Exact::Multiply => "exact_multiply",
-            Exact::Divide => "exact_divide",
-            Exact::Modulo => "exact_modulo",
-            Exact::ShiftLeft => "exact_shift_left",
+            CheckedOperator::Add => "exact_add",
+            CheckedOperator::Subtract => "exact_subtract",
+            CheckedOperator::Multiply => "exact_multiply",
+            CheckedOperator::Divide => "exact_divide",
+            CheckedOperator::Modulo => "exact_modulo",
+            CheckedOperator::ShiftLeft => "exact_shift_left",
         }
     }
 
@@ -80,17 +87,17 @@ impl Exact {
         Ok(Arc::new(results?))
     }
 
-    /// The result, or `None` if 64 bits do not hold it.
+    /// Returns the result, or `None` if it does not fit in 64 bits.
     fn compute(self, left: i64, right: i64) -> Option<i64> {
         match self {
-            Exact::Add => left.checked_add(right),
-            Exact::Subtract => left.checked_sub(right),
-            Exact::Multiply => left.checked_mul(right),
-            Exact::Divide => left.checked_div(right),
-            Exact::Modulo => left.checked_rem(right),
-            Exact::ShiftLeft if left == 0 => Some(0),
-            Exact::ShiftLeft => match u32::try_from(right) {
-                Ok(places) if places < 63 => left.checked_mul(1 << places),
+            CheckedOperator::Add => left.checked_add(right),
+            CheckedOperator::Subtract => left.checked_sub(right),
+            CheckedOperator::Multiply => left.checked_mul(right),
+            CheckedOperator::Divide => left.checked_div(right),
+            CheckedOperator::Modulo => left.checked_rem(right),
+            CheckedOperator::ShiftLeft if left == 0 => Some(0),
+            CheckedOperator::ShiftLeft => match u32::try_from(right) {
+                Ok(bits) if bits < 63 => left.checked_mul(1 << bits),
                 _ => None,
             },
         }

@@ -1,8 +1,8 @@
-//! The sum of integers that may be large: collected in 128 bits, an error if the end does not fit into 64.
+//! An integer sum that accumulates in 128 bits and fails if the final result does not fit in 64.
 //!
-//! DataFusion 55 adds in 64 bits and wraps. Its sum of decimals has 128, which hold 2^63 as often as there can be rows;
-//! so the values go there as decimals without a fraction, and come back as the integer that a sum of integers is.
-//! Likewise, decimals of many digits are collected in 256 bits and come back in 128.
+//! DataFusion 55 sums integers in 64 bits and wraps on overflow. Its decimal sum has 128 bits, enough for 2^63 times
+//! any possible row count. Integers are therefore summed as decimals with scale 0 and cast back at the end. Similarly,
+//! high-precision decimals are summed in 256 bits and cast back to 128.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,15 +16,16 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature, Volatility,
 };
 
-use super::finalized_accumulator::{OwnEnd, OwnGroupsEnd};
+use super::finalized_accumulator::{FinalizedAccumulator, FinalizedGroupsAccumulator};
 
-/// What the function is called.
+/// The SQL name of the function.
 pub const NAME: &str = "exact_sum";
 
-/// What it takes: 64 bits with or without a sign have at most 20 digits.
+/// The input type. A signed or unsigned 64-bit integer has at most 20 digits.
 pub const SUMMED_TYPE: DataType = DataType::Decimal128(20, 0);
 
-/// The function. It has a name of its own, because the optimizer knows more of `sum` than holds for it.
+/// Returns the function. It is not named `sum`, because the optimizer makes assumptions about `sum` that do not hold
+/// for it.
 pub fn exact_sum() -> Arc<AggregateUDF> {
     static FUNCTION: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
         let signature = Signature::any(1, Volatility::Immutable);
@@ -38,17 +39,17 @@ struct ExactSum {
     signature: Signature,
 }
 
-/// Returns the field in which a sum with this result is collected.
-fn collected_field(result: &FieldRef) -> FieldRef {
-    let collected = match result.data_type() {
+/// Returns the wider field in which a sum with this result type is accumulated.
+fn accumulator_field(result: &FieldRef) -> FieldRef {
+    let wide_type = match result.data_type() {
         DataType::Decimal128(_, scale) => DataType::Decimal256(DECIMAL256_MAX_PRECISION, *scale),
         _ => DataType::Decimal128(DECIMAL128_MAX_PRECISION, 0),
     };
-    Arc::new(Field::new(result.name(), collected, true))
+    Arc::new(Field::new(result.name(), wide_type, true))
 }
 
-fn collecting(args: AccumulatorArgs<'_>) -> AccumulatorArgs<'_> {
-    AccumulatorArgs { return_field: collected_field(&args.return_field), ..args }
+fn widened_args(args: AccumulatorArgs<'_>) -> AccumulatorArgs<'_> {
+    AccumulatorArgs { return_field: accumulator_field(&args.return_field), ..args }
 }
 
 /// Casts the sums to the result type; fails if one does not fit.
@@ -57,11 +58,11 @@ fn narrowed(sums: &dyn Array, result: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(sums, result, &options)?)
 }
 
-fn ending(result: DataType, collected: Box<dyn Accumulator>) -> Box<dyn Accumulator> {
-    let end = move |sum: &mut dyn Accumulator| {
+fn with_narrowing(result: DataType, inner: Box<dyn Accumulator>) -> Box<dyn Accumulator> {
+    let finalize = move |sum: &mut dyn Accumulator| {
         ScalarValue::try_from_array(&narrowed(&sum.evaluate()?.to_array()?, &result)?, 0)
     };
-    Box::new(OwnEnd { collected, end: Arc::new(end) })
+    Box::new(FinalizedAccumulator { inner, finalize: Arc::new(finalize) })
 }
 
 impl AggregateUDFImpl for ExactSum {
@@ -81,28 +82,28 @@ impl AggregateUDFImpl for ExactSum {
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        let return_field = collected_field(&args.return_field);
+        let return_field = accumulator_field(&args.return_field);
         sum_udaf().state_fields(StateFieldsArgs { return_field, ..args })
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(ending(args.return_type().clone(), sum_udaf().accumulator(collecting(args))?))
+        Ok(with_narrowing(args.return_type().clone(), sum_udaf().accumulator(widened_args(args))?))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(ending(args.return_type().clone(), sum_udaf().create_sliding_accumulator(collecting(args))?))
+        Ok(with_narrowing(args.return_type().clone(), sum_udaf().create_sliding_accumulator(widened_args(args))?))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        sum_udaf().groups_accumulator_supported(collecting(args))
+        sum_udaf().groups_accumulator_supported(widened_args(args))
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let result = args.return_type().clone();
-        let collected = sum_udaf().create_groups_accumulator(collecting(args))?;
-        Ok(Box::new(OwnGroupsEnd {
-            collected,
-            end: Arc::new(move |sums, emit_to| narrowed(&sums.evaluate(emit_to)?, &result)),
+        let inner = sum_udaf().create_groups_accumulator(widened_args(args))?;
+        Ok(Box::new(FinalizedGroupsAccumulator {
+            inner,
+            finalize: Arc::new(move |sums, emit_to| narrowed(&sums.evaluate(emit_to)?, &result)),
         }))
     }
 

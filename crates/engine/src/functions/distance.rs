@@ -1,4 +1,4 @@
-//! `distance_km(lat, lon, lat, lon)`: how far two places are from each other, along the surface.
+//! `distance_km(lat, lon, lat, lon)`: the great-circle distance between two points.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,8 +9,8 @@ use datafusion::logical_expr::ScalarUDF;
 
 use super::strict::{self, Notation};
 
-/// The mean radius of the Earth as the International Union of Geodesy and Geophysics gives it. The Earth is no ball: a
-/// distance may be off by half a percent.
+/// The mean radius of the Earth according to the International Union of Geodesy and Geophysics. The Earth is not a
+/// sphere, so distances can be off by 0.5%.
 const EARTH_RADIUS_KM: f64 = 6371.0088;
 
 static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
@@ -23,25 +23,28 @@ static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     )
 });
 
-/// For the registry of a session.
+/// Returns the function, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// Between two places in degrees, by the haversine formula (R. W. Sinnott, 1984), which is exact for small distances
-/// too.
+/// Computes the distance between two points given in degrees. Uses the haversine formula (R. W. Sinnott, 1984), which
+/// is accurate even for small distances.
 fn distance_km([lat, lon, other_lat, other_lon]: [f64; 4]) -> f64 {
     let half_sine = |from: f64, to: f64| ((to - from).to_radians() / 2.0).sin();
-    let across = half_sine(lat, other_lat).powi(2)
+    let haversine = half_sine(lat, other_lat).powi(2)
         + lat.to_radians().cos() * other_lat.to_radians().cos() * half_sine(lon, other_lon).powi(2);
-    // Rounding may carry places on opposite sides beyond 1.
-    2.0 * EARTH_RADIUS_KM * across.min(1.0).sqrt().asin()
+    // Rounding can push the value above 1 for antipodal points.
+    2.0 * EARTH_RADIUS_KM * haversine.min(1.0).sqrt().asin()
 }
 
 fn distances(args: [&ArrayRef; 4]) -> Result<ArrayRef> {
-    let places = args.map(|values| values.as_primitive::<Float64Type>());
-    let distances = (0..places[0].len()).map(|row| {
-        places.iter().all(|values| values.is_valid(row)).then(|| distance_km(places.map(|values| values.value(row))))
+    let coordinates = args.map(|values| values.as_primitive::<Float64Type>());
+    let distances = (0..coordinates[0].len()).map(|row| {
+        coordinates
+            .iter()
+            .all(|values| values.is_valid(row))
+            .then(|| distance_km(coordinates.map(|values| values.value(row))))
     });
     Ok(Arc::new(distances.collect::<Float64Array>()))
 }
@@ -51,15 +54,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_degree_of_the_equator_and_of_a_meridian() {
-        let check = |places: [f64; 4], expected: f64| {
-            let distance = distance_km(places);
-            assert!((distance - expected).abs() < 0.001, "{places:?}: {distance}");
+    fn measures_one_degree_along_equator_and_meridian() {
+        let check = |coordinates: [f64; 4], expected: f64| {
+            let distance = distance_km(coordinates);
+            assert!((distance - expected).abs() < 0.001, "{coordinates:?}: {distance}");
         };
         let degree = EARTH_RADIUS_KM * std::f64::consts::PI / 180.0;
         check([0.0, 10.0, 0.0, 11.0], degree);
         check([45.0, 10.0, 46.0, 10.0], degree);
-        // Across the line where the days change.
+        // Across the antimeridian.
         check([0.0, 179.5, 0.0, -179.5], degree);
         check([60.0, 0.0, 60.0, 0.0], 0.0);
         check([90.0, 0.0, -90.0, 0.0], degree * 180.0);

@@ -1,4 +1,4 @@
-//! An accumulator of DataFusion's that collects as it always does, and gives its result our way.
+//! Wrappers that replace the final step of a DataFusion accumulator and leave accumulation unchanged.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,60 +7,61 @@ use arrow::array::{ArrayRef, BooleanArray};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
 
-/// Gives the result of one group.
-pub type End = Arc<dyn Fn(&mut dyn Accumulator) -> Result<ScalarValue> + Send + Sync>;
-/// Gives the results of these groups, and forgets them.
-pub type GroupsEnd = Arc<dyn Fn(&mut dyn GroupsAccumulator, EmitTo) -> Result<ArrayRef> + Send + Sync>;
+/// Computes the result of one group.
+pub type FinalizeFn = Arc<dyn Fn(&mut dyn Accumulator) -> Result<ScalarValue> + Send + Sync>;
+/// Computes the results of the selected groups and removes them from the accumulator.
+pub type FinalizeGroupsFn = Arc<dyn Fn(&mut dyn GroupsAccumulator, EmitTo) -> Result<ArrayRef> + Send + Sync>;
 
-/// For one group. Collects the first argument; further ones are constants for the end.
-pub struct OwnEnd {
-    pub collected: Box<dyn Accumulator>,
-    pub end: End,
+/// An [`Accumulator`] with a custom final step. Only the first argument is accumulated; any others are constants for
+/// the final step.
+pub struct FinalizedAccumulator {
+    pub inner: Box<dyn Accumulator>,
+    pub finalize: FinalizeFn,
 }
 
-/// For many groups.
-pub struct OwnGroupsEnd {
-    pub collected: Box<dyn GroupsAccumulator>,
-    pub end: GroupsEnd,
+/// A [`GroupsAccumulator`] with a custom final step.
+pub struct FinalizedGroupsAccumulator {
+    pub inner: Box<dyn GroupsAccumulator>,
+    pub finalize: FinalizeGroupsFn,
 }
 
-impl fmt::Debug for OwnEnd {
+impl fmt::Debug for FinalizedAccumulator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OwnEnd").field("collected", &self.collected).finish_non_exhaustive()
+        f.debug_struct("FinalizedAccumulator").field("inner", &self.inner).finish_non_exhaustive()
     }
 }
 
-impl Accumulator for OwnEnd {
+impl Accumulator for FinalizedAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.collected.update_batch(&values[..1])
+        self.inner.update_batch(&values[..1])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        (self.end)(&mut *self.collected)
+        (self.finalize)(&mut *self.inner)
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.collected.size()
+        size_of_val(self) + self.inner.size()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.collected.state()
+        self.inner.state()
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.collected.merge_batch(states)
+        self.inner.merge_batch(states)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.collected.retract_batch(&values[..1])
+        self.inner.retract_batch(&values[..1])
     }
 
     fn supports_retract_batch(&self) -> bool {
-        self.collected.supports_retract_batch()
+        self.inner.supports_retract_batch()
     }
 }
 
-impl GroupsAccumulator for OwnGroupsEnd {
+impl GroupsAccumulator for FinalizedGroupsAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -68,26 +69,26 @@ impl GroupsAccumulator for OwnGroupsEnd {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.collected.update_batch(values, group_indices, filter, total_num_groups)
+        self.inner.update_batch(values, group_indices, filter, total_num_groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        (self.end)(&mut *self.collected, emit_to)
+        (self.finalize)(&mut *self.inner, emit_to)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.collected.state(emit_to)
+        self.inner.state(emit_to)
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
-        self.collected.merge_batch(values, group_indices, total_num_groups)
+        self.inner.merge_batch(values, group_indices, total_num_groups)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.collected.convert_to_state(values, filter)
+        self.inner.convert_to_state(values, filter)
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.collected.size()
+        size_of_val(self) + self.inner.size()
     }
 }

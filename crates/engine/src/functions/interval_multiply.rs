@@ -1,6 +1,7 @@
-//! `3 * INTERVAL '1 hour'`, which DataFusion 55 has no type for.
+//! Multiplication and division of intervals by numbers, as in `3 * INTERVAL '1 hour'`.
 //!
-//! It is said while the statement is planned, before anybody asks for the type of the product.
+//! DataFusion 55 cannot infer a type for such a product, so it is rewritten during SQL planning, before its type is
+//! needed.
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,7 +21,7 @@ use super::strict::{self, Notation};
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const DAY_SECONDS: f64 = 86_400.0;
 
-/// The function, for the registry of a session.
+/// Returns the function, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         strict::function("interval_times", Notation::Call, Some([INTERVAL, DataType::Float64]), |_| INTERVAL, products)
@@ -48,7 +49,7 @@ impl ExprPlanner for IntervalProducts {
             _ => return Ok(PlannerResult::Original(expr)),
         };
         let is_difference = matches!(length_type, DataType::Duration(_));
-        let args = vec![if is_difference { Canonical::Days.of(length) } else { length }, factor];
+        let args = vec![if is_difference { Canonical::Days.wrap(length) } else { length }, factor];
         Ok(PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))))
     }
 }
@@ -58,7 +59,7 @@ impl ExprPlanner for IntervalProducts {
 fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let to_millionths = |value: f64| (value * 1e6).round() / 1e6;
     let (months, days) = (
-        // A quotient arrives as a product with the reciprocal, which may fall just short of a whole number.
+        // Division is multiplication by the reciprocal, so the product may fall just short of an integer.
         to_millionths(f64::from(interval.months) * factor * 1e6) / 1e6,
         to_millionths(f64::from(interval.days) * factor * 1e6) / 1e6,
     );
@@ -84,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interval_is_multiplied_by_its_parts() {
+    fn multiplies_each_interval_field() {
         let check = |(months, days, nanos), factor, expected: Option<(i32, i32, i64)>| {
-            let found = product(IntervalMonthDayNano::new(months, days, nanos), factor).ok();
-            assert_eq!(found.map(|found| (found.months, found.days, found.nanoseconds)), expected);
+            let actual = product(IntervalMonthDayNano::new(months, days, nanos), factor).ok();
+            assert_eq!(actual.map(|interval| (interval.months, interval.days, interval.nanoseconds)), expected);
         };
         check((0, 0, 3_600_000_000_000), -7.0, Some((0, 0, -25_200_000_000_000)));
         check((1, 2, 3000), 2.0, Some((2, 4, 6000)));

@@ -1,15 +1,16 @@
-//! Functions that plans name, here and at the nodes that hold the rows, beside those of DataFusion.
+//! SQL functions that supplement or replace DataFusion's. They are available on the Leader and on the scanning nodes.
 //!
-//! - [`checked_arithmetic`] and [`checked_sum`] compute whole numbers without a bit too few;
-//! - [`datetime`] has the date and time functions;
-//! - [`distance`] is between two places;
-//! - [`air_quality`] and [`nowcast`] say what concentrations mean;
-//! - [`sliding_window`] adds up over windows that move;
-//! - [`moments`] computes variances, correlations and regressions;
-//! - [`canonical`] gives what is equal one form, [`interval_multiply`] multiplies intervals;
-//! - [`string_limits`] works out how much a function makes before it does, with [`wrapped_function`], and
-//!   [`string_reservations`] counts it as memory of the query;
-//! - [`opaque`] passes a value on, and keeps the optimizer from concluding anything of it.
+//! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
+//! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
+//! - [`distance`] computes great-circle distances.
+//! - [`air_quality`] and [`nowcast`] compute the Air Quality Index and the NowCast average.
+//! - [`sliding_window`] aggregates over moving window frames.
+//! - [`moments`] computes variances, correlations and regressions.
+//! - [`canonical`] converts equal values to one representation.
+//! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
+//!   memory.
+//! - [`opaque`] hides an expression from the optimizer.
+//! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
 
 pub mod air_quality;
 pub mod canonical;
@@ -47,9 +48,11 @@ macro_rules! delegate {
 }
 pub(crate) use delegate;
 
-/// The field of a function that gives NULL where one of these arguments is, and nowhere else. DataFusion takes any
-/// function for one that may, and then fails to bring together what it planned before and after one was put in.
-fn null_where_an_argument_is(
+/// Returns the result field of a function that is NULL only if one of the `deciding` arguments is NULL.
+///
+/// DataFusion assumes that every function is nullable. Inserting a call would then change the plan's schema, which
+/// DataFusion rejects.
+fn strict_return_field(
     function: &dyn ScalarUDFImpl,
     args: &ReturnFieldArgs<'_>,
     deciding: &[FieldRef],
@@ -59,13 +62,13 @@ fn null_where_an_argument_is(
     Ok(Arc::new(Field::new(function.name(), function.return_type(&types)?, is_nullable)))
 }
 
-/// A condition as a person would write it, without the functions of this module that only pass a value on.
-pub fn in_words(condition: &Arc<dyn PhysicalExpr>) -> String {
+/// Formats a condition as SQL, omitting the internal functions that only pass a value through.
+pub fn display_condition(condition: &Arc<dyn PhysicalExpr>) -> String {
     let functions: Vec<Arc<ScalarUDF>> = canonical::functions().chain([opaque::function()]).collect();
     let plain = Arc::clone(condition).transform_up(|expr| {
         let value = expr.downcast_ref::<ScalarFunctionExpr>().and_then(|call| {
-            let is_ours = functions.iter().any(|function| function.name() == call.name());
-            call.args().first().filter(|_| is_ours).cloned()
+            let is_internal = functions.iter().any(|function| function.name() == call.name());
+            call.args().first().filter(|_| is_internal).cloned()
         });
         Ok(value.map_or_else(|| Transformed::no(expr), Transformed::yes))
     });

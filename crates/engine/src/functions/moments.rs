@@ -1,11 +1,11 @@
 //! Variance, covariance, correlation and linear regression from central moments.
 //!
 //! Moments are combined pairwise (Chan, Golub and LeVeque, "Algorithms for computing the sample variance", 1983), and
-//! means are relative to the first value. So large offsets such as epoch seconds cost no digits, and the variance of
-//! equal values is exactly 0, which decides whether a correlation or slope is NULL.
+//! means are stored relative to the first value. Large offsets such as epoch seconds therefore lose no precision. The
+//! variance of equal values is exactly 0, which determines whether a correlation or slope is NULL.
 //!
 //! DataFusion 55 computes grouped `corr` from raw sums of squares. Its other accumulators round the mean when they
-//! merge partitions or when a row leaves a window, after which a constant input has a slope.
+//! merge partitions or when a row leaves a window, so that a constant input can have a nonzero slope.
 
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
 
 use super::delegate;
-use super::sliding_window::{MovingValues, WindowSummary};
+use super::sliding_window::{SlidingAccumulator, WindowSummary};
 
 const COUNT: &str = "regr_count";
 
-/// Returns the replacement for one of these functions, and any other function unchanged.
+/// Returns the numerically stable replacement for `function`, or `function` itself if there is none.
 pub fn stable(function: AggregateUDF) -> AggregateUDF {
     match formula(function.name()) {
         Some(_) => AggregateUDF::from(MomentsFunction(function)),
@@ -29,7 +29,7 @@ pub fn stable(function: AggregateUDF) -> AggregateUDF {
     }
 }
 
-/// Returns the definition of a function, with PostgreSQL's NULLs. It is applied to at least one row.
+/// Returns the formula of the named function, with PostgreSQL's rules for NULL. The formula requires at least one row.
 fn formula(name: &str) -> Option<fn(Moments) -> Option<f64>> {
     Some(match name {
         "var" | "covar_samp" => |m| (m.count > 1.0).then(|| m.products / (m.count - 1.0)),
@@ -62,7 +62,7 @@ struct Variable {
 }
 
 impl Variable {
-    fn of(value: f64) -> Variable {
+    fn new(value: f64) -> Variable {
         Variable { origin: value, offset: 0.0, squares: if value.is_finite() { 0.0 } else { f64::NAN } }
     }
 
@@ -70,7 +70,7 @@ impl Variable {
         self.origin + self.offset
     }
 
-    /// Returns how much greater the mean of `other` is.
+    /// Returns the mean of `other` minus the mean of `self`.
     fn distance(self, other: Variable) -> f64 {
         (other.origin - self.origin) + (other.offset - self.offset)
     }
@@ -79,7 +79,7 @@ impl Variable {
 /// The moments of pairs `(y, x)`. A function of one argument uses it as both.
 #[derive(Debug, Clone, Copy, Default)]
 struct Moments {
-    /// Exact up to 2^53 rows.
+    /// The number of rows, exact up to 2^53.
     count: f64,
     y: Variable,
     x: Variable,
@@ -97,17 +97,17 @@ impl Moments {
 
     fn correlation(self) -> f64 {
         let (x, y) = (self.x.squares, self.y.squares);
-        // One root rounds less, unless the product overflows or underflows.
+        // A single square root has less rounding error, unless the product overflows or underflows.
         let scale = if (x * y).is_normal() { (x * y).sqrt() } else { x.sqrt() * y.sqrt() };
         (self.products / scale).clamp(-1.0, 1.0)
     }
 
     /// Returns the moments of each row; they are empty if an argument is NULL or the filter excludes the row.
-    fn of_each_row(values: &[ArrayRef], filter: Option<&BooleanArray>) -> impl Iterator<Item = Moments> {
+    fn per_row(values: &[ArrayRef], filter: Option<&BooleanArray>) -> impl Iterator<Item = Moments> {
         let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
         y.iter().zip(x).enumerate().map(move |(row, pair)| match pair {
             (Some(y), Some(x)) if filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)) => {
-                let (y, x) = (Variable::of(y), Variable::of(x));
+                let (y, x) = (Variable::new(y), Variable::new(x));
                 Moments { count: 1.0, y, x, products: y.squares + x.squares }
             }
             _ => Moments::default(),
@@ -128,18 +128,19 @@ impl Moments {
         let columns: [_; STATE_COLUMNS] = std::array::from_fn(|index| states[index].as_primitive::<Float64Type>());
         (0..states[0].len()).map(move |row| {
             let value = |index: usize| columns[index].value(row);
-            let variable = |at| Variable { origin: value(at), offset: value(at + 1), squares: value(at + 2) };
+            let variable =
+                |index| Variable { origin: value(index), offset: value(index + 1), squares: value(index + 2) };
             Moments { count: value(0), y: variable(1), x: variable(4), products: value(7) }
         })
     }
 }
 
 impl WindowSummary for Moments {
-    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = Moments> {
-        Moments::of_each_row(values, None).filter(|row| row.count > 0.0)
+    fn from_rows(values: &[ArrayRef]) -> impl Iterator<Item = Moments> {
+        Moments::per_row(values, None).filter(|row| row.count > 0.0)
     }
 
-    fn joined(self, other: Moments) -> Moments {
+    fn combine(self, other: Moments) -> Moments {
         if self.count == 0.0 || other.count == 0.0 {
             return if self.count == 0.0 { other } else { self };
         }
@@ -165,7 +166,7 @@ struct Formula {
 }
 
 impl Formula {
-    fn of(function: &MomentsFunction) -> Formula {
+    fn new(function: &MomentsFunction) -> Formula {
         Formula { apply: formula(function.name()).unwrap_or(|_| None), is_count: function.name() == COUNT }
     }
 
@@ -181,7 +182,8 @@ impl Formula {
     }
 }
 
-/// Has the name and signature of DataFusion's function, and leaves the variance of `DISTINCT` values to it.
+/// A replacement with the name and signature of DataFusion's function. The variance of `DISTINCT` values is delegated
+/// to the original.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct MomentsFunction(AggregateUDF);
 
@@ -195,11 +197,11 @@ impl AggregateUDFImpl for MomentsFunction {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(Formula::of(self).scalar(Moments::default()).data_type())
+        Ok(Formula::new(self).scalar(Moments::default()).data_type())
     }
 
     fn default_value(&self, _: &DataType) -> Result<ScalarValue> {
-        Ok(Formula::of(self).scalar(Moments::default()))
+        Ok(Formula::new(self).scalar(Moments::default()))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -213,7 +215,7 @@ impl AggregateUDFImpl for MomentsFunction {
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match (args.is_distinct, args.exprs.len()) {
-            (false, _) => Ok(Box::new(MomentsAccumulator { formula: Formula::of(self), moments: Moments::default() })),
+            (false, _) => Ok(Box::new(MomentsAccumulator { formula: Formula::new(self), moments: Moments::default() })),
             (true, 1) => self.0.accumulator(args),
             // DataFusion would ignore DISTINCT.
             (true, _) => plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name()),
@@ -224,8 +226,8 @@ impl AggregateUDFImpl for MomentsFunction {
         if args.is_distinct {
             return self.accumulator(args);
         }
-        let formula = Formula::of(self);
-        Ok(Box::new(MovingValues::new(move |moments| formula.scalar(moments))))
+        let formula = Formula::new(self);
+        Ok(Box::new(SlidingAccumulator::new(move |moments| formula.scalar(moments))))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
@@ -233,7 +235,7 @@ impl AggregateUDFImpl for MomentsFunction {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(GroupedMoments { formula: Formula::of(self), groups: Vec::new() }))
+        Ok(Box::new(GroupedMoments { formula: Formula::new(self), groups: Vec::new() }))
     }
 }
 
@@ -245,12 +247,12 @@ struct MomentsAccumulator {
 
 impl Accumulator for MomentsAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.moments = Moments::of_rows(values).fold(self.moments, Moments::joined);
+        self.moments = Moments::from_rows(values).fold(self.moments, Moments::combine);
         Ok(())
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.moments = Moments::from_states(states).fold(self.moments, Moments::joined);
+        self.moments = Moments::from_states(states).fold(self.moments, Moments::combine);
         Ok(())
     }
 
@@ -276,7 +278,7 @@ impl GroupedMoments {
     fn add(&mut self, rows: impl Iterator<Item = Moments>, group_indices: &[usize], total_num_groups: usize) {
         self.groups.resize(total_num_groups, Moments::default());
         for (row, &group) in rows.zip(group_indices) {
-            self.groups[group] = self.groups[group].joined(row);
+            self.groups[group] = self.groups[group].combine(row);
         }
     }
 }
@@ -289,7 +291,7 @@ impl GroupsAccumulator for GroupedMoments {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.add(Moments::of_each_row(values, filter), group_indices, total_num_groups);
+        self.add(Moments::per_row(values, filter), group_indices, total_num_groups);
         Ok(())
     }
 
@@ -303,7 +305,7 @@ impl GroupsAccumulator for GroupedMoments {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        Ok(Moments::to_states(&Moments::of_each_row(values, filter).collect::<Vec<_>>()))
+        Ok(Moments::to_states(&Moments::per_row(values, filter).collect::<Vec<_>>()))
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {

@@ -1,8 +1,7 @@
-//! An expression that DataFusion computes and draws no conclusions from.
+//! An optimization barrier: a function that returns its first argument.
 //!
-//! A function that gives its first argument back. It has no order, no bounds and no simpler form, so no rule looks
-//! through it; further arguments only tie it to the columns that they name. In the names of columns only the first is
-//! seen.
+//! The function declares no ordering, bounds or simplification, so no optimizer rule can see through it. Additional
+//! arguments only make the call depend on the columns that they reference. Column names show only the first argument.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,9 +12,9 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::null_where_an_argument_is;
+use super::strict_return_field;
 
-/// The function, for the registry of a session.
+/// Returns the function, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let signature = Signature::variadic_any(Volatility::Immutable);
@@ -24,7 +23,7 @@ pub fn function() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// The value, tied to these columns.
+/// Hides `value` from the optimizer and makes it depend on `columns`.
 pub fn opaque(value: Expr, columns: impl IntoIterator<Item = Expr>) -> Expr {
     let args = std::iter::once(value).chain(columns).collect();
     Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))
@@ -43,7 +42,7 @@ impl ScalarUDFImpl for Opaque {
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         match args.first() {
             Some(value) => Ok(value.schema_name().to_string()),
-            None => internal_err!("opaque has an argument"),
+            None => internal_err!("opaque requires at least one argument"),
         }
     }
 
@@ -54,18 +53,18 @@ impl ScalarUDFImpl for Opaque {
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match arg_types.first() {
             Some(value) => Ok(value.clone()),
-            None => internal_err!("opaque has an argument"),
+            None => internal_err!("opaque requires at least one argument"),
         }
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, &args.arg_fields[..1])
+        strict_return_field(self, &args, &args.arg_fields[..1])
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.into_iter().next() {
             Some(value) => Ok(value),
-            None => internal_err!("opaque has an argument"),
+            None => internal_err!("opaque requires at least one argument"),
         }
     }
 }

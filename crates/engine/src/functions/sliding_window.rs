@@ -1,10 +1,10 @@
-//! Sliding-window aggregation: sums and means of floats, and any other [`WindowSummary`], over a window that moves.
+//! Sliding-window aggregation of float sums, averages and any other [`WindowSummary`].
 //!
-//! DataFusion 55 takes away what leaves the window from what it has added up, and keeps what was rounded: the sum of
-//! zeros is a little more than 0, and the deviation of equal values is no number. Here nothing is taken away. The
-//! window is a queue of two stacks (the two-stacks algorithm): what came is on one, and what leaves is taken from the
-//! other, on which each value lies with what it and those behind it come to. So a step costs the same, however long the
-//! window is.
+//! DataFusion 55 subtracts rows that leave the window from a running total, which accumulates rounding errors: a sum of
+//! zeros can be slightly positive, and the deviation of equal values can be NaN. This module uses the two-stacks
+//! algorithm, which never subtracts. New rows are pushed on the back stack. Old rows are popped from the front stack,
+//! where each entry summarizes itself and all newer entries of that stack. A step takes amortized constant time
+//! regardless of the window length.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -15,14 +15,14 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ReversedUDAF, Signature, Volatility};
 
-/// What is computed of the values of a window.
+/// An aggregate over a sliding window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Moving {
+pub enum MovingAggregate {
     Sum,
     Average,
 }
 
-const ALL: [Moving; 2] = [Moving::Sum, Moving::Average];
+const ALL: [MovingAggregate; 2] = [MovingAggregate::Sum, MovingAggregate::Average];
 
 static FUNCTIONS: LazyLock<[Arc<AggregateUDF>; 2]> = LazyLock::new(|| {
     ALL.map(|moving| {
@@ -31,38 +31,38 @@ static FUNCTIONS: LazyLock<[Arc<AggregateUDF>; 2]> = LazyLock::new(|| {
     })
 });
 
-impl Moving {
-    /// The one that stands for DataFusion's function of this name.
-    pub fn of(name: &str) -> Option<Moving> {
+impl MovingAggregate {
+    /// Returns the replacement for the DataFusion function with this name, if there is one.
+    pub fn from_name(name: &str) -> Option<MovingAggregate> {
         Some(match name {
-            "sum" => Moving::Sum,
-            "avg" => Moving::Average,
+            "sum" => MovingAggregate::Sum,
+            "avg" => MovingAggregate::Average,
             _ => return None,
         })
     }
 
-    /// The function.
+    /// Returns the aggregate function.
     pub fn function(self) -> Arc<AggregateUDF> {
         Arc::clone(&FUNCTIONS[self as usize])
     }
 
-    /// None where there are too few values.
+    /// Returns the final value, or `None` if the window has no values.
     fn result(self, total: RunningSum) -> Option<f64> {
-        (total.count > 0).then(|| if self == Moving::Sum { total.sum } else { total.sum / total.count as f64 })
+        (total.count > 0).then(|| if self == MovingAggregate::Sum { total.sum } else { total.sum / total.count as f64 })
     }
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct MovingFunction {
-    moving: Moving,
+    moving: MovingAggregate,
     signature: Signature,
 }
 
 impl AggregateUDFImpl for MovingFunction {
     fn name(&self) -> &str {
         match self.moving {
-            Moving::Sum => "moving_sum",
-            Moving::Average => "moving_avg",
+            MovingAggregate::Sum => "moving_sum",
+            MovingAggregate::Average => "moving_avg",
         }
     }
 
@@ -76,7 +76,7 @@ impl AggregateUDFImpl for MovingFunction {
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let moving = self.moving;
-        Ok(Box::new(MovingValues::new(move |total| ScalarValue::Float64(moving.result(total)))))
+        Ok(Box::new(SlidingAccumulator::new(move |total| ScalarValue::Float64(moving.result(total)))))
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
@@ -84,13 +84,13 @@ impl AggregateUDFImpl for MovingFunction {
     }
 }
 
-/// A partial aggregate of consecutive rows. The default is that of no rows.
+/// A partial aggregate of consecutive rows. The default value summarizes zero rows.
 pub trait WindowSummary: Copy + Default + fmt::Debug + Send + Sync + 'static {
-    /// Returns the summary of each row that counts, given the arguments of the aggregate.
-    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = Self>;
+    /// Returns a summary for each row that the aggregate does not ignore, given the aggregate's arguments.
+    fn from_rows(values: &[ArrayRef]) -> impl Iterator<Item = Self>;
 
-    /// Returns the summary of the rows of both.
-    fn joined(self, other: Self) -> Self;
+    /// Combines two summaries.
+    fn combine(self, other: Self) -> Self;
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -100,61 +100,61 @@ struct RunningSum {
 }
 
 impl WindowSummary for RunningSum {
-    fn of_rows(values: &[ArrayRef]) -> impl Iterator<Item = RunningSum> {
+    fn from_rows(values: &[ArrayRef]) -> impl Iterator<Item = RunningSum> {
         values[0].as_primitive::<Float64Type>().iter().flatten().map(|sum| RunningSum { count: 1, sum })
     }
 
-    fn joined(self, other: RunningSum) -> RunningSum {
+    fn combine(self, other: RunningSum) -> RunningSum {
         RunningSum { count: self.count + other.count, sum: self.sum + other.sum }
     }
 }
 
-/// The values of a window, from the oldest to the newest.
-pub struct MovingValues<S> {
+/// An accumulator that stores the rows of a sliding window in two stacks.
+pub struct SlidingAccumulator<S> {
     result: Box<dyn Fn(S) -> ScalarValue + Send + Sync>,
-    /// The newest last.
-    came: Vec<S>,
-    all_that_came: S,
-    /// The oldest last: each value together with all that are newer and lie below it.
-    leaving: Vec<S>,
+    /// The back stack of individual rows, with the newest on top.
+    back: Vec<S>,
+    back_summary: S,
+    /// The front stack, with the oldest row on top. Each entry summarizes its row and the newer rows below it.
+    front: Vec<S>,
 }
 
-impl<S: WindowSummary> MovingValues<S> {
+impl<S: WindowSummary> SlidingAccumulator<S> {
     /// Creates an empty window whose value is `result` of its summary.
-    pub fn new(result: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> MovingValues<S> {
-        MovingValues { result: Box::new(result), came: Vec::new(), all_that_came: S::default(), leaving: Vec::new() }
+    pub fn new(result: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> SlidingAccumulator<S> {
+        SlidingAccumulator { result: Box::new(result), back: Vec::new(), back_summary: S::default(), front: Vec::new() }
     }
 
     fn remove_oldest(&mut self) {
-        if self.leaving.is_empty() {
-            let mut together = S::default();
-            for row in self.came.drain(..).rev() {
-                together = row.joined(together);
-                self.leaving.push(together);
+        if self.front.is_empty() {
+            let mut summary = S::default();
+            for row in self.back.drain(..).rev() {
+                summary = row.combine(summary);
+                self.front.push(summary);
             }
-            self.all_that_came = S::default();
+            self.back_summary = S::default();
         }
-        self.leaving.pop();
+        self.front.pop();
     }
 }
 
-impl<S> fmt::Debug for MovingValues<S> {
+impl<S> fmt::Debug for SlidingAccumulator<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MovingValues").finish_non_exhaustive()
+        f.debug_struct("SlidingAccumulator").finish_non_exhaustive()
     }
 }
 
-impl<S: WindowSummary> Accumulator for MovingValues<S> {
+impl<S: WindowSummary> Accumulator for SlidingAccumulator<S> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for row in S::of_rows(values) {
-            self.came.push(row);
-            self.all_that_came = self.all_that_came.joined(row);
+        for row in S::from_rows(values) {
+            self.back.push(row);
+            self.back_summary = self.back_summary.combine(row);
         }
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        S::of_rows(values).for_each(|_| self.remove_oldest());
+        S::from_rows(values).for_each(|_| self.remove_oldest());
         Ok(())
     }
 
@@ -163,20 +163,20 @@ impl<S: WindowSummary> Accumulator for MovingValues<S> {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let oldest = self.leaving.last().copied().unwrap_or_default();
-        Ok((self.result)(oldest.joined(self.all_that_came)))
+        let oldest = self.front.last().copied().unwrap_or_default();
+        Ok((self.result)(oldest.combine(self.back_summary)))
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + (self.came.capacity() + self.leaving.capacity()) * size_of::<S>()
+        size_of_val(self) + (self.back.capacity() + self.front.capacity()) * size_of::<S>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        internal_err!("a window is computed in one place")
+        internal_err!("sliding window accumulators do not support partial states")
     }
 
     fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
-        internal_err!("a window is computed in one place")
+        internal_err!("sliding window accumulators do not support partial states")
     }
 }
 
@@ -187,13 +187,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_comes_to_what_its_values_do() {
+    fn matches_direct_computation_on_random_windows() {
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
             let values: Vec<Option<f64>> =
                 (0..60).map(|_| (random.u8(..5) > 0).then(|| f64::from(random.i32(-99..99)) / 10.0)).collect();
             for moving in ALL {
-                let mut window = MovingValues::new(move |total| ScalarValue::Float64(moving.result(total)));
+                let mut window = SlidingAccumulator::new(move |total| ScalarValue::Float64(moving.result(total)));
                 let (mut from, mut to) = (0, 0);
                 while to < values.len() {
                     let (next_from, next_to) = (random.usize(from..=to), random.usize(to + 1..=values.len()));
@@ -206,15 +206,17 @@ mod tests {
                     let mean = present.iter().sum::<f64>() / count;
                     let expected = match moving {
                         _ if present.is_empty() => None,
-                        Moving::Sum => Some(mean * count),
-                        Moving::Average => Some(mean),
+                        MovingAggregate::Sum => Some(mean * count),
+                        MovingAggregate::Average => Some(mean),
                     };
-                    let ScalarValue::Float64(found) = window.evaluate().unwrap() else { panic!("a float") };
-                    let is_same = match (found, expected) {
-                        (Some(found), Some(expected)) => (found - expected).abs() < 1e-9,
-                        (found, expected) => found == expected,
+                    let ScalarValue::Float64(actual) = window.evaluate().unwrap() else {
+                        panic!("expected a Float64 result")
                     };
-                    assert!(is_same, "seed {seed}, {moving:?} of {present:?}: {found:?}, not {expected:?}");
+                    let is_same = match (actual, expected) {
+                        (Some(actual), Some(expected)) => (actual - expected).abs() < 1e-9,
+                        (actual, expected) => actual == expected,
+                    };
+                    assert!(is_same, "seed {seed}, {moving:?} of {present:?}: {actual:?}, not {expected:?}");
                 }
             }
         }

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::null_where_an_argument_is;
+use super::strict_return_field;
 
 /// How a call appears in the name of a result column.
 #[derive(Clone, Copy)]
@@ -45,15 +45,15 @@ pub fn function<const N: usize>(
     Arc::new(ScalarUDF::new_from_impl(StrictFunction { name, notation, signature, return_type, invoke }))
 }
 
-type OfArguments<A, R> = Box<dyn Fn(&[A]) -> Result<R> + Send + Sync>;
+type ArgumentsFn<A, R> = Box<dyn Fn(&[A]) -> Result<R> + Send + Sync>;
 
-/// Identified by its name.
+/// A function defined by a kernel. Equality and hashing use only its name.
 struct StrictFunction {
     name: &'static str,
     notation: Notation,
     signature: Signature,
-    return_type: OfArguments<DataType, DataType>,
-    invoke: OfArguments<ColumnarValue, ColumnarValue>,
+    return_type: ArgumentsFn<DataType, DataType>,
+    invoke: ArgumentsFn<ColumnarValue, ColumnarValue>,
 }
 
 impl fmt::Debug for StrictFunction {
@@ -99,7 +99,7 @@ impl ScalarUDFImpl for StrictFunction {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        null_where_an_argument_is(self, &args, args.arg_fields)
+        strict_return_field(self, &args, args.arg_fields)
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -1,10 +1,10 @@
-//! Functions that make long texts out of short ones, held to a bound before they make them.
+//! Limits the output size of string functions that can expand their input.
 //!
-//! What an expression computes is in no account of memory until an operator keeps it, and constants are computed while
-//! a statement is planned. So each function that can give more than it is given works out first how much that may be.
-//! The others give no more than their arguments have, or a few bytes a row.
+//! The memory pool does not track an expression's result until an operator retains it, and constant expressions are
+//! evaluated during planning. Each function whose output can exceed its input therefore computes an upper bound before
+//! it runs. All other functions return no more than their input, or a few bytes per row.
 //!
-//! `||` is such a function as well; in the names of columns it reads as the operator.
+//! The `||` operator is replaced by such a function, which column names still show as the operator.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,27 +21,28 @@ use datafusion::logical_expr::{
 };
 
 use super::strict::{self, Notation};
-use super::string_reservations::reserved;
+use super::string_reservations::reserve_array;
 use super::wrapped_function::{is_wrapped, wrapped};
 
-/// The most that one call makes for a batch of rows: a kilobyte for each of some thousand. More: a statement that makes
-/// texts of texts takes so much for each of its calls.
-pub const TEXTS_BYTES_MAX: u64 = 8 << 20;
-/// The most that a constant has that is computed of others; no statement is longer.
+/// The maximum output of one call on one batch, about a kilobyte for each of a few thousand rows. A statement can use
+/// this much memory for each of its calls.
+pub const BATCH_STRING_BYTES_MAX: u64 = 8 << 20;
+/// The maximum size of a constant computed from other constants, equal to the size limit of a statement.
 pub const CONSTANT_BYTES_MAX: u64 = 64 << 10;
 
-/// How long the text of a row may be that a function makes of others.
+/// An upper bound on a function's output length, in terms of the lengths of its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Growth {
-    /// As long as all of them, so many times: a letter may have a longer one as its capital, `%A` becomes `Wednesday`.
+    /// The total length of the arguments times this factor. For example, an uppercase letter can be longer than its
+    /// lowercase form, and `%A` expands to `Wednesday`.
     Sum(u64),
-    /// All of them, with the first between every two.
+    /// The total length of the arguments, with the first inserted between each pair.
     Separated,
-    /// The argument of this place may stand, or be compared, at every place of the first.
+    /// The argument with this index may be inserted or compared at every position of the first argument.
     Product(usize),
 }
 
-/// What is known of the functions that make texts. Those not named here give no more than they are given.
+/// The functions that allocate strings, with their growth. Other functions return no more than their input.
 pub const GROWING: [(&str, Growth); 14] = [
     ("concat", Growth::Sum(1)),
     ("concat_ws", Growth::Separated),
@@ -54,16 +55,16 @@ pub const GROWING: [(&str, Growth); 14] = [
     ("regexp_replace", Growth::Product(2)),
     ("replace", Growth::Product(2)),
     ("to_char", Growth::Sum(8)),
-    // No longer than what it is given, but a copy, where others give a part of that.
+    // The output is no longer than the input, but it is a copy instead of a slice.
     ("reverse", Growth::Sum(1)),
     ("translate", Growth::Sum(4)),
     ("upper", Growth::Sum(3)),
 ];
 
-/// The functions, those of [`GROWING`] held to the bound.
+/// Adds the size check to the functions listed in [`GROWING`], and returns the others unchanged.
 pub fn bounded(functions: Vec<Arc<ScalarUDF>>) -> Vec<Arc<ScalarUDF>> {
     let bound = |function: Arc<ScalarUDF>| match growth(function.name()) {
-        Some(_) => wrapped(function, call),
+        Some(_) => wrapped(function, invoke_bounded),
         None => function,
     };
     functions.into_iter().map(bound).collect()
@@ -73,86 +74,92 @@ fn growth(name: &str) -> Option<Growth> {
     GROWING.iter().find(|(growing, _)| *growing == name).map(|(_, growth)| *growth)
 }
 
-fn call(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+fn invoke_bounded(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     if let Some(growth) = growth(function.name()) {
         check(function.name(), growth, &args)?;
     }
     let options = Arc::clone(&args.config_options);
     Ok(match function.inner().invoke_with_args(args)? {
-        ColumnarValue::Array(made) => ColumnarValue::Array(reserved(made, &options)?),
-        same_for_all => same_for_all,
+        ColumnarValue::Array(result) => ColumnarValue::Array(reserve_array(result, &options)?),
+        scalar => scalar,
     })
 }
 
-/// Fails if the result may be too long.
+/// Fails if the result could exceed the limit.
 fn check(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> Result<()> {
     let rows = args.number_rows as u64;
-    let lengths: Vec<TextLengths> = args.args.iter().map(TextLengths::of).collect::<Result<_>>()?;
-    let all = || lengths.iter().map(|lengths| lengths.sum(rows)).fold(0, u64::saturating_add);
-    let made = match (growth, lengths.as_slice()) {
-        (Growth::Sum(times), _) => all().saturating_mul(times),
-        (Growth::Separated, [between, ..]) => {
-            all().saturating_add(between.sum(rows).saturating_mul(lengths.len() as u64))
+    let lengths: Vec<StringLengths> = args.args.iter().map(StringLengths::new).collect::<Result<_>>()?;
+    let total = || lengths.iter().map(|lengths| lengths.sum(rows)).fold(0, u64::saturating_add);
+    let estimate = match (growth, lengths.as_slice()) {
+        (Growth::Sum(factor), _) => total().saturating_mul(factor),
+        (Growth::Separated, [separator, ..]) => {
+            total().saturating_add(separator.sum(rows).saturating_mul(lengths.len() as u64))
         }
-        (Growth::Product(place), [first, ..]) => match lengths.get(place) {
-            Some(other) => first.product(other, rows).saturating_add(all()),
-            None => all(),
+        (Growth::Product(index), [first, ..]) => match lengths.get(index) {
+            Some(other) => first.product(other, rows).saturating_add(total()),
+            None => total(),
         },
         _ => 0,
     };
-    let is_constant = lengths.iter().all(|lengths| matches!(lengths, TextLengths::Same(_)));
-    let (made, bound) = match is_constant {
-        true => (made / rows.max(1), CONSTANT_BYTES_MAX),
-        false => (made, TEXTS_BYTES_MAX),
+    let is_constant = lengths.iter().all(|lengths| matches!(lengths, StringLengths::Constant(_)));
+    let (estimate, bound) = match is_constant {
+        true => (estimate / rows.max(1), CONSTANT_BYTES_MAX),
+        false => (estimate, BATCH_STRING_BYTES_MAX),
     };
-    if made > bound {
-        return exec_err!("{name} may make {made} bytes of text at once; at most {bound} are made");
+    if estimate > bound {
+        return exec_err!(
+            "{name} could produce {estimate} bytes of text in one call, which exceeds the limit of {bound} bytes"
+        );
     }
     Ok(())
 }
 
-/// Bytes of the texts that a function is given.
-enum TextLengths {
-    Same(u64),
-    Each(Vec<u64>),
+/// The byte lengths of one argument's strings.
+enum StringLengths {
+    Constant(u64),
+    PerRow(Vec<u64>),
 }
 
-impl TextLengths {
-    fn of(value: &ColumnarValue) -> Result<TextLengths> {
+impl StringLengths {
+    fn new(value: &ColumnarValue) -> Result<StringLengths> {
         Ok(match value {
-            ColumnarValue::Scalar(value) => TextLengths::Same(match value {
+            ColumnarValue::Scalar(value) => StringLengths::Constant(match value {
                 ScalarValue::Binary(bytes) | ScalarValue::LargeBinary(bytes) | ScalarValue::BinaryView(bytes) => {
                     bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)
                 }
                 text => text.try_as_str().flatten().map_or(0, |text| text.len() as u64),
             }),
             ColumnarValue::Array(array) => match array.data_type() {
-                data_type if data_type.is_string() || data_type.is_binary() => TextLengths::Each(bytes(array)?),
-                // Patterns, places and times.
-                _ => TextLengths::Same(0),
+                data_type if data_type.is_string() || data_type.is_binary() => {
+                    StringLengths::PerRow(byte_lengths(array)?)
+                }
+                // Other types, such as patterns, positions and times, do not count.
+                _ => StringLengths::Constant(0),
             },
         })
     }
 
     fn at(&self, row: usize) -> u64 {
         match self {
-            TextLengths::Same(length) => *length,
-            TextLengths::Each(lengths) => lengths.get(row).copied().unwrap_or(0),
+            StringLengths::Constant(length) => *length,
+            StringLengths::PerRow(lengths) => lengths.get(row).copied().unwrap_or(0),
         }
     }
 
     fn sum(&self, rows: u64) -> u64 {
         match self {
-            TextLengths::Same(length) => length.saturating_mul(rows),
-            TextLengths::Each(lengths) => lengths.iter().sum(),
+            StringLengths::Constant(length) => length.saturating_mul(rows),
+            StringLengths::PerRow(lengths) => lengths.iter().sum(),
         }
     }
 
-    /// For each row the one times the other.
-    fn product(&self, other: &TextLengths, rows: u64) -> u64 {
+    /// Returns the sum over all rows of the product of the two lengths.
+    fn product(&self, other: &StringLengths, rows: u64) -> u64 {
         match (self, other) {
-            (TextLengths::Same(one), other) | (other, TextLengths::Same(one)) => other.sum(rows).saturating_mul(*one),
-            (TextLengths::Each(lengths), other) => {
+            (StringLengths::Constant(constant), other) | (other, StringLengths::Constant(constant)) => {
+                other.sum(rows).saturating_mul(*constant)
+            }
+            (StringLengths::PerRow(lengths), other) => {
                 let products = lengths.iter().enumerate().map(|(row, length)| length.saturating_mul(other.at(row)));
                 products.fold(0, u64::saturating_add)
             }
@@ -160,45 +167,45 @@ impl TextLengths {
     }
 }
 
-/// The bytes of each text, 0 for NULL.
-fn bytes(texts: &ArrayRef) -> Result<Vec<u64>> {
-    let lengths = length(texts)?;
-    let of_i32 = |lengths: &Int32Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
-    let of_i64 = |lengths: &Int64Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
+/// Returns the byte length of each string, or 0 for NULL.
+fn byte_lengths(strings: &ArrayRef) -> Result<Vec<u64>> {
+    let lengths = length(strings)?;
+    let from_i32 = |lengths: &Int32Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
+    let from_i64 = |lengths: &Int64Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
     Ok(match lengths.data_type() {
-        DataType::Int32 => of_i32(lengths.as_primitive::<Int32Type>()),
-        _ => of_i64(lengths.as_primitive::<Int64Type>()),
+        DataType::Int32 => from_i32(lengths.as_primitive::<Int32Type>()),
+        _ => from_i64(lengths.as_primitive::<Int64Type>()),
     })
 }
 
-/// Writes `a || b` as the function that is held to the bound, and holds those to it that SQL has words of its own for,
-/// as OVERLAY … PLACING. To run when operands have the type that they are joined in.
+/// Replaces `a || b` with the bounded function, and adds the size check to functions with special SQL syntax, such as
+/// `OVERLAY … PLACING`. Must run after type coercion.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let is_text = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type.is_string());
+    let is_string = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type.is_string());
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::StringConcat, right })
-            if is_text(&left) && is_text(&right) =>
+            if is_string(&left) && is_string(&right) =>
         {
             Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(function(), vec![*left, *right]))))
         }
         Expr::ScalarFunction(ScalarFunction { func, args }) if growth(func.name()).is_some() && !is_wrapped(&func) => {
-            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(wrapped(func, call), args))))
+            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(wrapped(func, invoke_bounded), args))))
         }
         other => Ok(Transformed::no(other)),
     }
 }
 
-/// `||`, for the registry of a session.
+/// Returns the function that implements `||`, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let notation = Notation::Infix(Operator::StringConcat);
-        wrapped(strict::function("text_join", notation, None, joined_type, join), bounded_join)
+        wrapped(strict::function("text_join", notation, None, concat_type, concat), bounded_concat)
     });
     Arc::clone(&FUNCTION)
 }
 
-/// The type of two joined texts: that which holds both.
-fn joined_type([left, right]: [&DataType; 2]) -> DataType {
+/// Returns the result type of a concatenation, which can hold both operands.
+fn concat_type([left, right]: [&DataType; 2]) -> DataType {
     match (left, right) {
         (DataType::Utf8, DataType::Utf8) => DataType::Utf8,
         (DataType::Utf8View, _) | (_, DataType::Utf8View) => DataType::Utf8View,
@@ -206,17 +213,17 @@ fn joined_type([left, right]: [&DataType; 2]) -> DataType {
     }
 }
 
-fn join([left, right]: [&ArrayRef; 2]) -> Result<ArrayRef> {
-    let data_type = joined_type([left.data_type(), right.data_type()]);
+fn concat([left, right]: [&ArrayRef; 2]) -> Result<ArrayRef> {
+    let data_type = concat_type([left.data_type(), right.data_type()]);
     Ok(concat_elements_dyn(&cast(left, &data_type)?, &cast(right, &data_type)?)?)
 }
 
 /// Checks the size of the result in advance, and counts it as memory of the query.
-fn bounded_join(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+fn bounded_concat(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     check("||", Growth::Sum(1), &args)?;
     let options = Arc::clone(&args.config_options);
     match function.inner().invoke_with_args(args)? {
-        ColumnarValue::Array(joined) => Ok(ColumnarValue::Array(reserved(joined, &options)?)),
+        ColumnarValue::Array(joined) => Ok(ColumnarValue::Array(reserve_array(joined, &options)?)),
         scalar => Ok(scalar),
     }
 }

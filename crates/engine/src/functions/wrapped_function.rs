@@ -1,6 +1,6 @@
-//! A function of DataFusion's that is called in another way.
+//! Wraps a DataFusion function to intercept its invocation.
 //!
-//! What it is called, which types it takes and gives, and what the optimizer may know of it, stays the function's own.
+//! The wrapper preserves the function's name, signature, return type and optimizer properties.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use datafusion::logical_expr::{
 
 use super::delegate;
 
-/// How a function is called.
+/// Invokes a wrapped function.
 pub type InvokeFn = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
-/// The same function, called so.
+/// Wraps `function` so that it is invoked through `call`.
 pub fn wrapped(function: Arc<ScalarUDF>, call: InvokeFn) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call, prepare_types: <[_]>::to_vec }))
 }
 
-/// Returns the same function, whose own type coercion sees the argument types through `prepare_types`.
+/// Wraps `function` so that `prepare_types` maps the argument types before its own type coercion runs.
 pub fn with_prepared_types(
     function: Arc<ScalarUDF>,
     prepare_types: fn(&[DataType]) -> Vec<DataType>,
@@ -34,7 +34,7 @@ pub fn with_prepared_types(
     Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call, prepare_types }))
 }
 
-/// Whether it is one that [`wrapped`] gave.
+/// Returns whether `function` was wrapped by this module.
 pub fn is_wrapped(function: &ScalarUDF) -> bool {
     function.inner().is::<WrappedFunction>()
 }
@@ -46,7 +46,7 @@ struct WrappedFunction {
     prepare_types: fn(&[DataType]) -> Vec<DataType>,
 }
 
-/// There is one way to call a function in a process.
+/// Compares only the inner functions, because a process wraps each function in only one way.
 impl PartialEq for WrappedFunction {
     fn eq(&self, other: &WrappedFunction) -> bool {
         self.function == other.function
@@ -85,7 +85,7 @@ impl ScalarUDFImpl for WrappedFunction {
         (self.call)(&self.function, args)
     }
 
-    /// What it becomes is called in the same way: the optimizer makes new functions, which are not those of the
+    /// Wraps the simplified call too, because the optimizer creates new function instances that do not come from the
     /// session.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         Ok(match self.function.inner().simplify(args, info)? {

@@ -1,4 +1,4 @@
-//! `AggregateMergeExec`: one row a group, out of the partial states that a leaf gives.
+//! `AggregateMergeExec`, which merges the partial aggregates from a leaf into one row per group.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,39 +24,40 @@ use super::unary_operator::unary_operator;
 use crate::aggregation::merge::{Merge, ResultColumn, Total};
 use crate::scan::zone_groups::ZoneGroups;
 
-/// What the input gives.
+/// The kind of data that the input produces.
 #[derive(Debug, Clone)]
 pub enum MergeInput {
     States,
-    /// Rows with these columns of the table, whose states are made here as holders would have made them.
+    /// Rows with the given table columns. They are aggregated here exactly as a scanning node would aggregate them.
     Rows {
         groups: Arc<ZoneGroups>,
         columns: Vec<usize>,
     },
 }
 
-/// Merges the states of an input of one partition.
+/// Merges the partial states of a single-partition input.
 #[derive(Debug)]
 pub struct AggregateMergeExec {
     input: Arc<dyn ExecutionPlan>,
-    gives: MergeInput,
+    input_kind: MergeInput,
     keys: usize,
-    /// By which the input is grouped as well.
-    further_keys: usize,
+    /// The number of extra keys by which the input is also grouped.
+    extra_keys: usize,
     totals: Vec<ResultColumn>,
-    /// Keys, then totals.
+    /// The output schema: the keys, followed by the totals.
     schema: SchemaRef,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl AggregateMergeExec {
-    /// `input` gives the states of `totals` by so many keys and further ones, `schema` is that of the aggregate.
+    /// Creates the operator. `input` produces the states of `totals`, grouped by `keys` keys and `extra_keys` extra
+    /// keys. `schema` is the aggregate's output schema.
     pub fn new(
         input: Arc<dyn ExecutionPlan>,
-        gives: MergeInput,
+        input_kind: MergeInput,
         keys: usize,
-        further_keys: usize,
+        extra_keys: usize,
         totals: Vec<ResultColumn>,
         schema: SchemaRef,
     ) -> AggregateMergeExec {
@@ -69,9 +70,9 @@ impl AggregateMergeExec {
         let metrics = ExecutionPlanMetricsSet::new();
         AggregateMergeExec {
             input,
-            gives,
+            input_kind,
             keys,
-            further_keys,
+            extra_keys,
             totals,
             schema,
             properties: Arc::new(properties),
@@ -90,11 +91,11 @@ impl DisplayAs for AggregateMergeExec {
 
 impl ExecutionPlan for AggregateMergeExec {
     unary_operator!("AggregateMergeExec", |this, input| {
-        let AggregateMergeExec { gives, keys, further_keys, totals, schema, .. } = this;
-        AggregateMergeExec::new(input, gives.clone(), *keys, *further_keys, totals.clone(), Arc::clone(schema))
+        let AggregateMergeExec { input_kind, keys, extra_keys, totals, schema, .. } = this;
+        AggregateMergeExec::new(input, input_kind.clone(), *keys, *extra_keys, totals.clone(), Arc::clone(schema))
     });
 
-    /// Each partition would be a part of every group.
+    /// Requires a single partition, because each partition would contain only part of every group.
     fn required_input_distribution(&self) -> Vec<Distribution> {
         vec![Distribution::SinglePartition]
     }
@@ -109,12 +110,12 @@ impl ExecutionPlan for AggregateMergeExec {
             ResultColumn::Values(..) => None,
         });
         let (keys, totals) = (self.keys, self.totals.clone());
-        let gives = self.gives.clone();
-        let state_schema = match &gives {
+        let input_kind = self.input_kind.clone();
+        let state_schema = match &input_kind {
             MergeInput::States => self.input.schema(),
             MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
         };
-        let mut merge = Merge::new(&state_schema, keys + self.further_keys, &states.collect::<Vec<Total>>());
+        let mut merge = Merge::new(&state_schema, keys + self.extra_keys, &states.collect::<Vec<Total>>());
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
         let mut input = self.input.execute(partition, Arc::clone(&context))?;
         let schema = Arc::clone(&self.schema);
@@ -122,24 +123,24 @@ impl ExecutionPlan for AggregateMergeExec {
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let merged = async move {
             while let Some(batch) = input.try_next().await? {
-                let _until_added = metrics.elapsed_compute().timer();
+                let _timer = metrics.elapsed_compute().timer();
                 reservation.try_resize(merge.memory_bytes(batch.num_rows()))?;
-                match &gives {
+                match &input_kind {
                     MergeInput::States => merge.add(&batch)?,
-                    MergeInput::Rows { groups, columns } => merge.add(&groups.of_batch(&batch, columns)?)?,
+                    MergeInput::Rows { groups, columns } => merge.add(&groups.aggregate_batch(&batch, columns)?)?,
                 }
             }
-            reservation.try_resize(merge.memory_bytes(0) + merge.bytes_for_fewer_keys(keys, &totals))?;
+            reservation.try_resize(merge.memory_bytes(0) + merge.roll_up_bytes(keys, &totals))?;
             let merge = {
-                let _until_merged = metrics.elapsed_compute().timer();
-                merge.by_fewer_keys(keys, &totals)?
+                let _timer = metrics.elapsed_compute().timer();
+                merge.roll_up(keys, &totals)?
             };
             reservation.resize(merge.memory_bytes(0));
-            // One batch after the other, so that the plan can pause between them.
+            // Produce batches lazily, so that the plan can yield between them.
             let starts = (0..merge.len()).step_by(rows_max);
             let batches = starts.map(move |start| {
-                let _held_until_the_last_is_gone = &reservation;
-                let _until_made = metrics.elapsed_compute().timer();
+                let _keep_reserved = &reservation;
+                let _timer = metrics.elapsed_compute().timer();
                 let groups = start..merge.len().min(start + rows_max);
                 metrics.record_output(groups.len());
                 Ok(merge.rows(groups, &schema)?)

@@ -1,10 +1,12 @@
-//! Aggregates over a leaf are computed by those who hold the rows.
+//! Pushes aggregates down to the scanning nodes.
 //!
-//! Where an aggregate stands directly above a leaf, and is of a kind that holders compute ([`PartialAggregate`]), the
-//! leaf gives partial states and an [`AggregateMergeExec`] makes the groups of them. All else of a plan stays as it
-//! was: HAVING, ORDER BY and LIMIT see the rows that they saw before. An aggregate that is not of that kind is
-//! DataFusion's, over rows, and its leaf tells EXPLAIN why. Rows also travel where their states would be more to send; the
-//! reader then makes the states itself, so that the answer has the same digits.
+//! If an aggregate is directly above a leaf and can be expressed as a [`PartialAggregate`], the leaf returns partial
+//! states and an [`AggregateMergeExec`] merges them. The rest of the plan is unchanged, so HAVING, ORDER BY and LIMIT
+//! see the same rows as before. DataFusion computes any other aggregate from rows, and the leaf records the reason for
+//! EXPLAIN.
+//!
+//! Rows are also transferred if the states would be larger than the rows. The Leader then computes the states itself,
+//! so that the result is bit-identical.
 
 use std::sync::Arc;
 
@@ -22,20 +24,23 @@ use super::aggregate_merge::{AggregateMergeExec, MergeInput};
 use super::estimate::groups_per_row;
 use super::leaf::OverlayScanExec;
 use crate::aggregation::merge::{ResultColumn, Total, ValuesTotal};
-use crate::aggregation::{OpenAggregate, PartialAggregate, PartialState, WireExpression, is_argument, is_key};
+use crate::aggregation::{BoundAggregate, PartialAggregate, PartialState, WireExpression, is_argument, is_key};
 use crate::functions::checked_sum::{self, SUMMED_TYPE};
 use crate::message::PartialStage;
 use crate::scan::zone_groups::ZoneGroups;
 
-/// The most bytes of states that a leaf is expected to give where they are nearly as many as its rows: a message.
+/// The maximum expected size of a leaf's states if there are nearly as many groups as rows. This is the size of one
+/// message.
 const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
-/// From here on they are nearly as many. A mean has four columns as a state, and two bytes as a row.
+/// The ratio from which there are nearly as many groups as rows. A mean takes four columns as a state but only two
+/// bytes as a row.
 const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
-/// No aggregate of another name is computed by holders.
-pub const HOLDERS_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::NAME, "min", "max"];
+/// The aggregate functions that can be pushed down.
+pub const PUSHDOWN_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::NAME, "min", "max"];
 
-/// To run before DataFusion's rules put anything between an aggregate and its leaf.
+/// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
+/// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_down(|plan| {
         Ok(match pushed_down(&plan)? {
@@ -46,149 +51,153 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
     rewritten.data()
 }
 
-/// What stands for the aggregate, if its holders can compute it.
+/// Returns the replacement for `plan` if it is an aggregate that can be pushed down.
 fn pushed_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let Some(last) = plan.downcast_ref::<AggregateExec>() else { return Ok(None) };
-    let first = match last.mode() {
-        AggregateMode::Single | AggregateMode::SinglePartitioned => last,
-        AggregateMode::Final | AggregateMode::FinalPartitioned => match last.input().downcast_ref::<AggregateExec>() {
-            Some(first) if first.mode() == &AggregateMode::Partial => first,
-            _ => return Ok(None),
-        },
+    let Some(final_stage) = plan.downcast_ref::<AggregateExec>() else { return Ok(None) };
+    let first_stage = match final_stage.mode() {
+        AggregateMode::Single | AggregateMode::SinglePartitioned => final_stage,
+        AggregateMode::Final | AggregateMode::FinalPartitioned => {
+            match final_stage.input().downcast_ref::<AggregateExec>() {
+                Some(partial) if partial.mode() == &AggregateMode::Partial => partial,
+                _ => return Ok(None),
+            }
+        }
         _ => return Ok(None),
     };
-    let Some(source) = Source::of(first.input()) else { return Ok(None) };
+    let Some(source) = Source::from_plan(first_stage.input()) else { return Ok(None) };
     let leaf = source.leaf;
-    if !leaf.takes_stage() {
+    if !leaf.accepts_stage() {
         return Ok(None);
     }
-    let (aggregate, totals) = match partial_aggregate(first, &source)? {
-        Ok(for_holders) => for_holders,
-        Err(why) => return Ok(over_rows(leaf, why)),
+    let (aggregate, totals) = match partial_aggregate(first_stage, &source)? {
+        Ok(pushdown) => pushdown,
+        Err(reason) => return Ok(decline_pushdown(leaf, reason)),
     };
-    let keys = first.group_expr().expr().len();
-    let further_keys = aggregate.further_keys;
-    // What holders would refuse, as what is too much or too deep for the wire, is done over rows.
-    let Ok(open) = leaf.open(&aggregate) else {
-        return Ok(over_rows(leaf, "the aggregate is too large for holders".to_owned()));
+    let keys = first_stage.group_expr().expr().len();
+    let extra_keys = aggregate.extra_keys;
+    // Fall back to rows if scanning nodes would reject the aggregate, for example because it is too large or too deep
+    // to serialize.
+    let Ok(bound) = leaf.bind_aggregate(&aggregate) else {
+        return Ok(decline_pushdown(leaf, "the aggregate is too large to push down".to_owned()));
     };
-    let (input, gives): (Arc<dyn ExecutionPlan>, _) = match too_many_groups(&open, leaf) {
+    let (input, input_kind): (Arc<dyn ExecutionPlan>, _) = match too_many_groups(&bound, leaf) {
         None => (Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?), MergeInput::States),
-        Some(why) => {
-            leaf.sends_rows_because(why);
-            let groups = Arc::new(ZoneGroups::new(open, leaf.table_schema())?);
-            let rows = source.projection.map_or(first.input(), ProjectionExec::input);
+        Some(reason) => {
+            leaf.set_no_pushdown_reason(reason);
+            let groups = Arc::new(ZoneGroups::new(bound, leaf.table_schema())?);
+            let rows = source.projection.map_or(first_stage.input(), ProjectionExec::input);
             (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
         }
     };
-    Ok(Some(Arc::new(AggregateMergeExec::new(input, gives, keys, further_keys, totals, plan.schema()))))
+    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, keys, extra_keys, totals, plan.schema()))))
 }
 
-/// Why rows are less to send than states, if they are.
-fn too_many_groups(aggregate: &OpenAggregate, leaf: &OverlayScanExec) -> Option<String> {
-    let share = groups_per_row(aggregate, leaf.pinned(), leaf.table_schema());
-    if share < GROUPS_PER_ROW_MAX {
+/// Returns the reason to transfer rows if they would be smaller than the states.
+fn too_many_groups(aggregate: &BoundAggregate, leaf: &OverlayScanExec) -> Option<String> {
+    let ratio = groups_per_row(aggregate, leaf.pinned(), leaf.table_schema());
+    if ratio < GROUPS_PER_ROW_MAX {
         return None;
     }
-    let groups = share * *leaf.expected().num_rows.get_value()? as f64;
+    let groups = ratio * *leaf.estimated_statistics().num_rows.get_value()? as f64;
     let bytes = groups * (aggregate.schema.fields().len() * size_of::<i64>()) as f64;
     let mebibytes = bytes / f64::from(1 << 20);
     (bytes > STATE_BYTES_MAX)
         .then(|| format!("there could be nearly as many groups as rows ({mebibytes:.0} MiB of states)"))
 }
 
-/// The plan stays as it is.
-fn over_rows(leaf: &OverlayScanExec, why: String) -> Option<Arc<dyn ExecutionPlan>> {
-    leaf.sends_rows_because(why);
+/// Records why the leaf sends rows, and leaves the plan unchanged.
+fn decline_pushdown(leaf: &OverlayScanExec, reason: String) -> Option<Arc<dyn ExecutionPlan>> {
+    leaf.set_no_pushdown_reason(reason);
     None
 }
 
-/// What an aggregate stands above: a leaf, and perhaps what is computed of its rows for several parts of the aggregate.
+/// The input of an aggregate: a leaf and an optional projection of common subexpressions.
 struct Source<'a> {
     leaf: &'a OverlayScanExec,
     projection: Option<&'a ProjectionExec>,
 }
 
 impl<'a> Source<'a> {
-    fn of(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Source<'a>> {
+    fn from_plan(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Source<'a>> {
         let projection = plan.downcast_ref::<ProjectionExec>();
         let leaf = projection.map_or(plan, ProjectionExec::input).downcast_ref()?;
         Some(Source { leaf, projection })
     }
 
-    /// An expression over the aggregate's input as one over the columns of the table.
+    /// Rewrites an expression over the aggregate's input in terms of the table's columns.
     fn over_table(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
-        let replaced = |expr: Arc<dyn PhysicalExpr>, by: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
-            let named = expr.transform(|part| {
+        let replaced = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
+            let rewritten = expr.transform(|part| {
                 Ok(match part.downcast_ref::<Column>() {
-                    Some(column) => Transformed::yes(by(column)),
+                    Some(column) => Transformed::yes(replacement(column)),
                     None => Transformed::no(part),
                 })
             });
-            named.data()
+            rewritten.data()
         };
         let mut expr = Arc::clone(expr);
         if let Some(projection) = self.projection {
             expr = replaced(expr, &|column| Arc::clone(&projection.expr()[column.index()].expr))?;
         }
-        let places = self.leaf.projection();
-        replaced(expr, &|column| Arc::new(Column::new(column.name(), places[column.index()])))
+        let table_indices = self.leaf.projection();
+        replaced(expr, &|column| Arc::new(Column::new(column.name(), table_indices[column.index()])))
     }
 }
 
-/// What holders compute and what it comes to, or why they do not.
-type HoldersPart = std::result::Result<(PartialAggregate, Vec<ResultColumn>), String>;
+/// The partial aggregate and its result columns, or the reason that pushdown is not possible.
+type PushdownDecision = std::result::Result<(PartialAggregate, Vec<ResultColumn>), String>;
 
-fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<HoldersPart> {
+fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<PushdownDecision> {
     if !aggregate.group_expr().is_single() {
-        return Ok(Err("holders group in one way only".to_owned()));
+        return Ok(Err("grouping sets cannot be pushed down".to_owned()));
     }
     let table = source.leaf.table_schema();
     let (mut states, mut totals) = (Vec::new(), Vec::new());
-    // Keys that only aggregates ask about.
-    let mut further: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
+    // Keys that are needed only by aggregates such as `count(DISTINCT …)`.
+    let mut extra_keys: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {
-        let not_for_holders = || Ok(Err(format!("holders do not compute {}", function.name())));
-        if let Some((total, values)) = of_values(function, source)? {
+        let unsupported = || Ok(Err(format!("{} cannot be pushed down", function.name())));
+        if let Some((total, values)) = distinct_values_total(function, source)? {
             if filter.is_some() || !is_key(&values, table) {
-                return not_for_holders();
+                return unsupported();
             }
-            let known = further.iter().position(|key| key == &values);
-            let place = known.unwrap_or_else(|| {
-                further.push(values);
-                further.len() - 1
+            let existing = extra_keys.iter().position(|key| key == &values);
+            let index = existing.unwrap_or_else(|| {
+                extra_keys.push(values);
+                extra_keys.len() - 1
             });
-            totals.push(ResultColumn::Values(place, total));
+            totals.push(ResultColumn::Values(index, total));
             continue;
         }
-        let Some((total, argument)) = total_of(function, source)? else { return not_for_holders() };
+        let Some((total, argument)) = total_of(function, source)? else { return unsupported() };
         let argument = match filter {
             Some(filter) => Some(only_where(source.over_table(filter)?, argument)?),
             None => argument,
         };
         if argument.as_ref().is_some_and(|argument| !is_argument(argument, table)) {
-            return not_for_holders();
+            return unsupported();
         }
-        let argument = argument.as_ref().map(WireExpression::of).transpose()?;
+        let argument = argument.as_ref().map(WireExpression::new).transpose()?;
         states.push(PartialState { kind: total.state(), argument });
         totals.push(ResultColumn::State(total));
     }
-    // Last: beside a function that is not for holders, texts were spelled out.
+    // Check the keys last. An unsupported function causes string keys to be decoded, and it is the more useful reason
+    // to report.
     let mut grouped_by = Vec::new();
     for (key, name) in aggregate.group_expr().expr() {
         let key = source.over_table(key)?;
         if !is_key(&key, table) {
-            return Ok(Err(format!("holders do not group by {name}")));
+            return Ok(Err(format!("grouping by {name} cannot be pushed down")));
         }
         grouped_by.push(key);
     }
-    let keys = grouped_by.iter().chain(&further).map(WireExpression::of).collect::<Result<Vec<_>>>()?;
-    Ok(Ok((PartialAggregate { keys, further_keys: further.len(), states }, totals)))
+    let keys = grouped_by.iter().chain(&extra_keys).map(WireExpression::new).collect::<Result<Vec<_>>>()?;
+    Ok(Ok((PartialAggregate { keys, extra_keys: extra_keys.len(), states }, totals)))
 }
 
-/// What an aggregate asks about the values that a group has, if it needs no state: how many different ones there are, or
-/// which text is the first.
-fn of_values(
+/// Recognizes an aggregate that depends only on a group's distinct values and needs no state: a distinct count, or the
+/// minimum or maximum of a string.
+fn distinct_values_total(
     function: &AggregateFunctionExpr,
     source: &Source<'_>,
 ) -> Result<Option<(ValuesTotal, Arc<dyn PhysicalExpr>)>> {
@@ -198,30 +207,31 @@ fn of_values(
         return Ok(None);
     }
     let argument = source.over_table(argument)?;
-    let is_text = |expr: &Arc<dyn PhysicalExpr>| {
+    let is_string = |expr: &Arc<dyn PhysicalExpr>| {
         expr.data_type(source.leaf.table_schema()).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)))
     };
-    // The functions want texts spelled out; here they are compared as texts whichever way they are kept.
-    let spelled_out = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type().is_string());
-    let argument = match spelled_out.map(CastExpr::expr).filter(|text| is_text(text)) {
+    // DataFusion casts dictionaries to plain strings for these functions. Remove the cast, because the merge compares
+    // strings in either encoding.
+    let string_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type().is_string());
+    let argument = match string_cast.map(CastExpr::expr).filter(|text| is_string(text)) {
         Some(text) => Arc::clone(text),
         None => argument,
     };
-    let is_text = is_text(&argument);
+    let is_string = is_string(&argument);
     let total = match function.fun().name() {
         "count" if function.is_distinct() => ValuesTotal::Count,
-        "min" if is_text => ValuesTotal::Min,
-        "max" if is_text => ValuesTotal::Max,
+        "min" if is_string => ValuesTotal::Min,
+        "max" if is_string => ValuesTotal::Max,
         _ => return Ok(None),
     };
     Ok(Some((total, argument)))
 }
 
-/// A total, and of what; `None` for the rows themselves.
-type TotalOf = (Total, Option<Arc<dyn PhysicalExpr>>);
+/// A total and its argument. The argument is `None` if rows are counted.
+type TotalWithArgument = (Total, Option<Arc<dyn PhysicalExpr>>);
 
-/// What a function comes to; `None` if it is not for holders.
-fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<TotalOf>> {
+/// Returns the total that computes `function`, or `None` if it cannot be pushed down.
+fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<TotalWithArgument>> {
     let arguments = function.expressions();
     let [argument] = arguments.as_slice() else { return Ok(None) };
     if function.is_distinct() || function.ignore_nulls() || !function.order_bys().is_empty() {
@@ -230,15 +240,15 @@ fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Opt
     let argument = source.over_table(argument)?;
     let is_float = argument.data_type(source.leaf.table_schema())? == DataType::Float64;
     let total = match function.fun().name() {
-        "count" => return Ok(Some((Total::Count, counted(argument, source.leaf.table_schema())?))),
+        "count" => return Ok(Some((Total::Count, count_argument(argument, source.leaf.table_schema())?))),
         "avg" if is_float => Total::Mean,
         "sum" if is_float => Total::Sum,
-        "sum" if function.field().data_type() == &DataType::Int64 => Total::WholeSum,
+        "sum" if function.field().data_type() == &DataType::Int64 => Total::IntegerSum,
         checked_sum::NAME => {
-            // The function takes decimals for the sake of DataFusion's sum; here whole numbers have room enough.
-            let whole = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &SUMMED_TYPE);
-            let Some(whole) = whole else { return Ok(None) };
-            return Ok(Some((Total::WholeSum, Some(Arc::clone(whole.expr())))));
+            // The cast to decimal exists only for DataFusion's sum. Partial states already sum integers in 128 bits.
+            let decimal_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &SUMMED_TYPE);
+            let Some(decimal_cast) = decimal_cast else { return Ok(None) };
+            return Ok(Some((Total::IntegerSum, Some(Arc::clone(decimal_cast.expr())))));
         }
         "min" => Total::Min,
         "max" => Total::Max,
@@ -247,17 +257,17 @@ fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Opt
     Ok(Some((total, Some(argument))))
 }
 
-/// Of what the values are counted; `None` where that is every row.
-fn counted(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
+/// Returns the expression whose non-NULL values `count` counts, or `None` if it counts every row.
+fn count_argument(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     match argument.nullable(table)? {
         false => Ok(None),
         true if argument.is::<Column>() && is_argument(&argument, table) => Ok(Some(argument)),
-        // Of texts as well it only matters whether there is one.
+        // Only nullness matters, so any type, including strings, can be reduced to a number.
         true => Ok(Some(only_where(Arc::new(IsNotNullExpr::new(argument)), None)?)),
     }
 }
 
-/// The value where the condition holds, else none; without a value a number.
+/// Builds `CASE WHEN condition THEN value END`. The default `value` is 1.
 fn only_where(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
     let value = value.unwrap_or_else(|| Arc::new(Literal::new(ScalarValue::Int64(Some(1)))));
     if is_guarded(&value, &condition) {
@@ -266,7 +276,7 @@ fn only_where(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalEx
     Ok(Arc::new(CaseExpr::try_new(None, vec![(condition, value)], None)?))
 }
 
-/// Whether the value is already NULL unless the condition holds, as [`super::sql::aggregate_filters`] makes it.
+/// Returns whether `value` is already NULL unless `condition` holds, as after [`super::sql::aggregate_filters`].
 fn is_guarded(value: &Arc<dyn PhysicalExpr>, condition: &Arc<dyn PhysicalExpr>) -> bool {
     if let Some(cast) = value.downcast_ref::<CastExpr>() {
         return is_guarded(cast.expr(), condition);

@@ -1,6 +1,7 @@
-//! What a statement may be made of. All else is refused, so a new release of DataFusion brings nothing in by itself.
+//! The functions and plan nodes that a statement may use. Everything else is rejected, so upgrading DataFusion never
+//! enables a feature implicitly.
 //!
-//! Holders know no other functions than these, and so evaluate none for a peer that the Leader would have refused.
+//! Scanning nodes register only these functions, so a peer cannot make them evaluate one that the Leader would reject.
 
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
@@ -12,8 +13,8 @@ use super::sql;
 use crate::functions::string_limits::GROWING;
 use crate::functions::{air_quality, datetime, distance, nowcast};
 
-/// DataFusion's functions that give no more than their arguments have, or a few bytes. Those that give more are let in
-/// with a bound ([`GROWING`]) or not at all.
+/// DataFusion's scalar functions whose output is no larger than their input, or only a few bytes. Other functions are
+/// allowed only with a size limit ([`GROWING`]).
 const SCALARS: &str = "abs acos acosh arrow_cast arrow_field arrow_metadata arrow_try_cast arrow_typeof ascii asin asinh \
     atan atan2 atanh bit_length btrim cast_to_type cbrt ceil character_length chr coalesce contains cos cosh cot \
     current_date current_time date_bin date_part date_trunc decode degrees ends_with exp factorial file_row_index \
@@ -23,7 +24,7 @@ const SCALARS: &str = "abs acos acosh arrow_cast arrow_field arrow_metadata arro
     to_hex to_local_time to_time to_timestamp to_timestamp_micros to_timestamp_millis to_timestamp_nanos \
     to_timestamp_seconds to_unixtime trunc try_cast_to_type union_extract union_tag uuid version with_metadata";
 
-/// What they keep counts as memory of their statement.
+/// The allowed aggregate functions. Their state is charged to the statement's memory.
 const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percentile_cont \
     approx_percentile_cont_with_weight array_agg avg bit_and bit_or bit_xor bool_and bool_or corr count covar_pop \
     covar_samp first_value grouping last_value max median min nth_value percentile_cont regr_avgx regr_avgy regr_count \
@@ -32,18 +33,18 @@ const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percent
 
 const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row_number";
 
-/// The functions of a row that we add to DataFusion's.
+/// Returns the scalar functions that Overlay adds to DataFusion's.
 pub fn own_scalars() -> impl Iterator<Item = Arc<ScalarUDF>> {
     sql::functions().chain([distance::function()]).chain(air_quality::functions()).chain(datetime::functions())
 }
 
-/// The names of all others that are let in.
+/// Returns the names of the allowed functions other than [`own_scalars`].
 pub fn listed<'a>() -> impl Iterator<Item = &'a str> {
     let listed = [SCALARS, AGGREGATES, WINDOWS, nowcast::NAME].into_iter().flat_map(str::split_whitespace);
     listed.chain(GROWING.map(|(name, _)| name))
 }
 
-/// Whether a plan may call it, by its own name and not by an alias.
+/// Returns whether a plan may call the function. `name` must be its primary name, not an alias.
 pub fn has_function(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         listed().map(str::to_owned).chain(own_scalars().map(|function| function.name().to_owned())).collect()
@@ -51,35 +52,36 @@ pub fn has_function(name: &str) -> bool {
     NAMES.contains(name)
 }
 
-/// Tests whether this is a name or an alias of a function of DataFusion's that is not allowed.
+/// Returns whether `name` is the name or an alias of a DataFusion function that is not allowed.
 pub fn is_denied(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
-        let (scalars, of_lambdas) = (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
+        let (scalars, higher_order) =
+            (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
         let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
-        let all = scalars.chain(of_lambdas.iter().map(|function| (function.name(), function.aliases())));
+        let all = scalars.chain(higher_order.iter().map(|function| (function.name(), function.aliases())));
         let denied = all.filter(|(name, _)| !has_function(name));
         denied.flat_map(|(name, aliases)| aliases.iter().cloned().chain([name.to_owned()])).collect()
     });
     NAMES.contains(name)
 }
 
-/// Tests whether this is a name or an alias of an aggregate function.
+/// Returns whether `name` is the name or an alias of an aggregate function.
 pub fn is_aggregate(name: &str) -> bool {
     let is_alias = |function: &Arc<AggregateUDF>| function.aliases().iter().any(|alias| alias == name);
     AGGREGATES.split_whitespace().any(|listed| listed == name)
         || Defaults::default_aggregate_functions().iter().any(is_alias)
 }
 
-/// Whether it is a kind of node that only reads, and comes to an end.
+/// Returns whether the plan node is allowed. Allowed nodes are read-only and always terminate.
 pub fn has_node(node: &LogicalPlan) -> bool {
     use LogicalPlan::{
         Aggregate, Analyze, Distinct, EmptyRelation, Explain, Filter, Join, Limit, Projection, Sort, Subquery,
         SubqueryAlias, TableScan, Union, Unnest, Values, Window,
     };
     let is_source = matches!(node, TableScan(_) | Values(_) | EmptyRelation(_));
-    let is_of_rows = matches!(node, Projection(_) | Filter(_) | Unnest(_) | Limit(_) | Subquery(_) | SubqueryAlias(_));
-    let is_of_all = matches!(node, Aggregate(_) | Distinct(_) | Window(_) | Sort(_) | Join(_) | Union(_));
-    is_source || is_of_rows || is_of_all || matches!(node, Explain(_) | Analyze(_))
+    let is_row_wise = matches!(node, Projection(_) | Filter(_) | Unnest(_) | Limit(_) | Subquery(_) | SubqueryAlias(_));
+    let is_set_wise = matches!(node, Aggregate(_) | Distinct(_) | Window(_) | Sort(_) | Join(_) | Union(_));
+    is_source || is_row_wise || is_set_wise || matches!(node, Explain(_) | Analyze(_))
 }
 
 #[cfg(test)]
@@ -88,18 +90,18 @@ mod tests {
 
     use super::*;
 
-    /// A new release of DataFusion may have others: whoever updates it decides about them.
+    /// Fails if a DataFusion upgrade adds functions, so that each one is reviewed.
     #[test]
-    fn what_is_left_out_makes_much_out_of_little() {
+    fn excludes_only_functions_with_unbounded_output() {
         let mut names: BTreeSet<String> = BTreeSet::new();
         names.extend(Defaults::default_scalar_functions().iter().map(|function| function.name().to_owned()));
         names.extend(Defaults::default_aggregate_functions().iter().map(|function| function.name().to_owned()));
         names.extend(Defaults::default_window_functions().iter().map(|function| function.name().to_owned()));
-        // Array functions are left out as a group: several build large values from small arguments.
+        // Array functions are excluded as a group, because several build large values from small arguments.
         for function in datafusion::functions_nested::all_default_nested_functions() {
             names.remove(function.name());
         }
-        let left_out: Vec<&String> = names.iter().filter(|name| !has_function(name)).collect();
-        assert_eq!(left_out, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
+        let excluded: Vec<&String> = names.iter().filter(|name| !has_function(name)).collect();
+        assert_eq!(excluded, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
     }
 }

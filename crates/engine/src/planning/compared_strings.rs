@@ -1,18 +1,19 @@
-//! The texts that a statement compares a column with.
+//! Finds the string literals that a statement compares a column with.
 
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::{DFParser, Statement};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, ValueWithSpan, visit_expressions};
 
-/// Those of `column = 'text'` and `column IN ('text', …)`, wherever that stands. None of what is no statement.
-pub fn texts_compared_with(column: &str, sql: &str) -> Vec<String> {
+/// Returns the literals in every `column = 'text'` and `column IN ('text', …)` of the statement. Returns nothing if
+/// `sql` does not parse.
+pub fn strings_compared_with(column: &str, sql: &str) -> Vec<String> {
     let is_column = |expr: &Expr| match expr {
         Expr::Identifier(name) => name.value.eq_ignore_ascii_case(column),
         Expr::CompoundIdentifier(names) => names.last().is_some_and(|name| name.value.eq_ignore_ascii_case(column)),
         _ => false,
     };
-    let mut texts = Vec::new();
+    let mut strings = Vec::new();
     for statement in DFParser::parse_sql(sql).unwrap_or_default() {
         let Statement::Statement(statement) = statement else { continue };
         let _ = visit_expressions(&statement, |expr| {
@@ -22,14 +23,14 @@ pub fn texts_compared_with(column: &str, sql: &str) -> Vec<String> {
                 Expr::InList { expr, list, negated: false } if is_column(expr) => list.iter().collect(),
                 _ => Vec::new(),
             };
-            texts.extend(compared.into_iter().filter_map(|expr| match expr {
+            strings.extend(compared.into_iter().filter_map(|expr| match expr {
                 Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text.clone()),
                 _ => None,
             }));
             ControlFlow::<()>::Continue(())
         });
     }
-    texts
+    strings
 }
 
 #[cfg(test)]
@@ -37,10 +38,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_a_column() {
+    fn finds_literals_compared_with_column() {
         let sql = "SELECT 'x' FROM t AS o WHERE (o.parameter = 'pm2.5' OR 'CO' = Parameter) AND unit = 'PPB' \
                    AND parameter IN ('a', 'b''c') AND parameter <> 'd' AND parameter NOT IN ('e')";
-        assert_eq!(texts_compared_with("parameter", sql), ["pm2.5", "CO", "a", "b'c"]);
-        assert!(texts_compared_with("parameter", "SELECT").is_empty());
+        assert_eq!(strings_compared_with("parameter", sql), ["pm2.5", "CO", "a", "b'c"]);
+        assert!(strings_compared_with("parameter", "SELECT").is_empty());
     }
 }

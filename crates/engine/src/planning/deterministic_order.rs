@@ -1,15 +1,15 @@
-//! An order that depends on nothing but the rows: the same question over the same data gives the same answer to the
-//! last byte, for who reads it in parts.
+//! Gives a result a total order that depends only on its rows. Repeating a query on the same data then returns
+//! identical bytes, so a client can read the result in parts.
 //!
-//! Rows that are equal in what a statement orders by, or come without an order, follow each other as their other
-//! columns say. Which rows a LIMIT without an order takes is decided by it, too.
+//! Ties in ORDER BY, and the rows of an unordered statement, are sorted by all columns. This order also determines
+//! which rows a LIMIT without ORDER BY returns.
 
 use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SortExpr};
 
-/// The same rows in such an order.
+/// Adds the sort keys that make the order of `plan` deterministic.
 pub fn in_fixed_order(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) => Ok(plan),
@@ -17,9 +17,9 @@ pub fn in_fixed_order(plan: LogicalPlan) -> Result<LogicalPlan> {
             sort.expr.extend(by_all_columns(&sort.input));
             Ok(LogicalPlan::Sort(sort))
         }
-        // What stands above an order keeps it.
-        LogicalPlan::Limit(_) => below(plan),
-        LogicalPlan::Projection(_) if is_ordered(&plan) => below(plan),
+        // These nodes preserve the order of their input.
+        LogicalPlan::Limit(_) => with_ordered_inputs(plan),
+        LogicalPlan::Projection(_) if is_ordered(&plan) => with_ordered_inputs(plan),
         other => {
             let order = by_all_columns(&other);
             if order.is_empty() { Ok(other) } else { LogicalPlanBuilder::from(other).sort(order)?.build() }
@@ -27,7 +27,7 @@ pub fn in_fixed_order(plan: LogicalPlan) -> Result<LogicalPlan> {
     }
 }
 
-fn below(plan: LogicalPlan) -> Result<LogicalPlan> {
+fn with_ordered_inputs(plan: LogicalPlan) -> Result<LogicalPlan> {
     let ordered =
         plan.map_children(|input| Ok(Transformed::new(in_fixed_order(input)?, true, TreeNodeRecursion::Continue)))?;
     Ok(ordered.data)
@@ -42,7 +42,7 @@ fn is_ordered(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Lists and their like have no order.
+/// Returns an ascending sort key for each column, except those of nested types such as lists, which have no order.
 fn by_all_columns(plan: &LogicalPlan) -> Vec<SortExpr> {
     let columns = plan.schema().iter().filter(|(_, field)| !field.data_type().is_nested());
     columns.map(|(table, field)| Expr::Column(Column::from((table, field))).sort(true, false)).collect()

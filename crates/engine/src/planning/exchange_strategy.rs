@@ -1,7 +1,8 @@
-//! How a plan is spread over the nodes: the one place where another way than [`TreeExchange`] would come in.
+//! Strategies for distributing a plan across the nodes. This is the extension point for alternatives to
+//! [`TreeExchange`].
 //!
-//! A strategy may put operators of its own into a physical plan, and give parts of the plan to its leaves. It does not
-//! choose holders or paths, and cannot lose a row in silence: it reads through leaves, whose coverage is judged.
+//! A strategy may insert operators into a physical plan and push parts of the plan into its leaves. It does not choose
+//! replicas or paths. It cannot lose rows silently, because it reads through leaves, whose coverage is checked.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::leaf::OverlayScanExec;
 use super::{aggregate_pushdown, top_k_pushdown};
 
-/// A step from one physical plan to the next.
+/// A physical optimizer rule.
 pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
 type Optimize = fn(Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>>;
@@ -43,50 +44,50 @@ impl PhysicalOptimizerRule for FunctionRule {
     }
 }
 
-/// What `strategies.exchange` of the configuration names.
+/// A distribution strategy, selected by the configuration key `strategies.exchange`.
 pub trait ExchangeStrategy {
-    /// All rules that a plan goes through, in their order, out of those that make it fit for one node.
-    fn rules(&self, for_one_node: Vec<PhysicalRule>) -> Vec<PhysicalRule>;
+    /// Returns all physical optimizer rules in order, given the rules for single-node execution.
+    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule>;
 }
 
-/// Holders group their zones and find their first rows, nodes on the way merge, and the Leader does the rest. Data cross
-/// the links of the overlay, towards the Leader, and nothing else.
+/// Scanning nodes compute partial aggregates and top-k rows, intermediate nodes merge them, and the Leader executes the
+/// rest. Data flows only over the cluster's links, towards the Leader.
 pub struct TreeExchange;
 
 impl ExchangeStrategy for TreeExchange {
-    /// Its own come first, before anything is put between an operator and its leaf.
-    fn rules(&self, for_one_node: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
-        let own = [
+    /// Runs the pushdown rules first, before other rules insert operators above the leaves.
+    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
+        let pushdown_rules = [
             physical_rule("aggregate_pushdown", aggregate_pushdown::optimize),
             physical_rule("top_pushdown", top_k_pushdown::optimize),
-            physical_rule("why_rows_travel", annotate_leaves),
+            physical_rule("annotate_leaves", annotate_leaves),
         ];
-        own.into_iter().chain(for_one_node).collect()
+        pushdown_rules.into_iter().chain(single_node_rules).collect()
     }
 }
 
-/// Changes no plan: tells the leaves that were given no stage what is done with their rows, for EXPLAIN.
+/// Records for EXPLAIN why each leaf without a stage sends rows. Does not change the plan.
 fn annotate_leaves(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    tell_leaves(&plan, None);
+    annotate_subtree(&plan, None);
     Ok(plan)
 }
 
-/// The operator nearest to a leaf is the one that needs its rows.
-fn tell_leaves(plan: &Arc<dyn ExecutionPlan>, above: Option<&str>) {
-    let why = match plan.name() {
+/// Annotates the leaves below `plan`. The operator nearest to a leaf determines the reason.
+fn annotate_subtree(plan: &Arc<dyn ExecutionPlan>, inherited: Option<&str>) {
+    let reason = match plan.name() {
         name if name.contains("Join") => Some("joins are computed at the Leader"),
         name if name.contains("Window") => Some("windows are computed at the Leader"),
-        "FilterExec" => Some("holders cannot evaluate all of the condition"),
-        "AggregateExec" => Some("the aggregate does not stand directly above the table"),
+        "FilterExec" => Some("the condition cannot be pushed down completely"),
+        "AggregateExec" => Some("the aggregate is not directly above the table scan"),
         name if name.starts_with("SortExec") && plan.fetch().is_some() => {
-            Some("holders find only the first 4,096 rows, in an order of columns")
+            Some("top-k pushdown requires ordering by columns and at most 4,096 rows")
         }
-        _ => above,
+        _ => inherited,
     };
-    // Of a mere count no row travels.
+    // A plain row count transfers no rows.
     let leaf = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| !leaf.projection().is_empty());
-    if let (Some(leaf), Some(why)) = (leaf, why) {
-        leaf.sends_rows_because(why.to_owned());
+    if let (Some(leaf), Some(reason)) = (leaf, reason) {
+        leaf.set_no_pushdown_reason(reason.to_owned());
     }
-    plan.children().into_iter().for_each(|below| tell_leaves(below, why));
+    plan.children().into_iter().for_each(|child| annotate_subtree(child, reason));
 }

@@ -1,11 +1,10 @@
-//! The short way to a plan, for the questions that are asked most: columns, or the number of rows, where a
-//! [`RangePredicate`] holds.
+//! A fast planner for the most common queries: a column list or a row count, filtered by a [`RangePredicate`].
 //!
-//! DataFusion's planner takes longer for such a question than all nodes take to answer it, and can only end at the same
-//! leaf. So what is asked is recognised beforehand, its condition read and typed by DataFusion, and the leaf made at
-//! once. Whatever is not recognised, or does not fit the table, gives `None` and goes the long way, which also finds
-//! the words for what is wrong. `EXPLAIN` always goes the long way and ends at the same leaf; a test holds the answers
-//! of both ways equal.
+//! For such queries, DataFusion's planner takes longer than execution on all nodes, and always produces the same leaf.
+//! The fast path recognizes the query's shape, uses DataFusion only to parse and type the condition, and builds the
+//! leaf directly. It returns `None` for a query that is not recognized or does not match the table. The full planner
+//! then handles the query and reports any error. `EXPLAIN` always uses the full planner and shows the same leaf. A test
+//! checks that both planners return equal results.
 
 use std::sync::Arc;
 
@@ -35,73 +34,76 @@ use super::leaf::OverlayScanExec;
 use super::range_filter::filter_expr;
 use super::row_count::RowCountExec;
 use super::sql_policy;
-use super::time_ranges::as_ranges;
+use super::time_ranges::to_time_ranges;
 use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext};
 use crate::message::ZoneScan;
 use crate::planning::sql::analysis;
 use crate::range_predicate::RangePredicate;
 use crate::wire_predicate::WirePredicate;
 
-/// What is recognised of a question.
+/// A query that the fast path has recognized.
 #[derive(Debug)]
-pub struct ShortAsk {
+pub struct FastPathQuery {
     dataset: DatasetId,
-    want: Want,
+    selection: FastPathSelection,
     condition: Option<Expr>,
 }
 
 #[derive(Debug)]
-enum Want {
-    /// Columns of the table, in the order asked for.
+enum FastPathSelection {
+    /// Table columns, in the requested order.
     Columns(Vec<usize>),
-    /// The number of rows, as the one column `count(*)`.
+    /// The number of rows, as a single column `count(*)`.
     Count,
 }
 
-/// The statements that ask for everything of a table, as the parser reads them.
+/// The parsed templates `SELECT * FROM table` and `SELECT count(*) FROM table`.
 struct TableStatements {
     all: Option<Statement>,
     counts: Vec<Statement>,
 }
 
-/// Recognises questions about one table.
-pub struct ShortPlanner {
+/// Recognizes and plans simple single-table queries.
+pub struct FastPathPlanner {
     schema: SchemaRef,
     df_schema: Arc<DFSchema>,
-    /// By data set.
+    /// The templates, indexed by dataset.
     tables: Vec<TableStatements>,
 }
 
-impl ShortPlanner {
-    /// For the tables that SQL calls so, in the order of their data sets.
-    pub fn new(tables: &[String], schema: &SchemaRef) -> Result<ShortPlanner> {
+impl FastPathPlanner {
+    /// Creates a planner for the named tables, which are listed in dataset order.
+    pub fn new(tables: &[String], schema: &SchemaRef) -> Result<FastPathPlanner> {
         let statements = |table: &String| {
-            let read = |columns: &str| sql_policy::parse(&format!("SELECT {columns} FROM {table}"), schema).ok();
-            TableStatements { all: read("*"), counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(read).collect() }
+            let parse = |columns: &str| sql_policy::parse(&format!("SELECT {columns} FROM {table}"), schema).ok();
+            TableStatements {
+                all: parse("*"),
+                counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect(),
+            }
         };
-        Ok(ShortPlanner {
+        Ok(FastPathPlanner {
             schema: Arc::clone(schema),
             df_schema: Arc::new(Arc::clone(schema).to_dfschema()?),
             tables: tables.iter().map(statements).collect(),
         })
     }
 
-    /// The columns of the table.
+    /// Returns the table schema.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// A statement of the form `SELECT columns FROM table [WHERE condition]`.
+    /// Recognizes a statement of the form `SELECT columns FROM table [WHERE condition]`.
     ///
-    /// What is understood is taken out of the statement; what is left must be one of the statements that ask for
-    /// everything, so that no clause can go unseen.
-    pub fn read_sql(&self, statement: &Statement, state: &SessionState) -> Option<ShortAsk> {
+    /// The recognized parts are removed, and the remainder must equal a template. This ensures that no clause is
+    /// overlooked.
+    pub fn recognize_sql(&self, statement: &Statement, state: &SessionState) -> Option<FastPathQuery> {
         let mut rest = statement.clone();
         let select = select_of(&mut rest)?;
         let condition = select.selection.take();
-        let wanted =
-            DatasetId::each(&self.tables).find_map(|(dataset, table)| Some((dataset, self.want(table, &rest)?)));
-        let (dataset, want) = wanted?;
+        let matched = DatasetId::enumerate(&self.tables)
+            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &rest)?)));
+        let (dataset, selection) = matched?;
         let condition = match condition {
             None => None,
             Some(expr) => {
@@ -109,17 +111,17 @@ impl ShortPlanner {
                 Some(state.create_logical_expr_from_sql_expr(named, &self.df_schema).ok()?)
             }
         };
-        Some(ShortAsk { dataset, want, condition })
+        Some(FastPathQuery { dataset, selection, condition })
     }
 
-    /// What a statement without a condition wants of this table.
-    fn want(&self, table: &TableStatements, statement: &Statement) -> Option<Want> {
+    /// Returns the selection if `statement`, whose condition has been removed, matches one of the table's templates.
+    fn match_template(&self, table: &TableStatements, statement: &Statement) -> Option<FastPathSelection> {
         if table.counts.contains(statement) {
-            return Some(Want::Count);
+            return Some(FastPathSelection::Count);
         }
         let all = table.all.as_ref()?;
         if all == statement {
-            return Some(Want::Columns((0..self.schema.fields().len()).collect()));
+            return Some(FastPathSelection::Columns((0..self.schema.fields().len()).collect()));
         }
         let (mut all, mut rest) = (all.clone(), statement.clone());
         let names = std::mem::take(&mut select_of(&mut rest)?.projection);
@@ -127,7 +129,7 @@ impl ShortPlanner {
         if all != rest {
             return None;
         }
-        Some(Want::Columns(names.iter().map(|name| self.column(name)).collect::<Option<Vec<_>>>()?))
+        Some(FastPathSelection::Columns(names.iter().map(|name| self.column(name)).collect::<Option<Vec<_>>>()?))
     }
 
     fn column(&self, item: &ast::SelectItem) -> Option<usize> {
@@ -139,14 +141,14 @@ impl ShortPlanner {
         }
     }
 
-    /// A range query of this data set; `None` if it names a column that there is not, or one twice.
-    pub fn read_range(
+    /// Recognizes a range query on `dataset`. Returns `None` if it lists an unknown or duplicate column.
+    pub fn recognize_range(
         &self,
         dataset: DatasetId,
         filter: &RangeFilter,
         partitions: &[PinnedPartition],
         zone: TimeZone,
-    ) -> Option<ShortAsk> {
+    ) -> Option<FastPathQuery> {
         let mut columns = Vec::new();
         for name in &filter.columns {
             let column = self.schema.index_of(name).ok()?;
@@ -158,29 +160,33 @@ impl ShortPlanner {
         if columns.is_empty() {
             columns.extend(0..self.schema.fields().len());
         }
-        Some(ShortAsk { dataset, want: Want::Columns(columns), condition: filter_expr(filter, partitions, zone).ok()? })
+        Some(FastPathQuery {
+            dataset,
+            selection: FastPathSelection::Columns(columns),
+            condition: filter_expr(filter, partitions, zone).ok()?,
+        })
     }
 
-    /// The plan; nothing is sent yet.
+    /// Builds the physical plan. No request is sent yet.
     pub fn plan(
         &self,
-        ask: &ShortAsk,
+        query: &FastPathQuery,
         context: &Arc<QueryContext>,
         state: &SessionState,
         limit: Option<u64>,
         zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        let (predicate, conjunction) = match &ask.condition {
+        let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),
             Some(condition) => {
                 let predicate = self.to_physical(condition, state, zone)?;
-                let conjunction = RangePredicate::of(&predicate, &self.schema)?;
+                let conjunction = RangePredicate::from_expr(&predicate, &self.schema)?;
                 (Some(predicate), conjunction)
             }
         };
-        let (columns, is_count) = match &ask.want {
-            Want::Columns(columns) => (columns.clone(), false),
-            Want::Count => (Vec::new(), true),
+        let (columns, is_count) = match &query.selection {
+            FastPathSelection::Columns(columns) => (columns.clone(), false),
+            FastPathSelection::Count => (Vec::new(), true),
         };
         if is_count && limit.is_some() {
             return None;
@@ -193,8 +199,8 @@ impl ShortPlanner {
         }
         let may_match =
             |partition: &&PinnedPartition| partition.stats.as_ref().is_none_or(|stats| conjunction.may_match(stats));
-        let table = ask.dataset.of(&context.tables).filter(|table| !table.is_hidden())?;
-        let (keep, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
+        let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
+        let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
         let schema = Arc::new(self.schema.project(&projection).ok()?);
         let scan = ZoneScan {
@@ -204,9 +210,12 @@ impl ShortPlanner {
             stage: None,
             scan_path: context.scan_path,
         };
-        context.sink.lacks(scan.leaf, table.left_out.iter().filter(may_match).map(|day| day.id.date).collect());
-        let partitions = keep.into_iter().cloned().collect();
-        let spec = LeafSpec { scan: Arc::new(scan), dataset: ask.dataset, partitions, schema, limit };
+        context.sink.record_unassigned_days(
+            scan.leaf,
+            table.unassigned.iter().filter(may_match).map(|day| day.id.date).collect(),
+        );
+        let partitions = remaining.into_iter().cloned().collect();
+        let spec = LeafSpec { scan: Arc::new(scan), dataset: query.dataset, partitions, schema, limit };
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
         let mut plan: Arc<dyn ExecutionPlan> =
             Arc::new(OverlayScanExec::new(Arc::clone(context), spec, predicate, pruned));
@@ -216,8 +225,8 @@ impl ShortPlanner {
         if projection != columns {
             let named = columns.iter().map(|column| {
                 let name = self.schema.field(*column).name();
-                let place = projection.iter().position(|other| other == column)?;
-                Some(ProjectionExpr { expr: Arc::new(Column::new(name, place)), alias: name.clone() })
+                let index = projection.iter().position(|other| other == column)?;
+                Some(ProjectionExpr { expr: Arc::new(Column::new(name, index)), alias: name.clone() })
             });
             plan = Arc::new(ProjectionExec::try_new(named.collect::<Option<Vec<_>>>()?, plan).ok()?);
         }
@@ -227,9 +236,10 @@ impl ShortPlanner {
         Some(plan)
     }
 
-    /// The condition over the table's own columns, with constants of the columns' types.
+    /// Converts the condition to a physical expression over the table's columns, with constants cast to the column
+    /// types.
     fn to_physical(&self, condition: &Expr, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
-        // Simplifying computes what is constant, so nothing is let in here that could be long in the computing.
+        // Simplification folds constants, so accept only expressions that are cheap to evaluate.
         let mut is_plain = true;
         let walk = condition.apply(|expr| {
             is_plain &= matches!(
@@ -248,13 +258,13 @@ impl ShortPlanner {
         let simplifier = ExprSimplifier::new(context);
         let coerce = |expr| simplifier.coerce(expr, &self.df_schema);
         let typed = analysis::rewrite_expression(condition.clone(), &self.df_schema, zone, coerce).ok()?;
-        let simple = as_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
+        let simple = to_time_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
         let planning = PhysicalPlanningContext::default();
         create_physical_expr(&simple, &self.df_schema, &ExecutionProps::new(), &planning).ok()
     }
 }
 
-/// The one `SELECT` of a query.
+/// Returns the `SELECT` of a query that consists of exactly one.
 fn select_of(statement: &mut Statement) -> Option<&mut ast::Select> {
     let Statement::Statement(statement) = statement else { return None };
     let ast::Statement::Query(query) = statement.as_mut() else { return None };

@@ -1,8 +1,8 @@
-//! `HashWindowExec`: `lag`, `lead` and ranks over the rows of each site, without a sort of all rows.
+//! `HashWindowExec`, which computes `lag`, `lead` and ranks per site without sorting all rows.
 //!
-//! DataFusion sorts by the text that divides the rows, and then computes these functions a row at a time. Here rows are
-//! divided by hashing, each part is sorted for itself, and DataFusion's functions are given a whole part at once, as they
-//! are beside a window without bounds. Like the sort it holds all rows, and fails if its pool has no room for them.
+//! DataFusion sorts by the string partition key and then evaluates these functions one row at a time. This operator
+//! partitions rows by hashing, sorts each window partition separately, and passes it whole to DataFusion's functions,
+//! as for an unbounded window. Like a sort, it buffers all rows and fails if the memory pool is exhausted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,107 +30,111 @@ use overlay_ingest::schema::SITE_COLUMNS;
 
 use super::unary_operator::unary_operator;
 
-/// Those that know no frame, and take a moment for any number of rows.
+/// The supported functions. They ignore the frame and are fast for any number of rows.
 const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"];
 
-/// Reserved for each row, beside its values: its places in its run, its part and its order.
+/// The bytes reserved per row in addition to its values: its indices in its run, its window partition and the sort
+/// order.
 const ROW_BYTES: usize = 24;
 
-/// To run once joins have chosen their sides, and before DataFusion's rules put sorts below windows.
+/// Replaces eligible windows. Must run after join selection and before DataFusion inserts sorts below windows.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_up(|plan| {
         let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
-            Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::of(window)?)))
+            Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::try_from_window(window)?)))
         });
         Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
     });
     rewritten.data()
 }
 
-/// What is computed.
+/// The window functions to compute and their partition keys.
 #[derive(Debug)]
 struct HashedWindow {
-    /// At least one, all with the same keys and order.
+    /// The functions. There is at least one, and all have the same keys and order.
     functions: Vec<Arc<dyn WindowExpr>>,
-    /// The columns that divide the rows, which are views of texts.
+    /// The indices of the partition key columns, which are string views.
     keys: Vec<usize>,
-    /// Of what is computed for each row: arguments, order and results.
+    /// The bytes per row for the arguments, sort keys and results.
     computed_bytes: usize,
     /// The input's columns, then one for each function.
     schema: SchemaRef,
 }
 
 impl HashedWindow {
-    fn of(window: &BoundedWindowAggExec) -> Option<HashedWindow> {
+    fn try_from_window(window: &BoundedWindowAggExec) -> Option<HashedWindow> {
         let (functions, schema) = (window.window_expr(), window.schema());
         let first = functions.first()?;
         for function in functions {
             let called = function.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
             let name = called.as_any().downcast_ref::<WindowUDFExpr>()?.fun().name();
-            let is_alike = function.partition_by() == first.partition_by() && function.order_by() == first.order_by();
-            if !is_alike || !FUNCTIONS.contains(&name) {
+            let has_same_window =
+                function.partition_by() == first.partition_by() && function.order_by() == first.order_by();
+            if !has_same_window || !FUNCTIONS.contains(&name) {
                 return None;
             }
         }
         let keys = first.partition_by().iter().map(|key| Some(key.downcast_ref::<Column>()?.index()));
         let keys: Vec<usize> = keys.collect::<Option<_>>()?;
-        let are_texts = keys.iter().all(|key| schema.field(*key).data_type() == &DataType::Utf8View);
-        // Each batch would have those of all days.
+        let are_string_views = keys.iter().all(|key| schema.field(*key).data_type() == &DataType::Utf8View);
+        // Every output batch would carry the dictionaries of all table partitions.
         let has_dictionary = schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        // A part is computed without a pause, and those of other texts may be most of all rows.
+        // A window partition is computed without yielding. With keys other than the site, one could contain most of the
+        // rows.
         let is_by_site = keys.iter().any(|key| SITE_COLUMNS.contains(&schema.field(*key).name().as_str()));
-        let order = first.order_by().iter().map(|by| Arc::clone(&by.expr));
+        let order = first.order_by().iter().map(|key| Arc::clone(&key.expr));
         let operands = functions.iter().flat_map(|function| function.expressions()).chain(order);
         let widths = operands.map(|operand| operand.data_type(&schema).ok()?.primitive_width());
         let computed_bytes = widths.sum::<Option<usize>>()? + functions.len() * size_of::<u64>();
-        let fits = are_texts && !has_dictionary && is_by_site && !first.order_by().is_empty();
-        fits.then(|| HashedWindow { functions: functions.to_vec(), keys, computed_bytes, schema })
+        let is_eligible = are_string_views && !has_dictionary && is_by_site && !first.order_by().is_empty();
+        is_eligible.then(|| HashedWindow { functions: functions.to_vec(), keys, computed_bytes, schema })
     }
 
-    /// The places of the rows that have the same keys. Those of a site and day come together, and are hashed once.
-    fn parts(&self, rows: &RecordBatch, memory: &MemoryReservation) -> Result<Vec<Vec<u32>>> {
-        /// Its list and its entry, in tables that may be half empty.
+    /// Returns the row indices of each window partition. The rows of one site and day are adjacent, so each run is
+    /// hashed once.
+    fn partition_rows(&self, rows: &RecordBatch, memory: &MemoryReservation) -> Result<Vec<Vec<u32>>> {
+        /// The bytes for a partition's index list and hash entry, in tables that may be half empty.
         const PART_BYTES: usize = 160;
         if u32::try_from(rows.num_rows()).is_err() {
-            return resources_err!("a window cannot have {} rows", rows.num_rows());
+            return resources_err!("too many input rows for a window function: {}", rows.num_rows());
         }
         let keys: Vec<ArrayRef> = self.keys.iter().map(|key| Arc::clone(rows.column(*key))).collect();
-        let mut places: HashMap<Vec<Option<&str>>, usize> = HashMap::default();
+        let mut part_indices: HashMap<Vec<Option<&str>>, usize> = HashMap::default();
         let mut parts: Vec<Vec<u32>> = Vec::new();
         for run in partition(&keys)?.ranges() {
-            let texts = keys.iter().map(|key| key.is_valid(run.start).then(|| key.as_string_view().value(run.start)));
-            let place = *places.entry(texts.collect()).or_insert(parts.len());
-            if place == parts.len() {
+            let strings = keys.iter().map(|key| key.is_valid(run.start).then(|| key.as_string_view().value(run.start)));
+            let index = *part_indices.entry(strings.collect()).or_insert(parts.len());
+            if index == parts.len() {
                 memory.try_grow(PART_BYTES + keys.len() * size_of::<&str>())?;
                 parts.push(Vec::new());
             }
-            parts[place].extend(run.start as u32..run.end as u32);
+            parts[index].extend(run.start as u32..run.end as u32);
         }
         Ok(parts)
     }
 
-    /// The rows of these parts, each in its order, with what the functions come to.
-    fn computed(&self, rows: &RecordBatch, order: &[SortColumn], parts: Vec<Vec<u32>>) -> Result<RecordBatch> {
-        let (mut places, mut spans) = (Vec::new(), Vec::new());
+    /// Sorts the rows of each window partition and appends the results of the functions.
+    fn evaluate(&self, rows: &RecordBatch, order: &[SortColumn], parts: Vec<Vec<u32>>) -> Result<RecordBatch> {
+        let (mut indices, mut spans) = (Vec::new(), Vec::new());
         for part in parts {
             let part = UInt32Array::from(part);
-            let order = order.iter().map(|by| Ok(SortColumn { values: take(&by.values, &part, None)?, ..*by }));
+            let order = order.iter().map(|key| Ok(SortColumn { values: take(&key.values, &part, None)?, ..*key }));
             let sorted = lexsort_to_indices(&order.collect::<Result<Vec<_>>>()?, None)?;
-            spans.push((places.len(), part.len()));
-            places.extend(sorted.values().iter().map(|row| part.value(*row as usize)));
+            spans.push((indices.len(), part.len()));
+            indices.extend(sorted.values().iter().map(|row| part.value(*row as usize)));
         }
-        let sorted = take_record_batch(rows, &UInt32Array::from(places))?;
+        let sorted = take_record_batch(rows, &UInt32Array::from(indices))?;
         let mut columns = sorted.columns().to_vec();
         for function in &self.functions {
-            let of_parts = spans.iter().map(|(start, count)| function.evaluate(&sorted.slice(*start, *count)));
-            let of_parts = of_parts.collect::<Result<Vec<_>>>()?;
-            columns.push(concat(&of_parts.iter().map(AsRef::as_ref).collect::<Vec<_>>())?);
+            let results = spans.iter().map(|(start, count)| function.evaluate(&sorted.slice(*start, *count)));
+            let results = results.collect::<Result<Vec<_>>>()?;
+            columns.push(concat(&results.iter().map(AsRef::as_ref).collect::<Vec<_>>())?);
         }
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
-    /// Reads all rows; each batch of the answer is computed when it is asked for, so that the plan can pause in between.
-    async fn answer(
+    /// Buffers the input and then computes output batches lazily, so that the plan can yield between them.
+    async fn execute(
         self: Arc<Self>,
         mut input: SendableRecordBatchStream,
         memory: MemoryReservation,
@@ -144,46 +148,46 @@ impl HashedWindow {
             )?;
             batches.push(batch);
         }
-        let until_divided = metrics.elapsed_compute().timer();
+        let timer = metrics.elapsed_compute().timer();
         let rows = concat_batches(&input.schema(), &batches)?;
         drop(batches);
         let order = self.functions[0].order_by_columns(&rows)?;
-        let mut parts = self.parts(&rows, &memory)?.into_iter();
-        drop(until_divided);
+        let mut parts = self.partition_rows(&rows, &memory)?.into_iter();
+        drop(timer);
         let computed = std::iter::from_fn(move || {
-            let (_held_until_the_last_is_gone, _until_made) = (&memory, metrics.elapsed_compute().timer());
-            let (mut some, mut count) = (Vec::new(), 0);
+            let (_keep_reserved, _timer) = (&memory, metrics.elapsed_compute().timer());
+            let (mut batch_parts, mut count) = (Vec::new(), 0);
             while count < batch_rows / 2
                 && let Some(part) = parts.next()
             {
                 count += part.len();
-                some.push(part);
+                batch_parts.push(part);
             }
             metrics.record_output(count);
-            (count > 0).then(|| self.computed(&rows, &order, some))
+            (count > 0).then(|| self.evaluate(&rows, &order, batch_parts))
         });
-        // Copies: who keeps a slice is charged for all that it is a part of.
+        // Copy the rows, because a consumer that retains a slice is charged for the whole underlying buffer.
         let in_batches = move |rows: RecordBatch| {
             stream::iter((0..rows.num_rows()).step_by(batch_rows).map(move |start| {
-                let places = start as u32..rows.num_rows().min(start + batch_rows) as u32;
-                with_own_texts(&take_record_batch(&rows, &UInt32Array::from_iter_values(places))?)
+                let indices = start as u32..rows.num_rows().min(start + batch_rows) as u32;
+                compact_string_views(&take_record_batch(&rows, &UInt32Array::from_iter_values(indices))?)
             }))
         };
         Ok(stream::iter(computed).map_ok(in_batches).try_flatten())
     }
 }
 
-/// The same rows without the texts of others, which views keep alive. Not where rows share long texts: each would get a
-/// copy, for which nothing was reserved.
-fn with_own_texts(rows: &RecordBatch) -> Result<RecordBatch> {
-    let own = |column: &ArrayRef| match column.as_string_view_opt() {
-        Some(texts) if texts.total_buffer_bytes_used() < texts.get_buffer_memory_size() => Arc::new(texts.gc()),
+/// Compacts string views so that they do not keep the strings of other rows alive. Skips columns whose rows share long
+/// strings, because each row would get an unreserved copy.
+fn compact_string_views(rows: &RecordBatch) -> Result<RecordBatch> {
+    let compact = |column: &ArrayRef| match column.as_string_view_opt() {
+        Some(strings) if strings.total_buffer_bytes_used() < strings.get_buffer_memory_size() => Arc::new(strings.gc()),
         _ => Arc::clone(column),
     };
-    Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().map(own).collect())?)
+    Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().map(compact).collect())?)
 }
 
-/// Claims no order of its rows.
+/// A hash-partitioned window operator. It declares no output ordering.
 #[derive(Debug)]
 pub struct HashWindowExec {
     input: Arc<dyn ExecutionPlan>,
@@ -224,8 +228,8 @@ impl ExecutionPlan for HashWindowExec {
         let batch_rows = context.session_config().batch_size().max(2);
         let (input, metrics) =
             (self.input.execute(partition, context)?, BaselineMetrics::new(&self.metrics, partition));
-        let answer = Arc::clone(&self.window).answer(input, memory, batch_rows, metrics);
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(answer).try_flatten())))
+        let output = Arc::clone(&self.window).execute(input, memory, batch_rows, metrics);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(output).try_flatten())))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

@@ -1,5 +1,5 @@
-//! What tables and columns there are, as tables: `information_schema`, and `DESCRIBE`, `SHOW TABLES` and `SHOW
-//! COLUMNS`, which are written out as queries of it.
+//! Metadata tables: `information_schema`, and the statements `DESCRIBE`, `SHOW TABLES` and `SHOW COLUMNS`, which are
+//! rewritten as queries on them.
 
 use std::sync::Arc;
 
@@ -13,18 +13,18 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_ingest::schema::meaning;
+use overlay_ingest::schema::column_description;
 
-/// As the standard calls it.
+/// The schema name that the SQL standard specifies.
 pub const INFORMATION_SCHEMA: &str = "information_schema";
-/// Where each table has one of its name that describes its columns, so that an unknown name is found out like any
-/// other.
+/// The schema that contains, for each table, a table of the same name that describes its columns. Describing an unknown
+/// table therefore produces the usual error.
 pub const DESCRIPTIONS: &str = "descriptions";
 
-/// The schemas that describe these tables, which all have these columns, and their names.
+/// Returns the names and providers of the metadata schemas for `tables`, all of which have `columns`.
 pub fn schemas(tables: &[String], columns: &SchemaRef) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
     let (information, descriptions) = (MemorySchemaProvider::new(), MemorySchemaProvider::new());
-    for (name, rows) in [("tables", of_tables(tables)?), ("columns", of_columns(tables, columns)?)] {
+    for (name, rows) in [("tables", tables_batch(tables)?), ("columns", columns_batch(tables, columns)?)] {
         information.register_table(name.to_owned(), table(rows)?)?;
     }
     for name in tables {
@@ -33,12 +33,12 @@ pub fn schemas(tables: &[String], columns: &SchemaRef) -> Result<[(&'static str,
     Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS, Arc::new(descriptions))])
 }
 
-/// The query that such a statement stands for; `None` for any other statement.
+/// Returns the query that is equivalent to a `SHOW` or `DESCRIBE` statement, or `None` for any other statement.
 pub fn as_query(statement: &Statement) -> Option<String> {
     match statement {
         Statement::ShowTables { show_options, .. } if show_options.show_in.is_none() => {
-            let wanted = condition(show_options, "table_name");
-            Some(format!("SELECT table_name FROM {INFORMATION_SCHEMA}.tables{wanted} ORDER BY table_name"))
+            let filter = condition(show_options, "table_name");
+            Some(format!("SELECT table_name FROM {INFORMATION_SCHEMA}.tables{filter} ORDER BY table_name"))
         }
         Statement::ShowColumns { show_options, .. } => {
             let described = description_of(show_options.show_in.as_ref()?.parent_name.as_ref()?)?;
@@ -49,7 +49,7 @@ pub fn as_query(statement: &Statement) -> Option<String> {
     }
 }
 
-/// Which rows are wanted, as `LIKE 'obs%'` behind the statement says.
+/// Returns the WHERE clause for a statement's filter, such as `LIKE 'obs%'`.
 fn condition(options: &ShowStatementOptions, column: &str) -> String {
     let Some(Position::Infix(filter) | Position::Suffix(filter)) = &options.filter_position else {
         return String::new();
@@ -64,13 +64,14 @@ fn condition(options: &ShowStatementOptions, column: &str) -> String {
 
 fn description_of(table: &ObjectName) -> Option<String> {
     let (name, schemas) = table.0.split_last()?;
-    let is_ours = schemas.iter().rev().zip([SCHEMA, CATALOG]).all(|(schema, ours)| schema.to_string() == ours);
-    // Of another schema there is none, and the refusal has the name as it was written.
-    let name = if is_ours { name.to_string() } else { format!("\"{}\"", table.to_string().replace('"', "")) };
+    let is_default_schema =
+        schemas.iter().rev().zip([SCHEMA, CATALOG]).all(|(schema, expected)| schema.to_string() == expected);
+    // Tables in other schemas have no description. Quote the full name so that the error shows it as written.
+    let name = if is_default_schema { name.to_string() } else { format!("\"{}\"", table.to_string().replace('"', "")) };
     Some(format!("SELECT * FROM {DESCRIPTIONS}.{name}"))
 }
 
-/// Returns the SQL name of a type, or else Arrow's.
+/// Returns the SQL name of a type, or its Arrow name if it has none.
 fn type_name(data_type: &DataType) -> String {
     sql_type(data_type).map_or_else(|| data_type.to_string(), str::to_owned)
 }
@@ -79,8 +80,8 @@ fn table(rows: RecordBatch) -> Result<Arc<MemTable>> {
     Ok(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?))
 }
 
-fn texts<'a>(texts: impl Iterator<Item = &'a str>) -> ArrayRef {
-    Arc::new(StringArray::from(texts.collect::<Vec<_>>()))
+fn string_array<'a>(string_array: impl Iterator<Item = &'a str>) -> ArrayRef {
+    Arc::new(StringArray::from(string_array.collect::<Vec<_>>()))
 }
 
 fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
@@ -89,41 +90,41 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(schema, columns.into_iter().map(|(_, column)| column).collect())?)
 }
 
-fn of_tables(tables: &[String]) -> Result<RecordBatch> {
-    let same = |text: &'static str| texts(tables.iter().map(|_| text));
+fn tables_batch(tables: &[String]) -> Result<RecordBatch> {
+    let repeated = |text: &'static str| string_array(tables.iter().map(|_| text));
     batch(vec![
-        ("table_catalog", same(CATALOG)),
-        ("table_schema", same(SCHEMA)),
-        ("table_name", texts(tables.iter().map(String::as_str))),
-        ("table_type", same("BASE TABLE")),
+        ("table_catalog", repeated(CATALOG)),
+        ("table_schema", repeated(SCHEMA)),
+        ("table_name", string_array(tables.iter().map(String::as_str))),
+        ("table_type", repeated("BASE TABLE")),
     ])
 }
 
-fn of_columns(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
+fn columns_batch(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
     let all = || tables.iter().flat_map(|table| columns.fields().iter().enumerate().map(move |field| (table, field)));
-    let same = |text: &'static str| texts(all().map(|_| text));
+    let repeated = |text: &'static str| string_array(all().map(|_| text));
     let types: Vec<String> = all().map(|(_, (_, field))| type_name(field.data_type())).collect();
     batch(vec![
-        ("table_catalog", same(CATALOG)),
-        ("table_schema", same(SCHEMA)),
-        ("table_name", texts(all().map(|(table, _)| table.as_str()))),
-        ("column_name", texts(all().map(|(_, (_, field))| field.name().as_str()))),
-        ("ordinal_position", Arc::new(Int32Array::from_iter_values(all().map(|(_, (place, _))| place as i32 + 1)))),
-        ("is_nullable", texts(all().map(|(_, (_, field))| yes_or_no(field.is_nullable())))),
-        ("data_type", texts(types.iter().map(String::as_str))),
+        ("table_catalog", repeated(CATALOG)),
+        ("table_schema", repeated(SCHEMA)),
+        ("table_name", string_array(all().map(|(table, _)| table.as_str()))),
+        ("column_name", string_array(all().map(|(_, (_, field))| field.name().as_str()))),
+        ("ordinal_position", Arc::new(Int32Array::from_iter_values(all().map(|(_, (index, _))| index as i32 + 1)))),
+        ("is_nullable", string_array(all().map(|(_, (_, field))| yes_or_no(field.is_nullable())))),
+        ("data_type", string_array(types.iter().map(String::as_str))),
     ])
 }
 
 fn description(columns: &SchemaRef) -> Result<RecordBatch> {
     let types: Vec<String> = columns.fields().iter().map(|field| type_name(field.data_type())).collect();
     batch(vec![
-        ("column_name", texts(columns.fields().iter().map(|field| field.name().as_str()))),
-        ("data_type", texts(types.iter().map(String::as_str))),
-        ("is_nullable", texts(columns.fields().iter().map(|field| yes_or_no(field.is_nullable())))),
-        ("meaning", texts(columns.fields().iter().map(|field| meaning(field.name())))),
+        ("column_name", string_array(columns.fields().iter().map(|field| field.name().as_str()))),
+        ("data_type", string_array(types.iter().map(String::as_str))),
+        ("is_nullable", string_array(columns.fields().iter().map(|field| yes_or_no(field.is_nullable())))),
+        ("meaning", string_array(columns.fields().iter().map(|field| column_description(field.name())))),
     ])
 }
 
-fn yes_or_no(is_so: bool) -> &'static str {
-    if is_so { "YES" } else { "NO" }
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "YES" } else { "NO" }
 }

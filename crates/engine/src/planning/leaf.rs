@@ -1,7 +1,7 @@
-//! `OverlayScanExec`: the only way to read observations.
+//! `OverlayScanExec`, the only operator that reads observations.
 //!
-//! The plan node names partitions, columns, a predicate and a limit; never data. It runs on any node that can reach
-//! the holders: partitions in the own store are scanned there, others by `Scan`.
+//! The plan node specifies partitions, columns, a predicate and a limit, and contains no data. It runs on any node that
+//! can reach the replicas. Local partitions are scanned directly, and others through `Scan` requests.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -26,31 +26,31 @@ use overlay_core::api::response::NodeWork;
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId};
 
-use super::estimate::{LeafRequest, leaf_statistics};
-use crate::aggregation::{OpenAggregate, PartialAggregate};
+use super::estimate::{LeafFilter, leaf_statistics};
+use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext, Reader};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 use crate::storage::count_index;
 
-/// A scan of the table wherever it lies.
+/// A distributed table scan.
 #[derive(Debug)]
 pub struct OverlayScanExec {
     context: Arc<QueryContext>,
     spec: LeafSpec,
     predicate: Option<Arc<dyn PhysicalExpr>>,
-    /// Partitions that the statistics ruled out.
+    /// The partitions that statistics have excluded.
     pruned: Vec<PartitionId>,
     properties: Arc<PlanProperties>,
-    /// Made when the planner first asks.
+    /// Computed when the planner first requests them.
     statistics: OnceLock<Arc<Statistics>>,
-    /// Why what stands above it is not computed by the holders; for EXPLAIN.
-    why_rows: OnceLock<String>,
+    /// The reason that the operator above was not pushed down, for EXPLAIN.
+    no_pushdown_reason: OnceLock<String>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl OverlayScanExec {
-    /// `spec.scan.predicate` is `predicate` as it is sent.
+    /// Creates a leaf. `spec.scan.predicate` must be the serialized form of `predicate`.
     pub fn new(
         context: Arc<QueryContext>,
         spec: LeafSpec,
@@ -65,23 +65,32 @@ impl OverlayScanExec {
         );
         let metrics = ExecutionPlanMetricsSet::new();
         let (properties, statistics) = (Arc::new(properties), OnceLock::new());
-        OverlayScanExec { context, spec, predicate, pruned, properties, statistics, why_rows: OnceLock::new(), metrics }
+        OverlayScanExec {
+            context,
+            spec,
+            predicate,
+            pruned,
+            properties,
+            statistics,
+            no_pushdown_reason: OnceLock::new(),
+            metrics,
+        }
     }
 
-    /// The rows with the bytes that they came in; for a plan that is nothing but this leaf. `packed`: those of this
-    /// node in blocks as well.
-    pub fn arrivals(&self, packed: bool) -> BoxStream<'static, Result<RowSlice>> {
+    /// Returns the rows in the encoding in which they arrived, for a plan that consists only of this leaf. With
+    /// `packed`, local rows are encoded as blocks too.
+    pub fn row_slices(&self, packed: bool) -> BoxStream<'static, Result<RowSlice>> {
         let reader = Reader::new(Arc::clone(&self.context), self.spec.clone());
         read(if packed { reader.packing() } else { reader }).boxed()
     }
 
-    /// The same leaf, whose holders carry out a part of the plan.
+    /// Returns a copy of the leaf whose scanning nodes also execute `stage`.
     ///
     /// # Errors
-    /// For a stage that holders would refuse.
+    /// Fails if the scanning nodes would reject the stage.
     pub fn with_stage(&self, stage: PartialStage) -> Result<OverlayScanExec> {
         let schema = match &stage {
-            PartialStage::Aggregate(aggregate) => self.open(aggregate)?.schema,
+            PartialStage::Aggregate(aggregate) => self.bind_aggregate(aggregate)?.schema,
             PartialStage::Top(_) => Arc::clone(&self.spec.schema),
         };
         let scan = ZoneScan { stage: Some(Arc::new(stage)), ..self.spec.scan.as_ref().clone() };
@@ -89,121 +98,123 @@ impl OverlayScanExec {
         Ok(OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone()))
     }
 
-    /// The aggregate as holders would read it; fails if they would refuse it.
-    pub fn open(&self, aggregate: &PartialAggregate) -> Result<OpenAggregate> {
-        aggregate.open(&self.context.relay.functions, self.table_schema())
+    /// Decodes and validates `aggregate` as a scanning node would.
+    pub fn bind_aggregate(&self, aggregate: &PartialAggregate) -> Result<BoundAggregate> {
+        aggregate.bind(&self.context.relay.functions, self.table_schema())
     }
 
-    /// Whether holders may be given a part of the plan: they have none yet, all rows are wanted, and of each some
-    /// column. A mere count needs no look at rows.
-    pub fn takes_stage(&self) -> bool {
-        let gives_all =
+    /// Returns whether a stage can be pushed into the leaf: it has no stage or limit, and projects at least one column.
+    /// A plain row count does not need to read rows.
+    pub fn accepts_stage(&self) -> bool {
+        let is_plain_scan =
             self.spec.limit.is_none() && self.spec.scan.stage.is_none() && !self.spec.scan.projection.is_empty();
-        gives_all && self.context.scan_path != ScanPath::Reference
+        is_plain_scan && self.context.scan_path != ScanPath::Reference
     }
 
-    /// Notes why it has no stage although something is computed of its rows. The first reason stays.
-    pub fn sends_rows_because(&self, why: String) {
-        self.why_rows.get_or_init(|| why);
+    /// Records why the operator above was not pushed down. Only the first reason is retained.
+    pub fn set_no_pushdown_reason(&self, reason: String) {
+        self.no_pushdown_reason.get_or_init(|| reason);
     }
 
-    /// The columns of the table that are read, by position.
+    /// Returns the indices of the table columns that the leaf reads.
     pub fn projection(&self) -> &[usize] {
         &self.spec.scan.projection
     }
 
-    /// All columns of the table.
+    /// Returns the schema of the whole table.
     pub fn table_schema(&self) -> &SchemaRef {
         &self.context.relay.schema
     }
 
-    /// Whose table is read.
+    /// Returns the dataset that the leaf reads.
     pub fn dataset(&self) -> DatasetId {
         self.spec.dataset
     }
 
-    /// Which scan of the plan this is.
+    /// Returns the id of the leaf within the plan.
     pub fn leaf(&self) -> u32 {
         self.spec.scan.leaf
     }
 
-    /// The partitions that are read.
+    /// Returns the ids of the partitions to read.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.spec.partitions.iter().map(|partition| partition.id)
     }
 
-    /// The same with what is known of them.
+    /// Returns the partitions to read, with their statistics.
     pub fn pinned(&self) -> &[PinnedPartition] {
         &self.spec.partitions
     }
 
-    /// The partitions that the statistics ruled out.
+    /// Returns the partitions that statistics have excluded.
     pub fn pruned(&self) -> &[PartitionId] {
         &self.pruned
     }
 
-    /// How a zone that its bounds leave open is decided.
+    /// Returns the name of the method that evaluates zones which their zone maps cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
         let schema = &self.context.relay.schema;
         let reference = self.context.scan_path == ScanPath::Reference;
-        match RangePredicate::of(predicate, schema).filter(|_| !reference) {
+        match RangePredicate::from_expr(predicate, schema).filter(|_| !reference) {
             None => "datafusion",
             Some(conjunction) => {
-                let counted =
-                    count_index::columns_of(schema).map_or_else(Vec::new, |(texts, numbers)| vec![texts, numbers]);
-                let is_counted = conjunction.terms.iter().all(|term| counted.contains(&term.column()));
+                let indexed_columns =
+                    count_index::indexed_columns(schema).map_or_else(Vec::new, |(texts, numbers)| vec![texts, numbers]);
+                let is_indexed = conjunction.terms.iter().all(|term| indexed_columns.contains(&term.column()));
                 let may_count = self.context.scan_path == ScanPath::Any && self.spec.scan.projection.is_empty();
-                if is_counted && may_count { "index" } else { "comparisons" }
+                if is_indexed && may_count { "index" } else { "comparisons" }
             }
         }
     }
 
-    /// What each node did for this leaf, or, before it is read, how many partitions each would be asked for now.
+    /// Describes the work of each node or, before execution, the number of partitions that each node would currently be
+    /// assigned.
     fn nodes(&self) -> Vec<String> {
         let report = self.context.sink.leaves().remove(&self.spec.scan.leaf);
         let work = report.map_or_else(Vec::new, |report| report.work);
         if work.is_empty() {
-            let wanted: Vec<PartitionId> = self.partitions().collect();
-            let orders = self.context.assignment(&wanted, &FailedPaths::default()).orders;
+            let partitions: Vec<PartitionId> = self.partitions().collect();
+            let orders = self.context.assignment(&partitions, &FailedPaths::default()).orders;
             let order = |order: &Order| {
                 let nodes = order.path.nodes();
                 format!("{}: {}", nodes.last().map_or("", NodeId::as_str), order.partitions.len())
             };
             return orders.iter().map(order).collect();
         }
-        let of_node = |work: &NodeWork| {
+        let describe = |work: &NodeWork| {
             let NodeWork { node, cpu, rows_scanned, bytes_scanned, bytes_sent, .. } = work;
             format!(
                 "{node}: {}, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent",
                 plural(rows_scanned, "row")
             )
         };
-        work.iter().map(of_node).collect()
+        work.iter().map(describe).collect()
     }
 
-    /// What it will give, at a guess.
-    pub fn expected(&self) -> &Arc<Statistics> {
+    /// Returns the estimated output statistics.
+    pub fn estimated_statistics(&self) -> &Arc<Statistics> {
         self.statistics.get_or_init(|| {
             let schema = &self.context.relay.schema;
-            let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::of(predicate, schema));
-            let asked = match &conjunction {
-                None => LeafRequest::Everything,
-                Some(Some(conjunction)) => LeafRequest::Rows(conjunction),
-                Some(None) => LeafRequest::SomeRows,
+            let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::from_expr(predicate, schema));
+            let filter = match &conjunction {
+                None => LeafFilter::Unfiltered,
+                Some(Some(conjunction)) => LeafFilter::Range(conjunction),
+                Some(None) => LeafFilter::Other,
             };
             let LeafSpec { partitions, scan, limit, .. } = &self.spec;
-            let of_rows = leaf_statistics(partitions, &asked, schema, &scan.projection, *limit);
+            let row_statistics = leaf_statistics(partitions, &filter, schema, &scan.projection, *limit);
             Arc::new(match scan.stage {
-                None => of_rows,
-                // There are no more than there were.
-                Some(_) => {
-                    Statistics { num_rows: of_rows.num_rows.to_inexact(), ..Statistics::new_unknown(&self.spec.schema) }
-                }
+                None => row_statistics,
+                // A stage never returns more rows than its input has.
+                Some(_) => Statistics {
+                    num_rows: row_statistics.num_rows.to_inexact(),
+                    ..Statistics::new_unknown(&self.spec.schema)
+                },
             })
         })
     }
 
-    /// Rows of the partitions that are read, where all are known.
+    /// Returns the total row count of the partitions to read, or `None` if one has no statistics.
     pub fn rows_estimate(&self) -> Option<u64> {
         self.spec.partitions.iter().map(|partition| partition.stats.as_ref().map(|stats| stats.rows)).sum()
     }
@@ -211,8 +222,8 @@ impl OverlayScanExec {
 
 fn read(reader: Reader) -> impl Stream<Item = Result<RowSlice>> + Send + 'static {
     stream::unfold(reader, |mut reader| async move {
-        let arrived = reader.next().await?;
-        Some((arrived.map_err(|error| DataFusionError::External(Box::new(error))), reader))
+        let rows = reader.next().await?;
+        Some((rows.map_err(|error| DataFusionError::External(Box::new(error))), reader))
     })
 }
 
@@ -229,7 +240,9 @@ impl DisplayAs for OverlayScanExec {
             columns.join(", ")
         )?;
         match self.spec.scan.stage.as_deref() {
-            None => self.why_rows.get().map_or(Ok(()), |why| write!(f, ", sends rows because {why}"))?,
+            None => {
+                self.no_pushdown_reason.get().map_or(Ok(()), |reason| write!(f, ", sends rows because {reason}"))?
+            }
             Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
             Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
         }
@@ -270,17 +283,23 @@ impl ExecutionPlan for OverlayScanExec {
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        if children.is_empty() { Ok(self) } else { Err(DataFusionError::Internal("a scan has no children".into())) }
+        if children.is_empty() {
+            Ok(self)
+        } else {
+            Err(DataFusionError::Internal("OverlayScanExec cannot have children".into()))
+        }
     }
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         if partition != 0 {
-            return Err(DataFusionError::Internal(format!("a scan has one partition, not {partition}")));
+            return Err(DataFusionError::Internal(format!(
+                "invalid partition {partition} for OverlayScanExec, which has only one"
+            )));
         }
         let reader = Reader::new(Arc::clone(&self.context), self.spec.clone());
         let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let batches = read(reader).inspect_ok(move |arrived| metrics.record_output(arrived.rows()));
-        let batches = batches.map(|arrived| Ok(arrived?.to_batch()?));
+        let batches = read(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));
+        let batches = batches.map(|rows| Ok(rows?.to_batch()?));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 
@@ -289,7 +308,7 @@ impl ExecutionPlan for OverlayScanExec {
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        Ok(Arc::clone(self.expected()))
+        Ok(Arc::clone(self.estimated_statistics()))
     }
 
     fn fetch(&self) -> Option<usize> {

@@ -1,20 +1,23 @@
-//! From a question to a plan over leaves.
+//! Turns range queries and SQL into physical plans over leaves.
 //!
-//! - [`session`] plans range queries ([`range_filter`]) and SQL; [`query_plan`] runs. What is asked most takes the fast path
-//!   of [`fast_path`]; [`plan_cache`] keeps plans for when they are asked for again.
-//! - [`sql_policy`] says which SQL is let in, by its [`allow_list`]; [`sql_rejection`] why not, [`sql_error`] what is
-//!   wrong with it. [`sql`] sees to it that it is answered as it is meant. [`sql_parameters`] puts values into
-//!   statements before, and [`parameter_types`] infers their types.
-//! - [`leaf`] is the only way to read observations, [`table`] what the planner sees of it, [`query_tables`] all that a
-//!   query can name, [`estimate`] and [`row_count`] what the planner is told of the data.
-//! - An [`exchange_strategy`] spreads a plan over the nodes: [`aggregate_pushdown`] lets holders compute aggregates,
-//!   [`aggregate_merge`] brings them together; [`top_k_pushdown`] lets them find the first rows of an order.
-//! - [`string_views`] spells texts out for the Leader's own windows and groupings; [`hash_window`] computes some windows.
-//! - [`string_in_list`] finds the spellings of a text that is asked for in any letter case.
-//! - [`deterministic_order`] gives answers that are read in parts one order.
-//! - [`compared_strings`] is for saying why an answer is empty.
+//! - [`session`] plans SQL and range queries ([`range_filter`]), and [`query_plan`] executes the result. [`fast_path`]
+//!   plans the most common queries, and [`plan_cache`] caches plans.
+//! - [`sql_policy`] decides which SQL is accepted, based on the [`allow_list`]. [`sql_rejection`] and [`sql_error`]
+//!   produce the error messages.
+//! - [`sql`] rewrites statements where DataFusion deviates from SQL semantics. [`sql_parameters`] binds parameter
+//!   values, and [`parameter_types`] infers their types.
+//! - [`leaf`] is the only operator that reads observations. [`table`] exposes it to the planner, and [`query_tables`]
+//!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
+//! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
+//!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
+//! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader, and [`hash_window`] speeds up some
+//!   windows.
+//! - [`string_in_list`] expands case-insensitive comparisons to the spellings that occur in the data.
+//! - [`deterministic_order`] gives a total order to results that are read in parts.
+//! - [`compared_strings`] helps explain why a result is empty.
 //! - [`information_schema`] describes the tables.
-//! - [`time_ranges`] lets filters on local days prune partitions; [`output_types`] labels results with the time zone.
+//! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
+//!   zone.
 
 pub mod aggregate_merge;
 pub mod aggregate_pushdown;

@@ -1,4 +1,4 @@
-//! The types in which a result is returned, where they differ from those within a plan.
+//! Converts result columns from the types used inside a plan to the types that clients receive.
 
 use std::sync::Arc;
 
@@ -41,11 +41,11 @@ fn with_label(data_type: &DataType, zone: TimeZone) -> DataType {
     }
 }
 
-/// Returns fields such as the hour or the year as integers. Within the plan they are floats, so that dividing them does
-/// not truncate; PostgreSQL's `numeric` has both properties.
+/// Casts date fields such as the hour or year to integers in the result. Inside the plan they are floats, so that
+/// division does not truncate. PostgreSQL's `numeric` has both properties.
 pub fn with_integer_fields(plan: LogicalPlan) -> Result<LogicalPlan> {
     let is_narrowed =
-        |index: usize| plan.schema().field(index).data_type().is_floating() && is_whole_column(&plan, index);
+        |index: usize| plan.schema().field(index).data_type().is_floating() && is_integral_column(&plan, index);
     if !(0..plan.schema().fields().len()).any(is_narrowed) {
         return Ok(plan);
     }
@@ -57,10 +57,10 @@ pub fn with_integer_fields(plan: LogicalPlan) -> Result<LogicalPlan> {
     Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
-fn is_whole_column(plan: &LogicalPlan, index: usize) -> bool {
+fn is_integral_column(plan: &LogicalPlan, index: usize) -> bool {
     match plan {
-        LogicalPlan::Projection(projection) => is_whole(&projection.expr[index], &projection.input),
-        LogicalPlan::Distinct(Distinct::On(on)) => is_whole(&on.select_expr[index], &on.input),
+        LogicalPlan::Projection(projection) => is_integral(&projection.expr[index], &projection.input),
+        LogicalPlan::Distinct(Distinct::On(on)) => is_integral(&on.select_expr[index], &on.input),
         LogicalPlan::Aggregate(aggregate) => {
             let name = plan.schema().field(index).name();
             let keys = aggregate.group_expr.iter().flat_map(|key| match key {
@@ -68,36 +68,37 @@ fn is_whole_column(plan: &LogicalPlan, index: usize) -> bool {
                 key => vec![key],
             });
             let mut named = keys.chain(&aggregate.aggr_expr).filter(|expr| expr.qualified_name().1 == *name);
-            named.next().is_some_and(|expr| is_whole(expr, &aggregate.input)) && named.next().is_none()
+            named.next().is_some_and(|expr| is_integral(expr, &aggregate.input)) && named.next().is_none()
         }
         LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => {
             let column = plan.schema().qualified_field(index).into();
             let position = |input: &LogicalPlan| input.schema().maybe_index_of_column(&column);
-            plan.inputs().into_iter().any(|input| position(input).is_some_and(|index| is_whole_column(input, index)))
+            plan.inputs().into_iter().any(|input| position(input).is_some_and(|index| is_integral_column(input, index)))
         }
         LogicalPlan::SubqueryAlias(_)
         | LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
         | LogicalPlan::Distinct(_)
-        | LogicalPlan::Union(_) => plan.inputs().into_iter().all(|input| is_whole_column(input, index)),
+        | LogicalPlan::Union(_) => plan.inputs().into_iter().all(|input| is_integral_column(input, index)),
         _ => false,
     }
 }
 
-fn is_whole(expr: &Expr, input: &LogicalPlan) -> bool {
+fn is_integral(expr: &Expr, input: &LogicalPlan) -> bool {
     match expr {
         _ if expr.get_type(input.schema()).is_ok_and(|data_type| data_type.is_integer()) => true,
-        Expr::Alias(alias) => is_whole(&alias.expr, input),
+        Expr::Alias(alias) => is_integral(&alias.expr, input),
         Expr::Column(column) => {
-            input.schema().maybe_index_of_column(column).is_some_and(|index| is_whole_column(input, index))
+            input.schema().maybe_index_of_column(column).is_some_and(|index| is_integral_column(input, index))
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-            let keeps_whole = matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Modulo);
-            keeps_whole && is_whole(left, input) && is_whole(right, input)
+            let preserves_integers =
+                matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Modulo);
+            preserves_integers && is_integral(left, input) && is_integral(right, input)
         }
         Expr::AggregateFunction(call) => {
-            matches!(call.func.name(), "min" | "max") && call.params.args.iter().all(|arg| is_whole(arg, input))
+            matches!(call.func.name(), "min" | "max") && call.params.args.iter().all(|arg| is_integral(arg, input))
         }
         Expr::ScalarFunction(call) => {
             let field = match call.name() {

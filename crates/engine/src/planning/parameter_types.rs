@@ -1,10 +1,10 @@
-//! Infers the types of a statement's parameters from the expressions around them.
+//! Infers the types of a statement's parameters from the surrounding expressions.
 //!
-//! The statement is planned with its placeholders. DataFusion gives a placeholder the type of the other operand, and
-//! [`ParameterOperands`] corrects that where the operands differ in type. A placeholder that is still untyped gets the
-//! type that it is cast to, by the statement or by DataFusion's type coercion.
+//! The statement is planned with its placeholders. DataFusion assigns a placeholder the type of the other operand, and
+//! [`ParameterOperands`] corrects this for operators with mixed operand types. A placeholder that is still untyped
+//! takes the type to which the statement or DataFusion's type coercion casts it.
 //!
-//! The types are advice to drivers. A value of any type can be bound ([`super::sql_parameters`]).
+//! The types are only hints for drivers. A value of any type can be bound ([`super::sql_parameters`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 ///
 /// Unlike `LogicalPlan::get_parameter_types`, it accepts a parameter that is used with two types, and reports one.
 pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-    // Coercion fails for some untyped arguments. The other parameters still have their types then.
+    // Coercion fails for some untyped arguments, but the other parameters still have their types.
     let plan = TypeCoercion::new().analyze(plan.clone(), options).unwrap_or(plan);
     let mut types = BTreeMap::new();
     plan.apply_with_subqueries(|node| {
@@ -71,7 +71,7 @@ fn for_clients(data_type: &DataType) -> DataType {
     match data_type {
         DataType::Dictionary(_, values) => for_clients(values),
         DataType::Duration(_) | DataType::Interval(_) => INTERVAL,
-        // Microseconds hold both fractions of a second and the year 9999.
+        // Microseconds can represent both fractional seconds and the year 9999.
         DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Time32(_) | DataType::Time64(_) => DataType::Time64(TimeUnit::Microsecond),
         unsigned if unsigned.is_unsigned_integer() => DataType::Int64,
@@ -80,8 +80,8 @@ fn for_clients(data_type: &DataType) -> DataType {
     }
 }
 
-/// Gives a type to a placeholder that is an operand of a binary operator. It must precede the other planners, which
-/// decide by the types of the operands.
+/// Infers the type of a placeholder that is an operand of a binary operator. Must precede the other planners, which
+/// depend on operand types.
 #[derive(Debug)]
 pub struct ParameterOperands;
 

@@ -1,13 +1,13 @@
-//! Optimised logical plans of SQL that was asked before, so that asking again costs neither parsing nor optimising.
+//! An LRU cache of optimized logical plans, so that repeated SQL is not planned and optimized again.
 //!
-//! A plan is kept by the statement's text and the limit put on it. What it knows of the data is the table's schema,
-//! which is one for all queries of a process; partitions, their statistics and holders come in with the table, which
-//! each query puts into its own copy ([`over`]). So a kept plan is as right for the next manifest as for the one it was
-//! made over. What depends on the moment of asking, as `now()`, is folded into a plan while it is optimised: such plans
-//! are not kept.
+//! The key is the statement's text and its options, such as the limit. A plan depends only on the table schema, which
+//! is the same for all queries of a process. Partitions, statistics and replicas come from the table provider, which
+//! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
+//! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
+//! into constants.
 //!
-//! Bounded: [`PLANS_MAX`] plans of texts of [`SQL_KEPT_MAX`] bytes, and [`PLANS_BYTES_MAX`] for all; the one that was
-//! not asked for longest goes first.
+//! The cache holds at most [`PLANS_MAX`] plans and [`PLANS_BYTES_MAX`] bytes, for statements of up to
+//! [`CACHED_SQL_BYTES_MAX`] bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,23 +22,23 @@ use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
 use super::query_tables::{QueryTable, QueryTables, reads_observations};
-use crate::storage::cache_metrics::{CacheFigures, Lookups};
+use crate::storage::cache_metrics::{CacheMetrics, Lookups};
 
-/// Plans that are kept. More serve more different statements; each takes some ten kilobytes, seldom more.
+/// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
 pub const PLANS_MAX: usize = 128;
 
-/// The longest text whose plan is kept, in bytes. A list of ten thousand literals takes megabytes as a plan, and is
-/// seldom asked twice.
-const SQL_KEPT_MAX: usize = 4 << 10;
+/// The maximum length in bytes of a statement whose plan is cached. A list of ten thousand literals takes megabytes as
+/// a plan and is rarely repeated.
+const CACHED_SQL_BYTES_MAX: usize = 4 << 10;
 
-/// What kept plans may take together. A short text can make a large plan: a query of WITH is copied wherever it is
-/// named.
+/// The maximum total size of the cached plans. A short statement can have a large plan, because a WITH query is copied
+/// at each reference.
 pub const PLANS_BYTES_MAX: usize = 16 << 20;
 
-/// What a node or an expression of a plan counts as: itself, and names that it holds.
+/// The estimated size of one plan node or expression, including its names.
 const NODE_BYTES: usize = 512;
 
-/// Which of the rows are wanted, and how.
+/// The options that determine which rows a query returns and in which form.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RowSelection {
     pub limit: Option<u64>,
@@ -46,15 +46,15 @@ pub struct RowSelection {
     pub fixed_order: bool,
     /// The session time zone.
     pub time_zone: TimeZone,
-    /// No rows, and a column for each parameter: see [`super::parameter_types::describe`].
+    /// Whether to return no rows and one column per parameter. See [`super::parameter_types::describe`].
     pub parameters_only: bool,
 }
 
-/// What a plan is kept under.
+/// The key of a cached plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanKey {
     pub sql: String,
-    pub wanted: RowSelection,
+    pub selection: RowSelection,
 }
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ struct CachedPlan {
     bytes: usize,
 }
 
-/// The plans of one process, those asked last at the end.
+/// The cached plans of one process, ordered from least to most recently used.
 #[derive(Debug, Default)]
 pub struct PlanCache {
     plans: Mutex<VecDeque<CachedPlan>>,
@@ -72,10 +72,10 @@ pub struct PlanCache {
 }
 
 impl PlanCache {
-    /// The plan over these tables, if it is kept.
-    pub fn get(&self, asked: &PlanKey, tables: &QueryTables) -> Option<LogicalPlan> {
-        let source = |name: &TableReference| tables.named(name).map(QueryTable::source);
-        let plan = self.find(asked).and_then(|kept| over(kept, source).ok());
+    /// Returns the cached plan for `key`, bound to `tables`.
+    pub fn get(&self, key: &PlanKey, tables: &QueryTables) -> Option<LogicalPlan> {
+        let source = |name: &TableReference| tables.by_name(name).map(QueryTable::source);
+        let plan = self.find(key).and_then(|cached| bind_tables(cached, source).ok());
         match plan {
             Some(_) => self.lookups.hit(),
             None => self.lookups.miss(),
@@ -83,49 +83,49 @@ impl PlanCache {
         plan
     }
 
-    fn find(&self, asked: &PlanKey) -> Option<LogicalPlan> {
+    fn find(&self, key: &PlanKey) -> Option<LogicalPlan> {
         let mut plans = self.plans.lock();
-        let place = plans.iter().position(|kept| kept.key == *asked)?;
-        let found = plans.remove(place)?;
-        let plan = found.plan.clone();
-        plans.push_back(found);
+        let index = plans.iter().position(|cached| cached.key == *key)?;
+        let entry = plans.remove(index)?;
+        let plan = entry.plan.clone();
+        plans.push_back(entry);
         Some(plan)
     }
 
-    /// Keeps a plan that was optimised, if it may be kept; `before` is the same before that.
-    pub fn keep(&self, asked: PlanKey, before: &LogicalPlan, optimised: &LogicalPlan, schema: &SchemaRef) {
-        if asked.sql.len() > SQL_KEPT_MAX || !is_repeatable(before) {
+    /// Caches the `optimized` plan if it is eligible. `unoptimized` is the same plan before optimization.
+    pub fn insert(&self, key: PlanKey, unoptimized: &LogicalPlan, optimized: &LogicalPlan, schema: &SchemaRef) {
+        if key.sql.len() > CACHED_SQL_BYTES_MAX || !is_repeatable(unoptimized) {
             return;
         }
-        // A table without data: nothing of the query that the plan was made for stays behind.
+        // Bind to an empty table, so that the cache retains no state of the current query.
         let empty: Arc<dyn TableSource> = Arc::new(LogicalTableSource::new(Arc::clone(schema)));
-        let Ok(plan) = over(optimised.clone(), |_| Some(Arc::clone(&empty))) else { return };
-        let bytes = bytes_of(&plan) + asked.sql.len();
+        let Ok(plan) = bind_tables(optimized.clone(), |_| Some(Arc::clone(&empty))) else { return };
+        let bytes = estimate_bytes(&plan) + key.sql.len();
         if bytes > PLANS_BYTES_MAX {
             return;
         }
         let mut plans = self.plans.lock();
-        plans.retain(|kept| kept.key != asked);
-        while plans.len() >= PLANS_MAX || total(&plans) + bytes > PLANS_BYTES_MAX {
+        plans.retain(|cached| cached.key != key);
+        while plans.len() >= PLANS_MAX || total_bytes(&plans) + bytes > PLANS_BYTES_MAX {
             plans.pop_front();
         }
-        plans.push_back(CachedPlan { key: asked, plan, bytes });
+        plans.push_back(CachedPlan { key: key, plan, bytes });
     }
 
-    /// How it is used, and about how many bytes the plans take.
-    pub fn figures(&self) -> CacheFigures {
+    /// Returns the cache's usage metrics and approximate size in bytes.
+    pub fn metrics(&self) -> CacheMetrics {
         let plans = self.plans.lock();
-        self.lookups.figures(plans.len() as u64, total(&plans) as u64)
+        self.lookups.metrics(plans.len() as u64, total_bytes(&plans) as u64)
     }
 }
 
-fn total(plans: &VecDeque<CachedPlan>) -> usize {
-    plans.iter().map(|kept| kept.bytes).sum()
+fn total_bytes(plans: &VecDeque<CachedPlan>) -> usize {
+    plans.iter().map(|cached| cached.bytes).sum()
 }
 
-/// About what a plan takes: its nodes and expressions, and the texts that were written into it or computed while
+/// Estimates the size of a plan from its nodes, its expressions and its literals, including those computed during
 /// planning.
-fn bytes_of(plan: &LogicalPlan) -> usize {
+fn estimate_bytes(plan: &LogicalPlan) -> usize {
     let mut bytes = 0;
     let walk = plan.apply_with_subqueries(|node| {
         bytes += NODE_BYTES;
@@ -142,12 +142,15 @@ fn bytes_of(plan: &LogicalPlan) -> usize {
     if walk.is_ok() { bytes } else { usize::MAX }
 }
 
-/// The plan with every scan reading from what is now the table of that name.
-fn over(plan: LogicalPlan, table: impl Fn(&TableReference) -> Option<Arc<dyn TableSource>>) -> Result<LogicalPlan> {
+/// Rebinds every scan in `plan` to the source that `table` returns for its name.
+fn bind_tables(
+    plan: LogicalPlan,
+    table: impl Fn(&TableReference) -> Option<Arc<dyn TableSource>>,
+) -> Result<LogicalPlan> {
     let replaced = plan.transform_up_with_subqueries(|node| {
         Ok(match node {
             LogicalPlan::TableScan(mut scan) => {
-                let unknown = || DataFusionError::Plan(format!("there is no table {}", scan.table_name));
+                let unknown = || DataFusionError::Plan(format!("table {} does not exist", scan.table_name));
                 scan.source = table(&scan.table_name).ok_or_else(unknown)?;
                 Transformed::yes(LogicalPlan::TableScan(scan))
             }
@@ -157,7 +160,7 @@ fn over(plan: LogicalPlan, table: impl Fn(&TableReference) -> Option<Arc<dyn Tab
     Ok(replaced?.data)
 }
 
-/// Whether every scan can be had again by the name of its table.
+/// Returns whether every scan reads an observation table, which can be rebound by name.
 fn reads_only_observations(plan: &LogicalPlan) -> bool {
     let mut only = true;
     let walk = plan.apply_with_subqueries(|node| {
@@ -167,25 +170,25 @@ fn reads_only_observations(plan: &LogicalPlan) -> bool {
     walk.is_ok() && only
 }
 
-/// Whether the answer of a plan that is not optimised yet depends on the data alone.
+/// Returns whether the result of an unoptimized plan depends only on the data.
 pub fn is_repeatable(plan: &LogicalPlan) -> bool {
-    is_timeless(plan)
+    is_immutable(plan)
         && reads_only_observations(plan)
         && !matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_))
 }
 
-/// Whether every function gives the same for the same arguments whenever it is asked.
-fn is_timeless(plan: &LogicalPlan) -> bool {
-    let mut timeless = true;
+/// Returns whether every scalar function in `plan` is immutable.
+fn is_immutable(plan: &LogicalPlan) -> bool {
+    let mut immutable = true;
     let walk = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
                 if let Expr::ScalarFunction(function) = expr {
-                    timeless &= function.func.signature().volatility == Volatility::Immutable;
+                    immutable &= function.func.signature().volatility == Volatility::Immutable;
                 }
-                Ok(if timeless { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+                Ok(if immutable { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
             })
         })
     });
-    walk.is_ok() && timeless
+    walk.is_ok() && immutable
 }

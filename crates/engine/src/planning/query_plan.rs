@@ -1,4 +1,4 @@
-//! A plan that is ready to run: what it will read, and its rows.
+//! An executable query plan and the partitions that it reads.
 
 use std::sync::Arc;
 
@@ -21,123 +21,127 @@ use overlay_scheduler::meter::Meter;
 
 use super::hash_window::HashWindowExec;
 use super::leaf::OverlayScanExec;
-use super::sql::limits::EVERY_ROW;
+use super::sql::limits::UNREACHABLE_LIMIT;
 use crate::exchange::leaf_reader::QueryContext;
-use crate::execution::scheduled_plan::{PlanScheduling, in_turns, without_scheduling};
+use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
 
-/// A plan, ready to run.
+/// A physical plan that is ready to execute.
 pub struct QueryPlan {
-    /// Of the answer: that of the plan, with names for people.
+    /// The result schema: the plan's schema with user-facing column names.
     pub(super) schema: SchemaRef,
     pub(super) plan: Arc<dyn ExecutionPlan>,
     pub(super) task: Arc<TaskContext>,
-    /// Knows what memory the plan did not get.
+    /// The query's meter, which records failed memory reservations.
     pub(super) meter: Arc<Meter>,
-    /// It came the short way: nothing that it computes itself is worth a turn.
-    pub(super) is_short: bool,
-    /// It tells of another plan, which it carries out.
-    pub(super) is_analysis: bool,
-    /// Whether its answer is right for as long as the data are the same: not with `now()`, `random()` or EXPLAIN.
+    /// Whether the plan came from the fast path. Such a plan computes too little to need time slices.
+    pub(super) is_fast_path: bool,
+    /// Whether the plan is an EXPLAIN ANALYZE.
+    pub(super) is_explain_analyze: bool,
+    /// Whether the result stays valid while the data is unchanged. This is false for `now()`, `random()` and EXPLAIN.
     pub is_repeatable: bool,
-    /// Rows of the unpruned partitions, cut at the limit, where that is the size of the answer; else `None`.
+    /// The row count of the unpruned partitions, capped at the limit, or `None` if that does not estimate the result
+    /// size.
     pub rows_estimate: Option<u64>,
-    /// The partitions that some leaf reads, after pruning.
+    /// The partitions that the leaves read, after pruning.
     pub partitions: Vec<PartitionId>,
 }
 
 impl QueryPlan {
-    /// The schema of the answer.
+    /// Returns the result schema.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
-    /// Whether it computes nothing: it is nothing but a leaf, and rows leave it as they come.
-    pub fn passes_rows_on(&self) -> bool {
+    /// Returns whether the plan is a single leaf, which forwards rows without any computation.
+    pub fn is_pass_through(&self) -> bool {
         self.plan.is::<OverlayScanExec>()
     }
 
-    /// Lets what the plan computes be computed in turns, and told to their meter, where it is more than passing rows
-    /// on. Gives whether that is so; if not, whoever reads the plan is to meter it.
-    pub fn take_turns(&mut self, taking: &PlanScheduling) -> Result<bool> {
-        if self.is_short || self.passes_rows_on() {
+    /// Makes the plan run in metered time slices, unless it only forwards rows. If this returns `false`, the plan is
+    /// unchanged and the caller must meter it.
+    pub fn enable_scheduling(&mut self, scheduling: &PlanScheduling) -> Result<bool> {
+        if self.is_fast_path || self.is_pass_through() {
             return Ok(false);
         }
-        self.plan = in_turns(Arc::clone(&self.plan), taking)?;
+        self.plan = with_scheduling(Arc::clone(&self.plan), scheduling)?;
         Ok(true)
     }
 
-    /// Starts the plan on the current runtime. A plan that is nothing but a leaf gives its rows as they came; if they
-    /// are wanted `packed`, because they go on so, this node's own are packed where they are scanned.
+    /// Starts the plan on the current runtime.
+    ///
+    /// A plan that is a single leaf returns rows in the encoding in which they arrived. Set `packed` if the rows will
+    /// be forwarded as blocks, so that local rows are encoded during the scan.
     pub fn execute(&self, packed: bool) -> Result<BoxStream<'static, Result<RowSlice>>> {
         if let Some(leaf) = self.plan.downcast_ref::<OverlayScanExec>() {
-            return Ok(leaf.arrivals(packed));
+            return Ok(leaf.row_slices(packed));
         }
         let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task))?;
         let meter = Arc::clone(&self.meter);
-        // A sort that is refused memory tries to spill, and tells only that it cannot.
-        let batches = batches.map_err(move |error| match (error.find_root(), meter.last_refusal()) {
-            (DataFusionError::ResourcesExhausted(_), Some(words)) => DataFusionError::ResourcesExhausted(words),
+        // A sort that runs out of memory tries to spill and reports only that it cannot. Restore the original error.
+        let batches = batches.map_err(move |error| match (error.find_root(), meter.last_allocation_error()) {
+            (DataFusionError::ResourcesExhausted(_), Some(message)) => DataFusionError::ResourcesExhausted(message),
             _ => error,
         });
-        if self.is_analysis {
-            return Ok(batches.map(|batch| Ok(readable(&batch?)?.into())).boxed());
+        if self.is_explain_analyze {
+            return Ok(batches.map(|batch| Ok(clean_analysis(&batch?)?.into())).boxed());
         }
         if self.schema == self.plan.schema() {
             return Ok(batches.map_ok(RowSlice::from).boxed());
         }
         let schema = Arc::clone(&self.schema);
-        let named = move |batch: RecordBatch| {
+        let rename = move |batch: RecordBatch| {
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            let named = RecordBatch::try_new_with_options(Arc::clone(&schema), batch.columns().to_vec(), &options)?;
-            Ok(RowSlice::from(named))
+            let renamed = RecordBatch::try_new_with_options(Arc::clone(&schema), batch.columns().to_vec(), &options)?;
+            Ok(RowSlice::from(renamed))
         };
-        Ok(batches.map(move |batch| batch.and_then(&named)).boxed())
+        Ok(batches.map(move |batch| batch.and_then(&rename)).boxed())
     }
 }
 
-/// A plan that is nothing but a leaf, without what the planner puts above every one so that operators pause: then its rows
-/// go on in the blocks that they came in.
+/// Removes the `CooperativeExec` that DataFusion inserts above a lone leaf, so that rows can be forwarded in the blocks
+/// in which they arrived.
 pub(super) fn bare_leaf(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
-    let below = plan.downcast_ref::<CooperativeExec>().map(CooperativeExec::input);
-    below.filter(|below| below.is::<OverlayScanExec>()).cloned().unwrap_or(plan)
+    let input = plan.downcast_ref::<CooperativeExec>().map(CooperativeExec::input);
+    input.filter(|input| input.is::<OverlayScanExec>()).cloned().unwrap_or(plan)
 }
 
-/// The rows of EXPLAIN ANALYZE without the operators that only we put between those of the statement.
-fn readable(analysis: &RecordBatch) -> Result<RecordBatch> {
+/// Removes the scheduling wrappers from the output of EXPLAIN ANALYZE.
+fn clean_analysis(analysis: &RecordBatch) -> Result<RecordBatch> {
     let columns = analysis.columns().iter().map(|column| match column.as_string_opt::<i32>() {
-        Some(texts) => {
-            Arc::new(texts.iter().map(|text| text.map(without_scheduling)).collect::<StringArray>()) as ArrayRef
+        Some(strings) => {
+            Arc::new(strings.iter().map(|text| text.map(without_scheduling)).collect::<StringArray>()) as ArrayRef
         }
         None => Arc::clone(column),
     });
     Ok(RecordBatch::try_new(analysis.schema(), columns.collect())?)
 }
 
-/// Whether what is below may end early, or never begin: for a limit, unless something between reads all of it first;
-/// as a branch, always, because one side of a join may show that the other is not needed, and one part of a union may
-/// have all rows of a limit.
+/// The reasons for which a subtree may end early or never start.
+///
+/// A limit applies unless an operator in between consumes its whole input first. A branch always applies: one side of a
+/// join can make the other unnecessary, and one input of a union can satisfy a limit by itself.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MayStop {
     limit: bool,
     branch: bool,
 }
 
-/// Tells the coverage sink about every leaf of the final plan.
+/// Registers every leaf of the final plan with the coverage sink.
 pub(super) fn register_leaves(
     plan: &Arc<dyn ExecutionPlan>,
     context: &QueryContext,
     mut may_stop: MayStop,
-    each: &mut dyn FnMut(&OverlayScanExec),
+    on_leaf: &mut dyn FnMut(&OverlayScanExec),
 ) -> Result<()> {
     if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
-        let may = may_stop.limit || may_stop.branch || leaf.fetch().is_some();
-        context.sink.planned(leaf.leaf(), leaf.dataset(), may, leaf.pruned());
-        each(leaf);
+        let leaf_may_stop = may_stop.limit || may_stop.branch || leaf.fetch().is_some();
+        context.sink.register_leaf(leaf.leaf(), leaf.dataset(), leaf_may_stop, leaf.pruned());
+        on_leaf(leaf);
     }
     if plan.is::<SortExec>() || plan.is::<HashWindowExec>() {
         may_stop.limit = false;
     } else {
-        may_stop.limit |= plan.fetch().is_some_and(|fetch| fetch < EVERY_ROW as usize);
+        may_stop.limit |= plan.fetch().is_some_and(|fetch| fetch < UNREACHABLE_LIMIT as usize);
     }
     may_stop.branch |= may_stop.limit && (plan.is::<UnionExec>() || plan.is::<InterleaveExec>());
     may_stop.branch |= plan.is::<HashJoinExec>()
@@ -146,7 +150,7 @@ pub(super) fn register_leaves(
         || plan.is::<SymmetricHashJoinExec>()
         || plan.is::<CrossJoinExec>();
     for child in plan.children() {
-        register_leaves(child, context, may_stop, each)?;
+        register_leaves(child, context, may_stop, on_leaf)?;
     }
     Ok(())
 }

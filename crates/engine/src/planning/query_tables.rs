@@ -1,4 +1,4 @@
-//! The tables that a query can name, one for each data set.
+//! The tables that a query can refer to, one per dataset.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -14,10 +14,10 @@ use overlay_cluster::routing::DatasetId;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
 
-/// The tables of one query, in the order of their data sets.
+/// The tables of one query, in dataset order.
 pub struct QueryTables(Vec<QueryTable>);
 
-/// One of them.
+/// A table of one query.
 pub struct QueryTable {
     pub name: Arc<str>,
     pub table: Arc<OverlayTable>,
@@ -25,59 +25,60 @@ pub struct QueryTable {
 }
 
 impl QueryTable {
-    /// As plans refer to it.
+    /// Returns the table as a source for logical plans.
     pub fn source(&self) -> Arc<dyn TableSource> {
         provider_as_source(Arc::clone(&self.table) as Arc<dyn TableProvider>)
     }
 }
 
-/// Whether a scan reads one of them, and not what only has its name: a description, the hours of a day.
+/// Returns whether `scan` reads an observation table, as opposed to a description or a generated series that has the
+/// same name.
 pub fn reads_observations(scan: &TableScan) -> bool {
     let provider = source_as_provider(&scan.source);
     provider.is_ok_and(|provider| provider.as_ref().downcast_ref::<OverlayTable>().is_some())
 }
 
 impl QueryTables {
-    /// Over the partitions that the query is pinned to.
+    /// Creates the tables over the partitions that the query is pinned to.
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
         let leaves = Arc::new(AtomicU32::new(0));
         let tables =
-            DatasetId::each(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(dataset, pinned)| {
+            DatasetId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(dataset, pinned)| {
                 let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &leaves)?);
                 Ok(QueryTable { name: Arc::clone(&pinned.name), table, dataset })
             });
         Ok(QueryTables(tables.collect::<Result<_>>()?))
     }
 
-    /// All of them.
+    /// Returns an iterator over the tables.
     pub fn iter(&self) -> impl Iterator<Item = &QueryTable> {
         self.0.iter()
     }
 
-    /// What they are called.
+    /// Returns the table names.
     pub fn names(&self) -> Vec<String> {
         self.0.iter().map(|table| table.name.to_string()).collect()
     }
 
-    /// That of the data set.
-    pub fn of(&self, dataset: DatasetId) -> Option<&QueryTable> {
+    /// Returns the table of `dataset`.
+    pub fn by_dataset(&self, dataset: DatasetId) -> Option<&QueryTable> {
         self.0.iter().find(|table| table.dataset == dataset)
     }
 
-    /// That of the name in a plan.
-    pub fn named(&self, name: &TableReference) -> Option<&QueryTable> {
+    /// Returns the table that a plan refers to by `name`.
+    pub fn by_name(&self, name: &TableReference) -> Option<&QueryTable> {
         self.0.iter().find(|table| *table.name == *name.table())
     }
 
-    /// The rows that all scans of a plan will give together, at a guess; `None` where nobody has counted.
+    /// Estimates the total number of rows that the scans of `plan` return. Returns `None` if statistics are missing.
     pub fn rows_expected(&self, plan: &LogicalPlan) -> Option<f64> {
         let mut expected = Some(0.0);
         let walk = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node
                 && reads_observations(scan)
             {
-                let rows = self.named(&scan.table_name).map(|named| named.table.rows_expected(scan)).transpose()?;
-                expected = expected.zip(rows.flatten()).map(|(before, rows)| before + rows);
+                let rows = self.by_name(&scan.table_name).map(|entry| entry.table.rows_expected(scan)).transpose()?;
+                expected = expected.zip(rows.flatten()).map(|(total, rows)| total + rows);
             }
             Ok(TreeNodeRecursion::Continue)
         });

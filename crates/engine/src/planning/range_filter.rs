@@ -1,4 +1,4 @@
-//! The filter query of the earlier systems: a parameter, a range, dates, a box, columns.
+//! Translates a range query's filters (parameter, concentration, dates, bounding box and others) into an expression.
 
 use datafusion::common::Result;
 use datafusion::functions::string::expr_fn::{btrim, contains, lower};
@@ -17,7 +17,7 @@ use crate::functions::datetime::zone_rules::ZoneRules;
 pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
     let mut conditions = Vec::new();
     if let Some(parameter) = &filter.parameter {
-        conditions.push(same_parameter(parameter, partitions));
+        conditions.push(parameter_condition(parameter, partitions));
     }
     if let Some(min) = filter.min {
         conditions.push(col("concentration").gt_eq(lit(min)));
@@ -42,7 +42,7 @@ pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: T
         });
     }
     if let Some(agency) = &filter.agency {
-        // Some names of the data set end with a blank.
+        // Some agency names in the dataset have a trailing space.
         conditions.push(lower(btrim(vec![col("agency")])).eq(lit(agency.trim().to_lowercase())));
     }
     if let Some(part) = &filter.site_contains {
@@ -57,20 +57,23 @@ pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: T
     Ok(conditions.into_iter().reduce(Expr::and))
 }
 
-/// Where every partition says which parameters it has, the spellings that occur are compared with, which statistics
-/// can decide; else every value is brought to lower case, which they cannot.
-fn same_parameter(parameter: &str, partitions: &[PinnedPartition]) -> Expr {
-    let wanted = parameter.to_lowercase();
+/// Builds a case-insensitive comparison with `parameter`.
+///
+/// If every partition lists its parameters, compares with the spellings that occur, so that statistics can prune.
+/// Otherwise, converts each value to lower case, which prevents pruning.
+fn parameter_condition(parameter: &str, partitions: &[PinnedPartition]) -> Expr {
+    let lowercase = parameter.to_lowercase();
     let mut spellings = Vec::new();
     for partition in partitions {
         let Some(names) = partition.stats.as_ref().and_then(|stats| stats.parameters()) else {
-            return lower(col("parameter")).eq(lit(wanted));
+            return lower(col("parameter")).eq(lit(lowercase));
         };
-        spellings.extend(names.iter().filter(|name| name.to_lowercase() == wanted));
+        spellings.extend(names.iter().filter(|name| name.to_lowercase() == lowercase));
     }
     spellings.sort_unstable();
     spellings.dedup();
     let condition = spellings.iter().map(|name| col("parameter").eq(lit(name.as_str()))).reduce(Expr::or);
-    // No partition has it: a value that occurs nowhere, so that all are pruned and the answer still has coverage.
+    // If no partition has the parameter, compare with it anyway. All partitions are pruned, and the result still has
+    // coverage.
     condition.unwrap_or_else(|| col("parameter").eq(lit(parameter)))
 }

@@ -1,4 +1,4 @@
-//! `RowCountExec`: the number of rows below it, as one row; what `count(*)` without groups is.
+//! `RowCountExec`, which implements `count(*)` without GROUP BY.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use futures::{TryStreamExt, stream};
 
 use super::unary_operator::unary_operator;
 
-/// Counts the rows of an input of one partition.
+/// Counts the rows of a single-partition input.
 #[derive(Debug)]
 pub struct RowCountExec {
     input: Arc<dyn ExecutionPlan>,
@@ -53,7 +53,7 @@ impl ExecutionPlan for RowCountExec {
         let schema = Arc::clone(&self.schema);
         let counted = stream::once(async move {
             let rows = input.try_fold(0u64, |rows, batch| async move { Ok(rows + batch.num_rows() as u64) }).await?;
-            // More rows than 63 bits count are not held anywhere.
+            // No table has more than 2^63 rows.
             let rows = Int64Array::from(vec![i64::try_from(rows).unwrap_or(i64::MAX)]);
             Ok(RecordBatch::try_new(schema, vec![Arc::new(rows)])?)
         });

@@ -1,7 +1,7 @@
-//! Plans range queries and SQL over the leaf.
+//! Configures DataFusion and plans range queries and SQL.
 //!
-//! A session lives as long as its query. All sessions of a process share one runtime environment: a memory pool, no
-//! spilling to disk, and an object-store registry with nothing in it, so that no path can be read.
+//! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool,
+//! does not spill to disk, and has an empty object-store registry so that no file can be read.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -32,21 +32,21 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
-use overlay_core::api::request::{Ask, CATALOG, RangeFilter, SCHEMA, default_table};
+use overlay_core::api::request::{CATALOG, QueryKind, RangeFilter, SCHEMA, default_table};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
 use super::deterministic_order::in_fixed_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
-use super::fast_path::ShortPlanner;
+use super::fast_path::FastPathPlanner;
 use super::output_types::{in_time_zone, with_integer_fields};
 use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
 use super::range_filter::filter_expr;
-use super::sql_error::{StatementFault, no_table, planner_message};
-use super::sql_rejection::SqlRefusal;
+use super::sql_error::{StatementError, planner_message, unknown_table_message};
+use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
 use super::{allow_list, hash_window, information_schema, sql_policy};
 use crate::exchange::leaf_reader::{PinnedTable, QueryContext};
@@ -55,41 +55,42 @@ use crate::functions::interval_multiply::IntervalProducts;
 use crate::functions::string_reservations::FunctionMemory;
 use crate::functions::{nowcast, string_limits};
 use crate::message::ScanPath;
-use crate::planning::sql::bounded_rules::{bounded_rules, while_wanted};
+use crate::planning::sql::bounded_rules::{bounded_rules, with_cancellation};
 use crate::planning::sql::decimals::DecimalOperators;
 use crate::planning::sql::join_using::SharedColumns;
-use crate::planning::sql::semi_joins::DistinctPartners;
+use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
 use crate::planning::sql::signed_results::SignedResults;
 use crate::planning::sql::times::TimePlanner;
 use crate::planning::sql::{aggregates, analysis, cast_labels, common_types, lowering, output_names, plan_properties};
-use crate::storage::cache_metrics::CacheFigures;
+use crate::storage::cache_metrics::CacheMetrics;
 
-/// Fewer rows than this out of all leaves are not worth dividing among threads: handing them over and bringing the
-/// parts together takes as long as what is done with them.
-const ROWS_TO_DIVIDE_MIN: f64 = 500_000.0;
+/// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
+/// as the computation.
+const PARALLEL_ROWS_MIN: f64 = 500_000.0;
 
-/// The same where they are joined.
-const ROWS_TO_JOIN_DIVIDED_MIN: f64 = 300_000.0;
+/// The minimum row count for parallel execution of a plan with a join.
+const PARALLEL_JOIN_ROWS_MIN: f64 = 300_000.0;
 
-/// The same where a window makes them be sorted, which takes several times as long.
-const ROWS_TO_SORT_DIVIDED_MIN: f64 = 100_000.0;
+/// The minimum row count for parallel execution of a plan with a window, whose sort takes several times as long per
+/// row.
+const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
 
-/// Why a query could not be planned.
+/// The reason that a query could not be planned.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// The client can mend it.
+    /// The query is invalid, and the client can correct it.
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]
-    Refused(#[from] SqlRefusal),
-    /// It cannot.
+    Rejected(#[from] SqlRejection),
+    /// Planning failed for a reason that the client cannot correct.
     #[error("planning failed: {0}")]
     Failed(String),
 }
 
 impl From<DataFusionError> for PlanError {
     fn from(error: DataFusionError) -> PlanError {
-        // What stands around it names rules of the optimizer, not the statement.
+        // The outer errors only name optimizer rules, which mean nothing to the user.
         let root = error.find_root();
         match root {
             DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
@@ -99,16 +100,16 @@ impl From<DataFusionError> for PlanError {
     }
 }
 
-/// How the planner sees the table's texts.
+/// The representation in which the planner sees string columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Spelling {
-    /// As dictionaries, as they are held.
-    Coded,
-    /// In plain types: slower, but some functions know no others.
+enum StringRepresentation {
+    /// Dictionaries, as stored.
+    Dictionary,
+    /// Plain strings. These are slower, but some functions accept nothing else.
     Plain,
 }
 
-/// A physical plan, and what it runs with.
+/// A physical plan and its execution context.
 struct PhysicalPlan {
     plan: Arc<dyn ExecutionPlan>,
     task: Arc<TaskContext>,
@@ -116,26 +117,28 @@ struct PhysicalPlan {
     is_repeatable: bool,
 }
 
-/// Schemas whose tables describe those of these names.
+/// The metadata schemas for one list of table names.
 struct DescribedTables {
     names: Vec<String>,
     schemas: [(&'static str, Arc<dyn SchemaProvider>); 2],
 }
 
-/// What all sessions of a process share.
+/// The planner state that all sessions of a process share.
 pub struct Engine {
-    /// A session without a table, from which those of queries are made: its functions and rules are the same for all.
+    /// The template for per-query sessions. It has the functions and rules but no tables.
     state: SessionState,
     task: Arc<TaskContext>,
-    short: ShortPlanner,
+    fast_path: FastPathPlanner,
     plans: PlanCache,
-    /// As they were when somebody asked last.
+    /// The metadata schemas for the most recently used list of tables.
     described: Mutex<Option<Arc<DescribedTables>>>,
 }
 
 impl Engine {
-    /// `memory_bytes_max` bounds what all plans of the process hold together; `tables` are what the data sets are
-    /// called that are always there, the first of a query's tables. All tables have this schema.
+    /// Creates an engine for tables that all have `schema`.
+    ///
+    /// `memory_bytes_max` limits the total memory of all plans in the process. `tables` names the configured datasets,
+    /// which come first in every query's table list.
     pub fn new(
         memory_bytes_max: usize,
         tables: &[String],
@@ -149,32 +152,32 @@ impl Engine {
             .build_arc()?;
         let state = session_state(runtime, target_partitions, &TreeExchange);
         let task = Arc::new(with_allowed_functions(&state));
-        let short = ShortPlanner::new(tables, schema)?;
-        Ok(Engine { state, task, short, plans: PlanCache::default(), described: Mutex::default() })
+        let fast_path = FastPathPlanner::new(tables, schema)?;
+        Ok(Engine { state, task, fast_path, plans: PlanCache::default(), described: Mutex::default() })
     }
 
-    /// The columns that all tables have.
+    /// Returns the schema that all tables share.
     pub fn schema(&self) -> &SchemaRef {
-        self.short.schema()
+        self.fast_path.schema()
     }
 
-    /// How the plans of SQL that are kept for when they are asked for again are used.
-    pub fn plan_figures(&self) -> CacheFigures {
-        self.plans.figures()
+    /// Returns the metrics of the plan cache.
+    pub fn plan_cache_metrics(&self) -> CacheMetrics {
+        self.plans.metrics()
     }
 
-    /// The optimizer rules of the planner by name, in the order in which they are applied: logical ones, then physical.
+    /// Returns the names of the optimizer rules in application order: logical rules, then physical rules.
     pub fn rules(&self) -> Vec<&str> {
         let logical = self.state.optimizers().iter().map(|rule| rule.name());
         logical.chain(self.state.physical_optimizers().iter().map(|rule| rule.name())).collect()
     }
 
-    /// The same without the optimizer rules of these names. A rule may change how long an answer takes, never the
-    /// answer: this is for finding those that do.
+    /// Disables the named optimizer rules. Tests use this to find rules that change a result instead of only its speed.
     pub fn without_rules(self, names: &[String]) -> Engine {
-        let is_kept = |name: &str| !names.iter().any(|left_out| left_out == name);
-        let logical = self.state.optimizers().iter().filter(|rule| is_kept(rule.name())).cloned().collect();
-        let physical = self.state.physical_optimizers().iter().filter(|rule| is_kept(rule.name())).cloned().collect();
+        let is_enabled = |name: &str| !names.iter().any(|disabled| disabled == name);
+        let logical = self.state.optimizers().iter().filter(|rule| is_enabled(rule.name())).cloned().collect();
+        let physical =
+            self.state.physical_optimizers().iter().filter(|rule| is_enabled(rule.name())).cloned().collect();
         let state = SessionStateBuilder::new_from_existing(self.state)
             .with_optimizer_rules(logical)
             .with_physical_optimizer_rules(physical)
@@ -182,178 +185,206 @@ impl Engine {
         Engine { state, ..self }
     }
 
-    /// The functions that a predicate may name: those of every session that the allow-list has.
+    /// Returns a context with the allow-listed functions, which predicates may call.
     pub fn functions(&self) -> Arc<TaskContext> {
         Arc::clone(&self.task)
     }
 
-    /// Plans the question over the partitions that `context` is pinned to. Nothing is sent yet.
+    /// Plans a query over the partitions that `context` is pinned to. No request is sent yet.
     pub async fn plan(
         &self,
         context: &Arc<QueryContext>,
-        ask: &Ask,
-        wanted: RowSelection,
+        query: &QueryKind,
+        selection: RowSelection,
     ) -> Result<QueryPlan, PlanError> {
-        // DataFusion counts rows in 64 bits with a sign; more than that is no limit.
-        let limit = wanted.limit.filter(|limit| i64::try_from(*limit).is_ok());
-        let wanted = RowSelection { limit, ..wanted };
-        let statement = match ask {
-            Ask::Range(_) => None,
-            Ask::Sql(sql) => Some(sql_policy::parse(sql, self.short.schema())?),
+        // DataFusion counts rows in signed 64-bit integers, so treat a larger limit as none.
+        let limit = selection.limit.filter(|limit| i64::try_from(*limit).is_ok());
+        let selection = RowSelection { limit, ..selection };
+        let statement = match query {
+            QueryKind::Range(_) => None,
+            QueryKind::Sql(sql) => Some(sql_policy::parse(sql, self.fast_path.schema())?),
         };
-        let is_direct = !wanted.fixed_order && !wanted.parameters_only;
-        let short = self.plan_short(context, ask, statement.as_ref(), wanted).filter(|_| is_direct);
-        let is_short = short.is_some();
-        let PhysicalPlan { plan, task, is_repeatable } = match short {
-            // The short way takes columns and literals, and no function.
+        let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
+        let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
+        let is_fast_path = fast_plan.is_some();
+        let PhysicalPlan { plan, task, is_repeatable } = match fast_plan {
+            // The fast path accepts only columns and literals, so its result is always repeatable.
             Some(plan) => PhysicalPlan { plan, task: Arc::clone(&self.task), is_repeatable: true },
-            None => self.plan_long(context, ask, statement, wanted).await?,
+            None => self.plan_full(context, query, statement, selection).await?,
         };
-        let plan = in_time_zone(plan, wanted.time_zone)?;
+        let plan = in_time_zone(plan, selection.time_zone)?;
         let (mut rows_estimate, mut partitions) = (None, Vec::new());
         register_leaves(&plan, context, MayStop::default(), &mut |leaf| {
             rows_estimate = leaf.rows_estimate();
             partitions.extend(leaf.partitions());
         })?;
-        if matches!(ask, Ask::Sql(_)) {
+        if matches!(query, QueryKind::Sql(_)) {
             rows_estimate = None;
         }
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
-        let is_analysis = plan.is::<AnalyzeExec>();
+        let is_explain_analyze = plan.is::<AnalyzeExec>();
         let schema = output_names::unique(&plan.schema());
         let meter = Arc::clone(&context.meter);
-        Ok(QueryPlan { schema, plan, task, meter, is_short, is_analysis, is_repeatable, rows_estimate, partitions })
+        Ok(QueryPlan {
+            schema,
+            plan,
+            task,
+            meter,
+            is_fast_path,
+            is_explain_analyze,
+            is_repeatable,
+            rows_estimate,
+            partitions,
+        })
     }
 
-    /// See [`ShortPlanner`].
-    fn plan_short(
+    /// Tries to plan the query with the [`FastPathPlanner`].
+    fn plan_fast_path(
         &self,
         context: &Arc<QueryContext>,
-        ask: &Ask,
+        query: &QueryKind,
         statement: Option<&Statement>,
         RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        // The reference goes the long way, and so does a table with other columns, which only tests have.
-        if context.scan_path == ScanPath::Reference || &context.relay.schema != self.short.schema() {
+        // The reference scan path always uses the full planner. So does a table with another schema, which occurs only
+        // in tests.
+        if context.scan_path == ScanPath::Reference || &context.relay.schema != self.fast_path.schema() {
             return None;
         }
-        let short = match (ask, statement) {
-            (Ask::Range(filter), _) => {
+        let recognized = match (query, statement) {
+            (QueryKind::Range(filter), _) => {
                 let dataset = dataset_of(filter, &context.tables).ok()?;
-                self.short.read_range(dataset, filter, &dataset.of(&context.tables)?.partitions, time_zone)?
+                self.fast_path.recognize_range(
+                    dataset,
+                    filter,
+                    &dataset.get_in(&context.tables)?.partitions,
+                    time_zone,
+                )?
             }
-            (Ask::Sql(_), statement) => self.short.read_sql(statement?, &self.state)?,
+            (QueryKind::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &self.state)?,
         };
-        self.short.plan(&short, context, &self.state, limit, time_zone)
+        self.fast_path.plan(&recognized, context, &self.state, limit, time_zone)
     }
 
-    /// Through all of DataFusion's planner. SQL that it refuses is planned again, in another spelling.
-    async fn plan_long(
+    /// Plans the query with DataFusion's full planner. If SQL fails to plan, retries with plain strings and labelled
+    /// casts.
+    async fn plan_full(
         &self,
         context: &Arc<QueryContext>,
-        ask: &Ask,
+        query: &QueryKind,
         statement: Option<Statement>,
-        wanted: RowSelection,
+        selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
         let Some(mut statement) = statement else {
-            return self.plan_as(context, ask, None, Spelling::Coded, wanted).await;
+            return self.plan_catching_panics(context, query, None, StringRepresentation::Dictionary, selection).await;
         };
-        if !sql_policy::query_of(&mut statement).is_some_and(|statement| cast_labels::has_twins(statement)) {
-            let first = self.plan_as(context, ask, Some(statement.clone()), Spelling::Coded, wanted).await;
-            if first.is_ok() || matches!(first, Err(PlanError::Refused(_))) {
+        if !sql_policy::query_of(&mut statement)
+            .is_some_and(|statement| cast_labels::groups_by_value_and_cast(statement))
+        {
+            let first = self
+                .plan_catching_panics(
+                    context,
+                    query,
+                    Some(statement.clone()),
+                    StringRepresentation::Dictionary,
+                    selection,
+                )
+                .await;
+            if first.is_ok() || matches!(first, Err(PlanError::Rejected(_))) {
                 return first;
             }
         }
         if let Some(statement) = sql_policy::query_of(&mut statement) {
             cast_labels::label(statement);
         }
-        // Its words are without the types that only we have.
-        self.plan_as(context, ask, Some(statement), Spelling::Plain, wanted).await
+        // An error from this attempt does not mention internal dictionary types.
+        self.plan_catching_panics(context, query, Some(statement), StringRepresentation::Plain, selection).await
     }
 
-    /// A planner that panics fails this query, in words.
-    async fn plan_as(
+    /// Runs the planner and converts a panic into an error for this query.
+    async fn plan_catching_panics(
         &self,
         context: &Arc<QueryContext>,
-        ask: &Ask,
+        query: &QueryKind,
         statement: Option<Statement>,
-        spelling: Spelling,
-        wanted: RowSelection,
+        representation: StringRepresentation,
+        selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
-        let planning = AssertUnwindSafe(self.plan_once(context, ask, statement, spelling, wanted));
-        let panicked =
-            |_| Err(PlanError::Failed("the planner cannot cope with this statement; write it otherwise".into()));
+        let planning = AssertUnwindSafe(self.plan_once(context, query, statement, representation, selection));
+        let panicked = |_| Err(PlanError::Failed("internal error in the planner; try rewriting the statement".into()));
         planning.catch_unwind().await.unwrap_or_else(panicked)
     }
 
     async fn plan_once(
         &self,
         context: &Arc<QueryContext>,
-        ask: &Ask,
+        query: &QueryKind,
         statement: Option<Statement>,
-        spelling: Spelling,
-        wanted: RowSelection,
+        representation: StringRepresentation,
+        selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
         let tables = QueryTables::try_new(context)?;
-        let mut state = self.session(&tables, spelling)?;
-        state.config_mut().options_mut().execution.time_zone = Some(wanted.time_zone.name().to_owned());
-        let asked = match ask {
-            Ask::Sql(sql) => Some(PlanKey { sql: sql.clone(), wanted }),
-            Ask::Range(_) => None,
+        let mut state = self.session(&tables, representation)?;
+        state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
+        let key = match query {
+            QueryKind::Sql(sql) => Some(PlanKey { sql: sql.clone(), selection }),
+            QueryKind::Range(_) => None,
         };
-        let kept = asked.as_ref().and_then(|asked| self.plans.get(asked, &tables));
-        let (optimised, planned_from) = match kept {
-            Some(kept) => (kept, None),
+        let cached = key.as_ref().and_then(|key| self.plans.get(key, &tables));
+        let (optimized, planned_from) = match cached {
+            Some(cached) => (cached, None),
             None => {
-                let logical = match (ask, statement) {
-                    (Ask::Range(filter), _) => {
-                        plan_range(&tables, dataset_of(filter, &context.tables)?, filter, wanted.time_zone)?
+                let logical = match (query, statement) {
+                    (QueryKind::Range(filter), _) => {
+                        plan_range(&tables, dataset_of(filter, &context.tables)?, filter, selection.time_zone)?
                     }
-                    (Ask::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
-                    (Ask::Sql(_), None) => return Err(PlanError::Failed("a statement was not parsed".to_owned())),
+                    (QueryKind::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
+                    (QueryKind::Sql(_), None) => {
+                        return Err(PlanError::Failed("SQL query has no parsed statement".to_owned()));
+                    }
                 };
-                let logical = match wanted.parameters_only {
+                let logical = match selection.parameters_only {
                     true => parameter_types::describe(logical, state.config_options())?,
-                    false => limited(logical, wanted.limit)?,
+                    false => with_limit(logical, selection.limit)?,
                 };
-                let logical = if wanted.fixed_order { in_fixed_order(logical)? } else { logical };
-                (while_wanted(&context.stop, || state.optimize(&logical))?, Some(logical))
+                let logical = if selection.fixed_order { in_fixed_order(logical)? } else { logical };
+                (with_cancellation(&context.stop, || state.optimize(&logical))?, Some(logical))
             }
         };
         let threads = state.config().target_partitions();
-        let has_window = has_window(&optimised);
+        let has_window = has_window(&optimized);
         let runtime = metered(state.runtime_env(), &context.meter);
         let options = state.config_mut().options_mut();
         options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
-        options.execution.target_partitions = match tables.rows_expected(&optimised) {
-            Some(rows) if rows < rows_to_divide_min(&optimised) => 1,
+        options.execution.target_partitions = match tables.rows_expected(&optimized) {
+            Some(rows) if rows < parallel_rows_min(&optimized) => 1,
             _ => threads,
         };
-        // It hands a LIMIT down through a window, which then sees too few rows (datafusion#25350).
+        // This optimization pushes a LIMIT through a window, which then sees too few rows (datafusion#25350).
         options.optimizer.enable_distinct_aggregation_soft_limit = !has_window;
-        // Sorted parts of a union that are brought together may fail the planner's own check.
-        options.optimizer.repartition_sorts = spelling == Spelling::Coded;
-        // Functions are given the options as they were when the query began, unless told otherwise.
+        // Merging the sorted inputs of a union can fail the planner's sanity check.
+        options.optimizer.repartition_sorts = representation == StringRepresentation::Dictionary;
+        // Otherwise, functions would receive the options as they were at the start of the query.
         state.execution_props_mut().config_options = Some(Arc::clone(state.config().options()));
-        let carried_out = match context.scan_path {
-            ScanPath::Reference => optimised.clone(),
-            _ => with_views(optimised.clone())?,
+        let executable = match context.scan_path {
+            ScanPath::Reference => optimized.clone(),
+            _ => with_views(optimized.clone())?,
         };
-        // The session's own way would optimise it once more.
-        let plan = state.query_planner().create_physical_plan(&carried_out, &state).await?;
-        let plan = bare_leaf(with_dictionaries(plan, optimised.schema().as_arrow())?);
-        // Only such plans are kept.
+        // Call the query planner directly, because the session's method would optimize the plan again.
+        let plan = state.query_planner().create_physical_plan(&executable, &state).await?;
+        let plan = bare_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
+        // Only repeatable plans are cached, so a cache hit is repeatable.
         let is_repeatable = planned_from.as_ref().is_none_or(is_repeatable);
-        if let (Some(asked), Some(logical)) = (asked, planned_from) {
-            self.plans.keep(asked, &logical, &optimised, &context.relay.schema);
+        if let (Some(key), Some(logical)) = (key, planned_from) {
+            self.plans.insert(key, &logical, &optimized, &context.relay.schema);
         }
-        // A plan has its functions in it, so none is looked up while it runs.
+        // The plan already contains its functions, so the task context needs no function registry.
         let (session, config) = (state.session_id().to_owned(), self.state.config().clone());
         let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
         Ok(PhysicalPlan { plan, task: Arc::new(task), is_repeatable })
     }
 
-    /// What tells of the tables that a query can name. Made anew only when these are others.
+    /// Returns the metadata schemas for `tables`. They are rebuilt only when the table names change.
     fn described(&self, tables: &QueryTables) -> Result<Arc<DescribedTables>> {
         let names = tables.names();
         let mut described = self.described.lock();
@@ -366,16 +397,16 @@ impl Engine {
         }
     }
 
-    /// A session of its own for a query, with these tables: only its catalog is new.
-    fn session(&self, tables: &QueryTables, spelling: Spelling) -> Result<SessionState> {
+    /// Creates a query's session, which differs from the template only in its catalog.
+    fn session(&self, tables: &QueryTables, representation: StringRepresentation) -> Result<SessionState> {
         let names = &self.state.config_options().catalog;
         let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
-        for named in tables.iter() {
-            let table: Arc<dyn TableProvider> = match spelling {
-                Spelling::Coded => Arc::clone(&named.table) as _,
-                Spelling::Plain => Arc::new(ViewTable::new(spelled_out(named)?, None)),
+        for entry in tables.iter() {
+            let table: Arc<dyn TableProvider> = match representation {
+                StringRepresentation::Dictionary => Arc::clone(&entry.table) as _,
+                StringRepresentation::Plain => Arc::new(ViewTable::new(with_plain_strings(entry)?, None)),
             };
-            schema.register_table(named.name.to_string(), table)?;
+            schema.register_table(entry.name.to_string(), table)?;
         }
         catalog.register_schema(&names.default_schema, schema)?;
         for (name, schema) in &self.described(tables)?.schemas {
@@ -390,7 +421,7 @@ impl Engine {
     }
 }
 
-/// The statement as it was parsed, and its text for what is wrong with it.
+/// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
 async fn plan_sql(
     session: &SessionState,
     tables: &QueryTables,
@@ -398,10 +429,11 @@ async fn plan_sql(
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
     let planned = session.statement_to_plan(statement).await;
-    let logical = planned.map_err(|error| match StatementFault::of(error.find_root(), &tables.names()) {
-        Some(fault) => PlanError::Invalid(fault.in_statement(sql)),
-        None => error.into(),
-    })?;
+    let logical =
+        planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), &tables.names()) {
+            Some(fault) => PlanError::Invalid(fault.with_excerpt(sql)),
+            None => error.into(),
+        })?;
     let logical = lowering::lower(logical)?;
     let only_reads = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     only_reads.verify_plan(&logical)?;
@@ -416,11 +448,11 @@ fn dataset_of(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId,
     if filter.table.is_none() && !tables.first().is_some_and(PinnedTable::is_hidden) {
         return Ok(DatasetId::default());
     }
-    let visible = || DatasetId::each(tables).filter(|(_, table)| !table.is_hidden());
+    let visible = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
     let known = || visible().map(|(_, table)| &*table.name).collect::<Vec<_>>();
-    let find = |name: &str| visible().find(|(_, table)| table.is_called(name)).map(|(dataset, _)| dataset);
+    let find = |name: &str| visible().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
     match &filter.table {
-        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(no_table(name, &known()))),
+        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &known()))),
         None => find(default_table(&known())).ok_or_else(|| {
             let known = known().join(", ");
             PlanError::Invalid(format!("no default table; choose one of {known} with --table (HTTP: table=NAME)"))
@@ -434,20 +466,23 @@ fn plan_range(
     filter: &RangeFilter,
     zone: TimeZone,
 ) -> Result<LogicalPlan, PlanError> {
-    let missing = || PlanError::Failed("a data set has no table".to_owned());
-    let asked = tables.of(dataset).ok_or_else(missing)?;
-    let schema = asked.table.schema();
-    let mut builder = LogicalPlanBuilder::scan(&*asked.name, asked.source(), None)?;
-    if let Some(condition) = filter_expr(filter, asked.table.partitions(), zone)? {
+    let missing = || PlanError::Failed("dataset has no table".to_owned());
+    let entry = tables.by_dataset(dataset).ok_or_else(missing)?;
+    let schema = entry.table.schema();
+    let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
+    if let Some(condition) = filter_expr(filter, entry.table.partitions(), zone)? {
         builder = builder.filter(condition)?;
     }
     if !filter.columns.is_empty() {
         for (index, name) in filter.columns.iter().enumerate() {
             if schema.index_of(name).is_err() {
-                return Err(PlanError::Invalid(format!("no column {name:?}; there are {}", column_names(&schema))));
+                return Err(PlanError::Invalid(format!(
+                    "column {name:?} does not exist; available columns are {}",
+                    column_names(&schema)
+                )));
             }
             if filter.columns[..index].contains(name) {
-                return Err(PlanError::Invalid(format!("column {name:?} is named twice")));
+                return Err(PlanError::Invalid(format!("column {name:?} specified more than once")));
             }
         }
         builder = builder.project(filter.columns.iter().map(|name| col(name.as_str())))?;
@@ -455,26 +490,27 @@ fn plan_range(
     Ok(builder.build()?)
 }
 
-/// The table's rows, their texts in plain types.
-fn spelled_out(named: &QueryTable) -> Result<LogicalPlan> {
-    let coded = named.table.schema();
-    let plain = plain_schema(&coded);
-    let columns = coded.fields().iter().zip(plain.fields()).map(|(coded, plain)| {
-        let column = Expr::Column(Column::from_name(coded.name()));
-        match coded.data_type() == plain.data_type() {
+/// Returns a view of the table with its dictionary columns cast to plain strings.
+fn with_plain_strings(entry: &QueryTable) -> Result<LogicalPlan> {
+    let stored = entry.table.schema();
+    let plain = plain_schema(&stored);
+    let columns = stored.fields().iter().zip(plain.fields()).map(|(stored, plain)| {
+        let column = Expr::Column(Column::from_name(stored.name()));
+        match stored.data_type() == plain.data_type() {
             true => column,
             false => cast(column, plain.data_type().clone()).alias(plain.name()),
         }
     });
-    LogicalPlanBuilder::scan(&*named.name, named.source(), None)?.project(columns)?.build()
+    LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?.project(columns)?.build()
 }
 
-/// Whether plans go through this rule of DataFusion's for those that run.
-fn is_wanted(rule: &str) -> bool {
-    // An answer from statistics would be one without coverage; so they may be exact.
+/// Returns whether to use this physical optimizer rule of DataFusion.
+fn is_rule_enabled(rule: &str) -> bool {
+    // A result computed from statistics would have no coverage. Without this rule, leaves can safely report exact
+    // statistics.
     let is_from_statistics = rule == "aggregate_statistics";
-    // After an outer join it puts a condition on a column of one side to the other side, if that has one of the same
-    // name. Our leaves have their conditions before.
+    // After an outer join, this rule moves a condition to the wrong side if both sides have a column of the same name.
+    // Leaves have already received their conditions by then.
     let mixes_sides = rule.starts_with("FilterPushdown");
     !is_from_statistics && !mixes_sides
 }
@@ -489,22 +525,23 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     options.execution.enable_recursive_ctes = false;
     // Functions that are registered with this setting return instants. Each query then sets its own zone.
     options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
-    // What is never NULL to the logical plan may be NULL to the physical one, as CASE and coalesce are; GROUP BY and
-    // DISTINCT would fail over the difference.
+    // An expression such as CASE or coalesce can be non-nullable in the logical plan but nullable in the physical plan.
+    // The check would then fail GROUP BY and DISTINCT.
     options.execution.skip_physical_aggregate_schema_check = true;
-    // See the notes on engines: a partition polled alone would drain its siblings.
+    // With work stealing, a partition that is polled alone would drain its siblings.
     options.execution.enable_file_stream_work_stealing = false;
-    // It hands a LIMIT down through windows (datafusion#25066), and takes a column for the key that has its name.
+    // This optimization pushes a LIMIT through windows (datafusion#25066), and confuses a column with a key of the same
+    // name.
     options.optimizer.enable_topk_aggregation = false;
-    let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_wanted(rule.name()));
+    let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
     let rules = rules.flat_map(|rule| {
-        let own = (rule.name() == "join_selection").then(|| {
+        let custom_rules = (rule.name() == "join_selection").then(|| {
             [
                 physical_rule("fewer_claims", plan_properties::optimize),
                 physical_rule("hash_windows", hash_window::optimize),
             ]
         });
-        std::iter::once(rule).chain(own.into_iter().flatten())
+        std::iter::once(rule).chain(custom_rules.into_iter().flatten())
     });
     let mut state = SessionStateBuilder::new()
         .with_config(config)
@@ -512,11 +549,12 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .with_default_features()
         .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
         .with_physical_optimizer_rules(exchange.rules(rules.collect()));
-    // Table functions make rows out of nothing without a bound; see `sql::table_functions` for ours.
+    // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
+    // replacements.
     *state.table_functions() = None;
     state.window_functions().get_or_insert_default().push(nowcast::function());
     let mut functions = string_limits::bounded(state.scalar_functions().take().unwrap_or_default());
-    // The first planner that knows what to do does it.
+    // The first planner that handles an expression wins.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
         Arc::new(SharedColumns),
         Arc::new(ParameterOperands),
@@ -533,11 +571,12 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)
         .with_analyzer_rules(analysis::rules())
-        .with_optimizer_rules(bounded_rules([Arc::new(DistinctPartners) as _]))
+        .with_optimizer_rules(bounded_rules([Arc::new(DeduplicateSemiJoins) as _]))
         .build()
 }
 
-/// What expressions from the wire are read with. A session knows the others too, to say that they are not available.
+/// Returns the context for decoding expressions from other nodes. Sessions also register the denied functions, so that
+/// they can report them as unavailable.
 fn with_allowed_functions(state: &SessionState) -> TaskContext {
     let mut functions = state.scalar_functions().clone();
     functions.retain(|_, function| allow_list::has_function(function.name()));
@@ -547,28 +586,28 @@ fn with_allowed_functions(state: &SessionState) -> TaskContext {
 }
 
 fn has_window(plan: &LogicalPlan) -> bool {
-    let mut has = false;
+    let mut found = false;
     let walked = plan.apply_with_subqueries(|node| {
-        has |= matches!(node, LogicalPlan::Window(_));
-        Ok(if has { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        found |= matches!(node, LogicalPlan::Window(_));
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    has || walked.is_err()
+    found || walked.is_err()
 }
 
-fn rows_to_divide_min(plan: &LogicalPlan) -> f64 {
+fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
     if has_window(plan) {
-        ROWS_TO_SORT_DIVIDED_MIN
+        PARALLEL_WINDOW_ROWS_MIN
     } else if plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(false) {
-        ROWS_TO_JOIN_DIVIDED_MIN
+        PARALLEL_JOIN_ROWS_MIN
     } else {
-        ROWS_TO_DIVIDE_MIN
+        PARALLEL_ROWS_MIN
     }
 }
 
-/// The plan with no more rows than the limit.
-fn limited(logical: LogicalPlan, limit: Option<u64>) -> Result<LogicalPlan> {
+/// Applies `limit` to the plan.
+fn with_limit(logical: LogicalPlan, limit: Option<u64>) -> Result<LogicalPlan> {
     match (limit, &logical) {
-        // EXPLAIN has a plan of its own kind, which must stay the root.
+        // An EXPLAIN node must remain the root of the plan.
         (Some(limit), plan) if !matches!(plan, LogicalPlan::Explain(_)) => {
             let fetch = usize::try_from(limit).unwrap_or(usize::MAX);
             LogicalPlanBuilder::from(logical).limit(0, Some(fetch))?.build()
@@ -591,6 +630,6 @@ impl ObjectStoreRegistry for NoStores {
     }
 
     fn get_store(&self, url: &url::Url) -> Result<Arc<dyn ObjectStore>> {
-        Err(DataFusionError::Plan(format!("no files or object stores can be read here, so not {url}")))
+        Err(DataFusionError::Plan(format!("cannot read {url}: access to files and object stores is disabled")))
     }
 }

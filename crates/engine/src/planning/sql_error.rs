@@ -1,8 +1,8 @@
-//! What is wrong with a statement, in the words of who wrote it, with a mark below the place.
+//! Translates parser and planner errors into messages for users, with a caret under the offending token.
 //!
-//! DataFusion speaks of fields, schemas and its own catalog. Names that there are not, what is not grouped by, and what
-//! the parser did not expect are told here. Every other message passes through [`planner_message`], which keeps syntax
-//! trees, generated names and advice for DataFusion's developers from the user.
+//! DataFusion's messages refer to fields, schemas and its own catalog. This module rewrites errors about unknown names,
+//! ungrouped columns and syntax. Every other message passes through [`planner_message`], which removes syntax trees,
+//! generated names and advice meant for DataFusion's developers.
 
 use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
@@ -19,12 +19,12 @@ use crate::planning::information_schema::DESCRIPTIONS;
 use crate::planning::sql::column_scope::untagged;
 use crate::planning::sql::table_functions;
 
-/// As much of a line is shown; a statement may be one line of many pages.
-const SHOWN_MAX: usize = 100;
-/// Of those before the place.
-const SHOWN_BEFORE: usize = 60;
+/// The maximum number of characters quoted from a line. A statement may be one very long line.
+const EXCERPT_CHARS_MAX: usize = 100;
+/// The maximum number of quoted characters before the error position.
+const EXCERPT_CHARS_BEFORE: usize = 60;
 
-/// Functions of PostgreSQL and DuckDB that are often tried, and what to write instead.
+/// Commonly used PostgreSQL and DuckDB functions that are unsupported, each with an alternative.
 const ALTERNATIVES: [(&[&str], &str); 8] = [
     (&["age", "date_diff", "datediff", "date_sub"], "subtract the times, as in extract(epoch FROM b - a) / 3600"),
     (&["date_add", "dateadd"], "add an interval, as in utc + INTERVAL '3 hours'"),
@@ -36,17 +36,17 @@ const ALTERNATIVES: [(&[&str], &str); 8] = [
     (&["format", "printf"], "join the parts with || or concat"),
 ];
 
-/// A fault of a statement, and the word of it that is to blame.
+/// An error in a statement, with the token that caused it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StatementFault {
-    words: String,
-    word: String,
+pub struct StatementError {
+    message: String,
+    token: String,
 }
 
-impl StatementFault {
-    /// What the planner's error says of a name; `None` for any other. `tables` are those that can be named.
-    pub fn of(error: &DataFusionError, tables: &[String]) -> Option<StatementFault> {
-        let fault = |words: String, word: &str| Some(StatementFault { words, word: word.to_owned() });
+impl StatementError {
+    /// Translates a planner error about a name. Returns `None` for other errors. `tables` lists the valid table names.
+    pub fn from_planner_error(error: &DataFusionError, tables: &[String]) -> Option<StatementError> {
+        let error_at = |message: String, word: &str| Some(StatementError { message, token: word.to_owned() });
         let text = match error {
             DataFusionError::SchemaError(schema, _) => {
                 let (field, valid_fields) = match schema.as_ref() {
@@ -55,77 +55,93 @@ impl StatementFault {
                     }
                     SchemaError::AmbiguousReference { field } if !shows_internals(&field.name) => {
                         let name = &field.name;
-                        return fault(format!("column {name} is ambiguous; qualify it or give it another alias"), name);
+                        return error_at(
+                            format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias"),
+                            name,
+                        );
                     }
                     SchemaError::DuplicateQualifiedField { qualifier, .. } => {
                         let name = qualifier.table();
-                        return fault(format!("table {name} is named twice; give one an alias"), name);
+                        return error_at(format!("table name \"{name}\" specified more than once; add an alias"), name);
                     }
-                    _ => return fault(NAME_CONFLICT.to_owned(), ""),
+                    _ => return error_at(NAME_CONFLICT.to_owned(), ""),
                 };
-                let mut known: Vec<&str> = valid_fields.iter().map(|column| untagged(&column.name)).collect();
-                known.retain(|name| !shows_internals(name));
-                known.sort_unstable();
-                known.dedup();
-                let choice =
-                    if known.is_empty() { "there is none here".to_owned() } else { suggestion(&field.name, &known) };
-                return fault(format!("no column {}; {choice}", field.name), &field.name);
+                let mut candidates: Vec<&str> = valid_fields.iter().map(|column| untagged(&column.name)).collect();
+                candidates.retain(|name| !shows_internals(name));
+                candidates.sort_unstable();
+                candidates.dedup();
+                let hint = if candidates.is_empty() {
+                    "no columns are available here".to_owned()
+                } else {
+                    suggestion(&field.name, &candidates)
+                };
+                return error_at(format!("column \"{}\" does not exist; {hint}", field.name), &field.name);
             }
             DataFusionError::Plan(text) => text,
             _ => return None,
         };
-        // What a function of ours says of its arguments, without what is put around it.
-        if let Some(said) = between(text, "coercion failed with: Error during planning: ", " No function matches") {
-            return fault(said.to_owned(), between(text, "Function '", "'").unwrap_or_default());
+        // Extract an argument error raised by one of our functions from DataFusion's wrapper.
+        if let Some(message) = between(text, "coercion failed with: Error during planning: ", " No function matches") {
+            return error_at(message.to_owned(), between(text, "Function '", "'").unwrap_or_default());
         }
         if let Some(name) = between(text, "table function '", "' not found") {
-            return fault(
-                format!("no function {name} that gives a table; {}", suggestion(name, &table_functions::NAMES)),
+            return error_at(
+                format!("table function {name} does not exist; {}", suggestion(name, &table_functions::NAMES)),
                 name,
             );
         }
         if let Some(name) = between(text, &format!("table '{CATALOG}."), "' not found") {
             let schemas = [SCHEMA, DESCRIPTIONS].into_iter();
-            let within = schemas.filter_map(|schema| name.strip_prefix(schema)?.strip_prefix('.')).next();
-            let name = within.unwrap_or(name);
-            let known: Vec<&str> = tables.iter().map(String::as_str).collect();
-            return fault(no_table(name, &known), name);
+            let unqualified = schemas.filter_map(|schema| name.strip_prefix(schema)?.strip_prefix('.')).next();
+            let name = unqualified.unwrap_or(name);
+            let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
+            return error_at(unknown_table_message(name, &candidates), name);
         }
         if let Some(name) = between(text, "Invalid function '", "'") {
-            let of_windows = all_default_window_functions();
-            if name == nowcast::NAME || of_windows.iter().any(|function| function.name() == name) {
-                return fault(format!("{name} is over a window: write {name}(…) OVER (…)"), name);
+            let window_functions = all_default_window_functions();
+            if name == nowcast::NAME || window_functions.iter().any(|function| function.name() == name) {
+                return error_at(
+                    format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)"),
+                    name,
+                );
             }
             if let Some((_, alternative)) = ALTERNATIVES.iter().find(|(names, _)| names.contains(&name)) {
-                return fault(format!("no function {name}; {alternative}"), name);
+                return error_at(format!("function {name} does not exist; {alternative}"), name);
             }
-            // The planner always has a guess, however unlike; but it knows the aliases.
-            let known: Vec<&str> = allow_list::listed().chain(between(text, "Did you mean '", "'")).collect();
-            let meant = closest(name, &known).map(|meant| format!("; did you mean {meant}?"));
-            return fault(format!("no function {name}{}", meant.unwrap_or_default()), name);
+            // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers
+            // aliases.
+            let candidates: Vec<&str> = allow_list::listed().chain(between(text, "Did you mean '", "'")).collect();
+            let hint = closest(name, &candidates).map(|hint| format!("; did you mean {hint}?"));
+            return error_at(format!("function {name} does not exist{}", hint.unwrap_or_default()), name);
         }
         let column = between(text, "column \"", "\" must appear in the GROUP BY clause")?;
         let column = column.rsplit('.').next().unwrap_or(column);
-        fault(format!("{column} is neither in GROUP BY nor in an aggregate such as max({column})"), column)
+        error_at(
+            format!(
+                "column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function such as \
+             max({column})"
+            ),
+            column,
+        )
     }
 
-    /// The fault, and below it the place in the statement.
-    pub fn in_statement(&self, sql: &str) -> String {
+    /// Returns the message, followed by an excerpt of `sql` that marks the offending token.
+    pub fn with_excerpt(&self, sql: &str) -> String {
         let Ok(tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location() else {
-            return self.words.clone();
+            return self.message.clone();
         };
-        let place = tokens.iter().find(|token| match &token.token {
-            _ if self.word.is_empty() => false,
-            Token::Word(word) => word.value.eq_ignore_ascii_case(&self.word),
-            Token::SingleQuotedString(text) => *text == self.word,
+        let offending = tokens.iter().find(|token| match &token.token {
+            _ if self.token.is_empty() => false,
+            Token::Word(word) => word.value.eq_ignore_ascii_case(&self.token),
+            Token::SingleQuotedString(text) => *text == self.token,
             _ => false,
         });
-        match place.map(|token| token.span) {
+        match offending.map(|token| token.span) {
             Some(span) => {
                 let width = span.end.column.saturating_sub(span.start.column);
-                format!("{}{}", self.words, marked(sql, span.start.line, span.start.column, width))
+                format!("{}{}", self.message, marked_excerpt(sql, span.start.line, span.start.column, width))
             }
-            None => self.words.clone(),
+            None => self.message.clone(),
         }
     }
 }
@@ -135,9 +151,9 @@ const SUBQUERY: &str = "a subquery of this form is not supported here; write it 
     correlate it by equalities only";
 
 /// The message for a conflict between names that DataFusion has generated.
-const NAME_CONFLICT: &str = "columns of the same name conflict here; give tables and computed columns distinct aliases";
+const NAME_CONFLICT: &str = "column names conflict; use distinct aliases for tables and computed columns";
 
-/// Parts of DataFusion's messages, each with the message that replaces the whole. The first match counts.
+/// Fragments of DataFusion's messages, each with a replacement for the whole message. The first match applies.
 const REPLACEMENTS: [(&[&str], &str); 14] = [
     (&["Unnest should be rewritten"], "generate_series and unnest are not supported in this clause; use them in FROM"),
     (&["for type interval"], "invalid interval; write '3 days', '1 year 2 months' or '3 days 02:00:00'"),
@@ -153,9 +169,9 @@ const REPLACEMENTS: [(&[&str], &str); 14] = [
     (&["Correlated scalar", "correlated subquery", "<subquery>"], SUBQUERY),
     (&["require unique expression names"], "repeating a column with * is not supported; list the columns"),
     (&["non-boolean predicate"], "a condition must be of type BOOLEAN; compare the value, as in x <> 0"),
-    (&["HAVING clause references"], "HAVING needs GROUP BY or an aggregate; use WHERE"),
+    (&["HAVING clause references"], "HAVING requires GROUP BY or an aggregate; use WHERE"),
     (&["For SELECT DISTINCT, ORDER BY"], "for SELECT DISTINCT, ORDER BY expressions must appear in the select list"),
-    (&["Substring without"], "substring needs a start position, as in substring(x, 2)"),
+    (&["Substring without"], "substring requires a start position, as in substring(x, 2)"),
     (&["Unsupported Value"], "this kind of literal is not supported; write a number or a string in single quotes"),
     (
         &["Unsupported Interval Expression", "Unsupported interval"],
@@ -166,7 +182,8 @@ const REPLACEMENTS: [(&[&str], &str); 14] = [
 
 /// Returns the message of a DataFusion error as one line that shows no internals.
 pub fn planner_message(error: &DataFusionError) -> String {
-    // Errors in the names that the user wrote are a `StatementFault`. The others come from failed decorrelation.
+    // Errors in names that the user wrote are handled by `StatementError`. Any other schema error comes from failed
+    // decorrelation.
     if matches!(error, DataFusionError::SchemaError(..)) {
         return SUBQUERY.to_owned();
     }
@@ -178,17 +195,17 @@ pub fn planner_message(error: &DataFusionError) -> String {
         return (*message).to_owned();
     }
     if let Some(call) = between(&text, "No function matches the given name and argument types '", "'") {
-        return format!("no function {call}; check the number of arguments or cast them");
+        return format!("function {call} does not exist; check the number of arguments or add explicit casts");
     }
     if let Some(name) = text.split_once("Unsupported SQL type ").map(|(_, name)| name) {
-        return format!("the type {name} is not supported; use TEXT, BIGINT, DOUBLE PRECISION, DECIMAL or a time type");
+        return format!("type {name} is not supported; use TEXT, BIGINT, DOUBLE PRECISION, DECIMAL or a time type");
     }
     let mut line = text.lines().next().unwrap_or_default();
     for prefix in ["Error during planning: ", "This feature is not implemented: ", "Internal error: "] {
         line = line.strip_prefix(prefix).unwrap_or(line);
     }
     if let Some(name) = between(line, "Function '", "' ").filter(|_| shows_internals(line)) {
-        return format!("the arguments of {name} are invalid; check their number or cast them");
+        return format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");
     }
     match error {
         DataFusionError::NotImplemented(_) if !shows_internals(line) => {
@@ -200,13 +217,13 @@ pub fn planner_message(error: &DataFusionError) -> String {
     }
 }
 
-/// Starts a message that quotes the user's data, which may look like anything.
+/// The prefix of a message that quotes user data, which must not be mistaken for internals.
 const INVALID_STRING: &str = "Cannot cast string '";
 
-/// The alternative for errors that have no better one.
-const REFERENCE: &str = "see docs/sql_dialect.md for the supported syntax";
+/// The advice for errors that have no specific alternative.
+const REFERENCE: &str = "see docs/reference/sql_dialect.md for the supported syntax";
 
-/// Returns a message unchanged, or else only those of its leading clauses that show no internals.
+/// Truncates a message before its first clause that exposes internals. Other messages are returned unchanged.
 pub fn without_internals(message: &str) -> String {
     if message.contains(INVALID_STRING) || !shows_internals(message) {
         return message.to_owned();
@@ -223,7 +240,7 @@ pub fn without_internals(message: &str) -> String {
 
 /// Tests for Rust's debug format, generated names, Cargo features and requests for bug reports.
 fn shows_internals(text: &str) -> bool {
-    const SIGNS: [&str; 14] = [
+    const MARKERS: [&str; 14] = [
         " { ",
         " BY [",
         "[\"",
@@ -248,45 +265,50 @@ fn shows_internals(text: &str) -> bool {
     };
     let mut called =
         text.match_indices('(').filter_map(|(at, _)| text[..at].rsplit(|c: char| !c.is_alphanumeric()).next());
-    SIGNS.iter().any(|sign| text.contains(sign)) || called.any(|word| is_variant(word) && !is_type(word))
+    MARKERS.iter().any(|sign| text.contains(sign)) || called.any(|word| is_variant(word) && !is_type(word))
 }
 
-/// Of a table that is not among those. A data set that was changed on both sides of a split is there as `name@NODE`.
-pub fn no_table(name: &str, known: &[&str]) -> String {
-    let sides: Vec<&str> =
-        known.iter().filter(|known| known.split_once('@').is_some_and(|(of, _)| of == name)).copied().collect();
+/// Returns the error message for a table that is not in `tables`. A dataset that was modified on both sides of a
+/// network split is listed as `name@NODE`.
+pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
+    let sides: Vec<&str> = tables
+        .iter()
+        .filter(|table| table.split_once('@').is_some_and(|(dataset, _)| dataset == name))
+        .copied()
+        .collect();
     if sides.is_empty() {
-        return format!("no table {name}; {}", suggestion(name, known));
+        return format!("table \"{name}\" does not exist; {}", suggestion(name, tables));
     }
     format!(
-        "{name} was changed on both sides of a split, which left {}; `overlay dataset resolve` decides",
+        "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
+             `overlay dataset resolve` to choose one",
         sides.join(", ")
     )
 }
 
-/// What the parser did not expect, and where.
-pub fn syntax_fault(error: &DataFusionError, sql: &str) -> String {
+/// Returns the message for a parser error, with its position marked.
+pub fn syntax_error_message(error: &DataFusionError, sql: &str) -> String {
     match error.find_root() {
         DataFusionError::SQL(parser, _) => match parser.as_ref() {
-            ParserError::ParserError(said) | ParserError::TokenizerError(said) => placed(said, sql),
-            ParserError::RecursionLimitExceeded => "it is nested too deep".to_owned(),
+            ParserError::ParserError(message) | ParserError::TokenizerError(message) => mark_position(message, sql),
+            ParserError::RecursionLimitExceeded => "statement is nested too deeply".to_owned(),
         },
         other => other.strip_backtrace(),
     }
 }
 
-/// What the parser or tokenizer said, its place shown instead of named.
-pub fn placed(said: &str, sql: &str) -> String {
-    let place = said.rsplit_once(" at Line: ").and_then(|(what, place)| {
-        let (line, column) = place.split_once(", Column: ")?;
-        Some((what, line.parse().ok()?, column.parse().ok()?))
+/// Reformats a parser or tokenizer message, replacing its line and column by a marked excerpt of `sql`.
+pub fn mark_position(message: &str, sql: &str) -> String {
+    let location = message.rsplit_once(" at Line: ").and_then(|(description, location)| {
+        let (line, column) = location.split_once(", Column: ")?;
+        Some((description, line.parse().ok()?, column.parse().ok()?))
     });
-    let what = place.map_or(said, |(what, ..)| what);
-    let what = what.replace("Expected: ", "expected ").replace(", found: ", ", found ");
-    let what = what.replace("found EOF", "found the end of the statement");
-    let Some((_, line, column)) = place else { return what };
-    let width = what.rsplit_once("found ").map_or(1, |(_, found)| found.chars().count() as u64);
-    format!("{what}{}", marked(sql, line, column, width))
+    let description = location.map_or(message, |(description, ..)| description);
+    let description = description.replace("Expected: ", "expected ").replace(", found: ", ", found ");
+    let description = description.replace("found EOF", "found the end of the statement");
+    let Some((_, line, column)) = location else { return description };
+    let width = description.rsplit_once("found ").map_or(1, |(_, found)| found.chars().count() as u64);
+    format!("{description}{}", marked_excerpt(sql, line, column, width))
 }
 
 fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
@@ -294,15 +316,16 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     Some(rest.split_once(after)?.0)
 }
 
-/// The line of the statement with a mark below, each after a line break; both count from 1.
-fn marked(sql: &str, line: u64, column: u64, width: u64) -> String {
+/// Returns an excerpt of a line and a row of carets, each preceded by a newline. `line` and `column` are 1-based.
+fn marked_excerpt(sql: &str, line: u64, column: u64, width: u64) -> String {
     let line = usize::try_from(line).ok().and_then(|line| sql.lines().nth(line.checked_sub(1)?));
     let (Some(line), Ok(column)) = (line, usize::try_from(column)) else { return String::new() };
     let before = column.saturating_sub(1);
-    let left_out = before.saturating_sub(SHOWN_BEFORE);
-    let shown: String = line.chars().skip(left_out).take(SHOWN_MAX).map(|c| if c == '\t' { ' ' } else { c }).collect();
-    let width = usize::try_from(width).unwrap_or(1).clamp(1, SHOWN_MAX - SHOWN_BEFORE);
-    format!("\n  {shown}\n  {}{}", " ".repeat(before - left_out), "^".repeat(width))
+    let skipped = before.saturating_sub(EXCERPT_CHARS_BEFORE);
+    let excerpt: String =
+        line.chars().skip(skipped).take(EXCERPT_CHARS_MAX).map(|c| if c == '\t' { ' ' } else { c }).collect();
+    let width = usize::try_from(width).unwrap_or(1).clamp(1, EXCERPT_CHARS_MAX - EXCERPT_CHARS_BEFORE);
+    format!("\n  {excerpt}\n  {}{}", " ".repeat(before - skipped), "^".repeat(width))
 }
 
 #[cfg(test)]
@@ -310,15 +333,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_parser_says_is_shown_at_its_place() {
+    fn marks_position_of_parser_error() {
         let sql = "SELECT aqi\nFORM t u";
-        let said = "Expected: end of statement, found: u at Line: 2, Column: 8";
-        assert_eq!(placed(said, sql), "expected end of statement, found u\n  FORM t u\n         ^");
-        assert_eq!(placed("Expected: ), found: EOF", sql), "expected ), found the end of the statement");
+        let message = "Expected: end of statement, found: u at Line: 2, Column: 8";
+        assert_eq!(mark_position(message, sql), "expected end of statement, found u\n  FORM t u\n         ^");
+        assert_eq!(mark_position("Expected: ), found: EOF", sql), "expected ), found the end of the statement");
     }
 
     #[test]
-    fn unknown_messages_lose_their_internals() {
+    fn strips_internals_from_unknown_messages() {
         for text in [
             "Unsupported node Foo { span: Span(Location(1,1)..Location(1,2)) }",
             "Cannot plan it: Some(Identifier(x))",
@@ -336,18 +359,21 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_stands_below_the_word() {
+    fn places_carets_under_offending_token() {
         let check = |sql: &str, word: &str, expected: &str| {
-            let fault = StatementFault { words: "no".to_owned(), word: word.to_owned() };
-            assert_eq!(fault.in_statement(sql), expected);
+            let error = StatementError { message: "no".to_owned(), token: word.to_owned() };
+            assert_eq!(error.with_excerpt(sql), expected);
         };
         check("SELECT aqii FROM t", "aqii", "no\n  SELECT aqii FROM t\n         ^^^^");
         check("SELECT 1,\n\tAQII -- é\nFROM t", "aqii", "no\n   AQII -- é\n   ^^^^");
         check("SELECT 'aqi", "aqi", "no");
         check("SELECT 1", "aqi", "no");
         let long = format!("SELECT {} x FROM t", "1 + ".repeat(90));
-        let marked = StatementFault { words: "no".to_owned(), word: "x".to_owned() }.in_statement(&long);
+        let marked = StatementError { message: "no".to_owned(), token: "x".to_owned() }.with_excerpt(&long);
         let lines: Vec<&str> = marked.lines().collect();
-        assert!(lines[1].len() <= SHOWN_MAX + 2 && lines[1].chars().nth(lines[2].len() - 1) == Some('x'), "{marked}");
+        assert!(
+            lines[1].len() <= EXCERPT_CHARS_MAX + 2 && lines[1].chars().nth(lines[2].len() - 1) == Some('x'),
+            "{marked}"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Parameters of a statement, `?` or `$1`, and the values that take their places.
+//! Binds values to statement parameters (`?` or `$1`).
 //!
-//! A value is written as a literal where the parser's own tokenizer finds a parameter. So it is one value, whatever is
-//! in it, and all that reads statements afterwards, from the gate to the plans that are kept, knows of none.
+//! Each value is substituted as a literal at a position where the parser's own tokenizer finds a placeholder. A value
+//! is therefore always a single literal, whatever it contains. Later stages, from validation to the plan cache, never
+//! see parameters.
 
 use std::ops::Range;
 
@@ -14,77 +15,78 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use overlay_columnar::text::values::as_intervals;
 
-use super::sql_error::placed;
-use super::sql_rejection::{SQL_BYTES_MAX, SqlRefusal};
+use super::sql_error::mark_position;
+use super::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 
-/// The highest number of a parameter. A statement may have no more operators, and each is one.
+/// The highest parameter number. Each parameter counts as an operator, so this equals the operator limit.
 const PARAMETERS_MAX: usize = 500;
 
-/// Where in the statement a parameter stands, and which it is, from 0.
-struct Place {
+/// One occurrence of a parameter: its byte range in the statement and its 0-based index.
+struct ParameterUse {
     bytes: Range<usize>,
     parameter: usize,
-    /// The keyword before it, if there is one.
-    after: Keyword,
+    /// The preceding keyword, or `NoKeyword`.
+    preceding_keyword: Keyword,
 }
 
-/// Returns the statement with its parameters written as `$n`, for [`super::parameter_types`], and their number.
+/// Returns the statement with its parameters written as `$n`, for [`super::parameter_types`], and the parameter count.
 ///
-/// A string parameter that the planner accepts only as a constant is replaced by one.
+/// A string parameter that the planner accepts only as a constant is replaced by a dummy constant.
 ///
 /// # Errors
-/// For a text that has no tokens of SQL, and for a parameter where no value can stand.
-pub fn numbered(sql: &str) -> Result<(String, usize), SqlRefusal> {
-    let places = places(sql)?;
-    let numbered = replaced(sql, &places, |place| match place.after {
+/// Fails if the statement cannot be tokenized, or if a parameter appears where no value is allowed.
+pub fn numbered(sql: &str) -> Result<(String, usize), SqlRejection> {
+    let uses = find_parameters(sql)?;
+    let numbered = substitute(sql, &uses, |usage| match usage.preceding_keyword {
         Keyword::ZONE => "'UTC'".to_owned(),
         Keyword::INTERVAL | Keyword::TO | Keyword::ESCAPE => "'1'".to_owned(),
-        _ => format!("${}", place.parameter + 1),
+        _ => format!("${}", usage.parameter + 1),
     });
-    Ok((numbered, count(&places)))
+    Ok((numbered, parameter_count(&uses)))
 }
 
-/// The statement with the values of this row: the first column for the first parameter.
+/// Substitutes the single row of `values` into the statement. The first column is the first parameter.
 ///
 /// # Errors
-/// The same, and for more or fewer values than parameters, and for values that no literal stands for.
-pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRefusal> {
-    let places = places(sql)?;
-    let parameters = count(&places);
+/// Fails like [`numbered`], and also if the number of values differs from the number of parameters, or a value cannot
+/// be written as a literal.
+pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRejection> {
+    let uses = find_parameters(sql)?;
+    let parameters = parameter_count(&uses);
     if parameters != values.num_columns() || values.num_rows() != 1 {
-        return Err(SqlRefusal::Parameters { parameters, values: values.num_columns() });
+        return Err(SqlRejection::Parameters { parameters, values: values.num_columns() });
     }
     let literals = values.columns().iter().map(literal).collect::<Result<Vec<_>, _>>()?;
-    // One value may stand in many places.
-    let length = places.iter().fold(sql.len(), |length, place| length + literals[place.parameter].len());
+    // A parameter may occur many times, so check the length before substituting.
+    let length = uses.iter().fold(sql.len(), |length, usage| length + literals[usage.parameter].len());
     if length > SQL_BYTES_MAX {
-        return Err(SqlRefusal::TooLong(length));
+        return Err(SqlRejection::TooLong(length));
     }
-    Ok(replaced(sql, &places, |place| literals[place.parameter].clone()))
+    Ok(substitute(sql, &uses, |usage| literals[usage.parameter].clone()))
 }
 
-fn replaced(sql: &str, places: &[Place], replacement: impl Fn(&Place) -> String) -> String {
+fn substitute(sql: &str, uses: &[ParameterUse], replacement: impl Fn(&ParameterUse) -> String) -> String {
     let (mut replaced, mut end) = (String::with_capacity(sql.len()), 0);
-    for place in places {
-        // Apart from its neighbours, so that nothing becomes one word with it.
-        replaced.extend([&sql[end..place.bytes.start], " ", &replacement(place), " "]);
-        end = place.bytes.end;
+    for usage in uses {
+        // Surround it with spaces so that it cannot merge with an adjacent token.
+        replaced.extend([&sql[end..usage.bytes.start], " ", &replacement(usage), " "]);
+        end = usage.bytes.end;
     }
     replaced + &sql[end..]
 }
 
-fn count(places: &[Place]) -> usize {
-    places.iter().map(|place| place.parameter + 1).max().unwrap_or(0)
+fn parameter_count(uses: &[ParameterUse]) -> usize {
+    uses.iter().map(|usage| usage.parameter + 1).max().unwrap_or(0)
 }
 
-fn places(sql: &str) -> Result<Vec<Place>, SqlRefusal> {
+fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
-        return Err(SqlRefusal::TooLong(sql.len()));
+        return Err(SqlRejection::TooLong(sql.len()));
     }
     let tokens = Tokenizer::new(&GenericDialect {}, sql)
         .tokenize_with_location()
-        .map_err(|error| SqlRefusal::Syntax(placed(&error.to_string(), sql)))?;
-    let (mut places, mut unnumbered) = (Vec::new(), 0);
+        .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
+    let (mut uses, mut unnumbered) = (Vec::new(), 0);
     let mut spans = Spans::new(sql);
     let mut before: Option<&TokenWithSpan> = None;
     for token in &tokens {
@@ -97,30 +99,31 @@ fn places(sql: &str) -> Result<Vec<Place>, SqlRefusal> {
                         unnumbered - 1
                     }
                     (_, Ok(number @ 1..=PARAMETERS_MAX)) => number - 1,
-                    _ => return Err(SqlRefusal::NamedParameter(name.clone())),
+                    _ => return Err(SqlRejection::NamedParameter(name.clone())),
                 };
                 let before = before.map(|token| &token.token);
                 if !before.is_some_and(may_precede_value) {
-                    return Err(SqlRefusal::ParameterPlace(before.map(ToString::to_string).unwrap_or_default()));
+                    return Err(SqlRejection::ParameterPosition(before.map(ToString::to_string).unwrap_or_default()));
                 }
-                let after = match before {
+                let preceding_keyword = match before {
                     Some(Token::Word(word)) => word.keyword,
                     _ => Keyword::NoKeyword,
                 };
-                places.push(Place { bytes: spans.bytes(token), parameter, after });
+                uses.push(ParameterUse { bytes: spans.bytes(token), parameter, preceding_keyword });
             }
             _ => {}
         }
         before = Some(token);
     }
     match unnumbered {
-        0 => Ok(places),
-        all if all == places.len() => Ok(places),
-        _ => Err(SqlRefusal::MixedParameters),
+        0 => Ok(uses),
+        all if all == uses.len() => Ok(uses),
+        _ => Err(SqlRejection::MixedParameters),
     }
 }
 
-/// Whether a value may follow. After another value it would be a name for that, and after BY the number of a column.
+/// Returns whether a value may follow `token`. After another value, a literal would be read as an alias, and after BY
+/// as a column position.
 fn may_precede_value(token: &Token) -> bool {
     match token {
         Token::Word(word) => {
@@ -133,7 +136,7 @@ fn may_precede_value(token: &Token) -> bool {
     }
 }
 
-/// Finds the bytes of tokens, one after the other: the tokenizer counts lines and characters, both from 1.
+/// Converts the tokenizer's 1-based lines and columns to byte ranges. Tokens must be passed in order.
 struct Spans<'a> {
     characters: std::str::CharIndices<'a>,
     line: u64,
@@ -162,55 +165,57 @@ impl Spans<'_> {
     }
 }
 
-/// The first value of a column as SQL writes it.
-fn literal(values: &ArrayRef) -> Result<String, SqlRefusal> {
-    let unfit = || SqlRefusal::ParameterType(values.data_type().to_string());
+/// Formats the first value of a column as a SQL literal.
+fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
+    let unsupported = || SqlRejection::ParameterType(values.data_type().to_string());
     if let DataType::Dictionary(_, value_type) = values.data_type() {
-        return literal(&cast(values, value_type).map_err(|_| unfit())?);
+        return literal(&cast(values, value_type).map_err(|_| unsupported())?);
     }
     if values.data_type().is_nested() {
-        return Err(SqlRefusal::ParameterList(values.data_type().to_string()));
+        return Err(SqlRejection::ParameterList(values.data_type().to_string()));
     }
     if values.is_null(0) || values.data_type() == &DataType::Null {
         return Ok("NULL".to_owned());
     }
     let options =
         FormatOptions::new().with_date_format(Some("%Y-%m-%d")).with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"));
-    let written = |values: &ArrayRef| {
+    let display = |values: &ArrayRef| {
         let text = ArrayFormatter::try_new(values, &options).and_then(|values| values.value(0).try_to_string());
-        text.map_err(|_| unfit())
+        text.map_err(|_| unsupported())
     };
-    // After an operator a sign would be another one, or begin a comment.
+    // After an operator, a minus sign could form a different operator or start a comment.
     let number = |text: String| if text.starts_with('-') { format!("({text})") } else { text };
     Ok(match values.data_type() {
-        DataType::Boolean => written(values)?,
-        data_type if data_type.is_integer() => number(written(values)?),
-        DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..) => number(written(values)?),
+        DataType::Boolean => display(values)?,
+        data_type if data_type.is_integer() => number(display(values)?),
+        DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..) => number(display(values)?),
         data_type if data_type.is_floating() => {
-            let values = cast(values, &DataType::Float64).map_err(|_| unfit())?;
+            let values = cast(values, &DataType::Float64).map_err(|_| unsupported())?;
             match values.as_primitive::<Float64Type>().value(0) {
-                // With a point, so that it stays a float.
+                // Debug formatting keeps the decimal point, so the literal stays a float.
                 finite if finite.is_finite() => number(format!("{finite:?}")),
                 other => format!("CAST('{other}' AS DOUBLE)"),
             }
         }
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
-            let text = cast(values, &DataType::Utf8).map_err(|_| unfit())?;
+            let text = cast(values, &DataType::Utf8).map_err(|_| unsupported())?;
             format!("'{}'", text.as_string::<i32>().value(0).replace('\'', "''"))
         }
-        DataType::Date32 => format!("DATE '{}'", written(values)?),
-        DataType::Date64 => format!("DATE '{}'", written(&cast(values, &DataType::Date32).map_err(|_| unfit())?)?),
-        DataType::Time32(_) | DataType::Time64(_) => format!("TIME '{}'", written(values)?),
-        DataType::Timestamp(_, None) => format!("TIMESTAMP '{}'", written(values)?),
-        // Without its zone, the value reads as the time in UTC.
+        DataType::Date32 => format!("DATE '{}'", display(values)?),
+        DataType::Date64 => {
+            format!("DATE '{}'", display(&cast(values, &DataType::Date32).map_err(|_| unsupported())?)?)
+        }
+        DataType::Time32(_) | DataType::Time64(_) => format!("TIME '{}'", display(values)?),
+        DataType::Timestamp(_, None) => format!("TIMESTAMP '{}'", display(values)?),
+        // Dropping the time zone yields the time in UTC.
         DataType::Timestamp(unit, Some(_)) => {
-            let values = cast(values, &DataType::Timestamp(*unit, None)).map_err(|_| unfit())?;
-            format!("TIMESTAMPTZ '{}+00:00'", written(&values)?)
+            let values = cast(values, &DataType::Timestamp(*unit, None)).map_err(|_| unsupported())?;
+            format!("TIMESTAMPTZ '{}+00:00'", display(&values)?)
         }
         DataType::Interval(_) | DataType::Duration(_) => {
-            interval_literal(as_intervals(values).map_err(|_| unfit())?.value(0))
+            interval_literal(as_intervals(values).map_err(|_| unsupported())?.value(0))
         }
-        _ => return Err(unfit()),
+        _ => return Err(unsupported()),
     })
 }
 
@@ -234,8 +239,8 @@ mod tests {
     use super::*;
 
     fn row(values: &[ArrayRef]) -> RecordBatch {
-        let named = values.iter().enumerate().map(|(place, value)| (format!("v{place}"), Arc::clone(value), true));
-        RecordBatch::try_from_iter_with_nullable(named).expect("a row")
+        let named = values.iter().enumerate().map(|(index, value)| (format!("v{index}"), Arc::clone(value), true));
+        RecordBatch::try_from_iter_with_nullable(named).expect("the values form one row")
     }
 
     fn text(text: &str) -> ArrayRef {
@@ -243,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_takes_the_place_of_its_parameter_and_of_nothing_else() {
+    fn ignores_placeholders_in_strings_and_comments() {
         let sql = "SELECT 'é?', \"a?\" -- ?\nFROM t WHERE a = ?AND b /* $1 */ > ?";
         let bound = bind(sql, &row(&[text("x"), text("y")])).expect("bound");
         assert_eq!(bound, "SELECT 'é?', \"a?\" -- ?\nFROM t WHERE a =  'x' AND b /* $1 */ >  'y' ");
@@ -252,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_parameters_in_the_order_of_the_text() {
+    fn numbers_parameters_in_source_order() {
         let (sql, count) = numbered("SELECT ?, utc AT TIME ZONE ? FROM t LIMIT ?").expect("numbered");
         assert_eq!((sql.as_str(), count), ("SELECT  $1 , utc AT TIME ZONE  'UTC'  FROM t LIMIT  $3 ", 3));
         assert_eq!(numbered("SELECT '?'").expect("numbered").1, 0);
@@ -280,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_one_literal_whatever_is_in_it() {
+    fn binds_any_value_as_single_literal() {
         let utc = TimestampMillisecondArray::from(vec![1_597_449_600_500]).with_timezone("+00:00");
         let none = DictionaryArray::<Int32Type>::new(
             Int32Array::from(vec![0]),
@@ -301,26 +306,29 @@ mod tests {
             assert_eq!(bind("SELECT ?", &row(&[value])).expect("bound"), format!("SELECT  {expected} "));
         }
         let bytes: ArrayRef = Arc::new(BinaryArray::from(vec![&b"x"[..]]));
-        assert!(matches!(bind("SELECT ?", &row(&[bytes])), Err(SqlRefusal::ParameterType(_))));
+        assert!(matches!(bind("SELECT ?", &row(&[bytes])), Err(SqlRejection::ParameterType(_))));
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
-        let refused = |sql: &str, values: &[ArrayRef]| bind(sql, &row(values)).expect_err(sql).to_string();
-        assert!(refused("SELECT ?, ?", &[text("x")]).contains("2 parameters, and 1 value was"));
-        assert!(refused("SELECT ?, $1", &[text("x")]).contains("either ? or $1"));
-        assert!(refused("SELECT $name", &[text("x")]).contains("$name"));
-        assert!(refused("SELECT $501", &[text("x")]).contains("$501"));
-        assert!(refused("SELECT 'open", &[text("x")]).contains("nterminated"));
-        // What would be a longer number, an escaped text, a name, or the number of a column.
+    fn rejects_invalid_parameters() {
+        let error_for = |sql: &str, values: &[ArrayRef]| bind(sql, &row(values)).expect_err(sql).to_string();
+        assert!(error_for("SELECT ?, ?", &[text("x")]).contains("2 parameters, and 1 value was"));
+        assert!(error_for("SELECT ?, $1", &[text("x")]).contains("either ? or $1"));
+        assert!(error_for("SELECT $name", &[text("x")]).contains("$name"));
+        assert!(error_for("SELECT $501", &[text("x")]).contains("$501"));
+        assert!(error_for("SELECT 'open", &[text("x")]).contains("nterminated"));
+        // Here the literal would extend a number, form an escape string, or be read as an alias or a column position.
         for sql in
             ["SELECT 1?", "SELECT E?", "SELECT aqi ?", "SELECT 1 AS ?", "SELECT 1 GROUP BY ?", "SELECT 1 ORDER BY ?"]
         {
-            assert!(refused(sql, &[text("x")]).contains("no value can stand after"), "{sql}");
+            assert!(error_for(sql, &[text("x")]).contains("no value can stand after"), "{sql}");
         }
         let list = ListArray::from_iter_primitive::<arrow::datatypes::Int64Type, _, _>([Some([Some(1)])]);
-        assert!(refused("SELECT 1 IN (?)", &[Arc::new(list)]).contains("write one ? for each"));
+        assert!(error_for("SELECT 1 IN (?)", &[Arc::new(list)]).contains("write one ? for each"));
         let long = format!("SELECT {}", vec!["$1"; 1000].join(", "));
-        assert!(refused(&long, &[text(&"x".repeat(10_000))]).contains("10"), "a few bytes would become many");
+        assert!(
+            error_for(&long, &[text(&"x".repeat(10_000))]).contains("10"),
+            "the length limit applies after substitution"
+        );
     }
 }

@@ -1,9 +1,12 @@
-//! Which SQL is let in: one statement that only reads, small enough to be parsed and planned safely.
+//! Validates SQL: only a single read-only statement that is small enough to parse and plan safely is accepted.
 //!
-//! Checked before parsing: bytes, operators, nesting, because a parser's recursion is bounded by the text alone. It
-//! then gets a stack for as deep a nesting as the text can have. Checked on the parsed statement: how much it is when
-//! written out ([`crate::planning::sql::expanded_size`]). Checked on the logical plan: that its nodes and functions
-//! are on the [`allow_list`], and that none is called so that it makes much out of little. What DataFusion itself can forbid (DDL, DML, SET) is forbidden there as well.
+//! - Before parsing, the length, operator count and nesting depth are limited, because only the input bounds the
+//!   parser's recursion. The parser then runs on a stack sized for the deepest possible nesting.
+//! - The parsed statement is limited by its size after expansion ([`crate::planning::sql::expanded_size`]).
+//! - The logical plan may use only nodes and functions on the [`allow_list`], and no call that is disproportionately
+//!   expensive.
+//!
+//! DDL, DML and SET are also disabled in DataFusion itself.
 
 use std::collections::VecDeque;
 
@@ -20,20 +23,19 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::planning::sql::aggregate_order::COLLECTING;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
-use crate::planning::sql_error::{placed, syntax_fault};
+use crate::planning::sql_error::{mark_position, syntax_error_message};
 use crate::planning::sql_rejection::{
-    COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRefusal,
+    COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection,
 };
 use crate::planning::{allow_list, information_schema};
 use crate::wire_predicate::{has_fixed_size, is_regex};
 
-/// What the parser needs of the stack for each operator or nesting, with much to spare: up to 40 KiB were seen without
-/// optimisation.
+/// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
-/// What it needs besides.
+/// The parser's base stack budget.
 const STACK_BYTES: usize = 512 << 10;
 
-/// Keywords that cannot stand inside one another without another one that is counted, or a parenthesis.
+/// Keywords that do not count as operators, because they cannot nest without a counted keyword or a parenthesis.
 const PLAIN_KEYWORDS: [Keyword; 44] = [
     Keyword::SELECT,
     Keyword::FROM,
@@ -81,24 +83,24 @@ const PLAIN_KEYWORDS: [Keyword; 44] = [
     Keyword::CATEGORY,
 ];
 
-/// The one query in the text, parsed, and written out where the parser or the planner would read it otherwise.
+/// Parses the single query in `sql` and rewrites the syntax that the parser or planner would misinterpret.
 ///
-/// `table` has the columns of every table that the statement does not make itself.
-pub fn parse(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
+/// `table` is the schema of every table that the statement does not define itself.
+pub fn parse(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
-        return Err(SqlRefusal::TooLong(sql.len()));
+        return Err(SqlRejection::TooLong(sql.len()));
     }
     let operators = check_tokens(sql)?;
     let stack = STACK_BYTES + operators * STACK_BYTES_PER_OPERATOR;
     stacker::maybe_grow(stack, stack + STACK_BYTES, || parse_checked(sql, table))
 }
 
-fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
+fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
     let dialect = GenericDialect {};
-    let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRefusal> {
+    let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
         let mut tokens = Tokenizer::new(&dialect, sql)
             .tokenize_with_location()
-            .map_err(|error| SqlRefusal::Syntax(placed(&error.to_string(), sql)))?;
+            .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
         unsupported::check_tokens(&tokens)?;
         pivot_tokens::rewrite(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
@@ -107,7 +109,7 @@ fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
             .with_recursion_limit(SQL_NESTING_MAX * 4)
             .build()
             .and_then(|mut parser| parser.parse_statements())
-            .map_err(|error| SqlRefusal::Syntax(syntax_fault(&error, sql)))
+            .map_err(|error| SqlRejection::Syntax(syntax_error_message(&error, sql)))
     };
     let mut statements = parse(sql)?;
     if let [Statement::Statement(statement)] = statements.make_contiguous()
@@ -117,9 +119,9 @@ fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
     }
     let count = statements.len();
     let mut statement = match (statements.pop_front(), count) {
-        (None, _) => return Err(SqlRefusal::Empty),
+        (None, _) => return Err(SqlRejection::Empty),
         (Some(statement), 1) => statement,
-        _ => return Err(SqlRefusal::SeveralStatements(count)),
+        _ => return Err(SqlRejection::SeveralStatements(count)),
     };
     check_statement(&statement)?;
     if let Some(query) = query_of(&mut statement) {
@@ -130,7 +132,7 @@ fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRefusal> {
     Ok(statement)
 }
 
-/// The query itself, also that of an EXPLAIN.
+/// Returns the query of a statement, looking through EXPLAIN.
 pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
     match statement {
         Statement::Statement(statement) => Some(statement),
@@ -139,23 +141,23 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
     }
 }
 
-/// Gives the number of operators and nestings.
-fn check_tokens(sql: &str) -> Result<usize, SqlRefusal> {
+/// Enforces the nesting and operator limits. Returns an upper bound on the parser's recursion depth.
+fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
     let dialect = GenericDialect {};
     let tokens = Tokenizer::new(&dialect, sql)
         .tokenize()
-        .map_err(|error| SqlRefusal::Syntax(placed(&error.to_string(), sql)))?;
+        .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
     let (mut operators, mut depth) = (0usize, 0usize);
     for token in &tokens {
         match token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 depth += 1;
                 if depth > SQL_NESTING_MAX {
-                    return Err(SqlRefusal::TooDeep);
+                    return Err(SqlRejection::TooDeep);
                 }
             }
             Token::RParen | Token::RBracket | Token::RBrace => depth = depth.saturating_sub(1),
-            // Words that nest or chain expressions and queries without a parenthesis.
+            // Keywords that can nest or chain expressions and queries without a parenthesis.
             Token::Word(word)
                 if word.keyword != Keyword::NoKeyword
                     && word.quote_style.is_none()
@@ -173,69 +175,69 @@ fn check_tokens(sql: &str) -> Result<usize, SqlRefusal> {
             _ => operators += 1,
         }
     }
-    if operators > SQL_OPERATORS_MAX { Err(SqlRefusal::TooManyOperators) } else { Ok(operators + SQL_NESTING_MAX) }
+    if operators > SQL_OPERATORS_MAX { Err(SqlRejection::TooManyOperators) } else { Ok(operators + SQL_NESTING_MAX) }
 }
 
-fn check_statement(statement: &Statement) -> Result<(), SqlRefusal> {
+fn check_statement(statement: &Statement) -> Result<(), SqlRejection> {
     match statement {
         Statement::Statement(statement) => match statement.as_ref() {
             ast::Statement::Query(query) => {
                 if query.with.as_ref().is_some_and(|with| with.recursive) {
-                    return Err(SqlRefusal::Recursive);
+                    return Err(SqlRejection::Recursive);
                 }
                 Ok(())
             }
-            other => Err(SqlRefusal::NotAQuery(first_word(&other.to_string()))),
+            other => Err(SqlRejection::NotAQuery(first_word(&other.to_string()))),
         },
         Statement::Explain(explain) => check_statement(&explain.statement),
-        other => Err(SqlRefusal::NotAQuery(first_word(&other.to_string()))),
+        other => Err(SqlRejection::NotAQuery(first_word(&other.to_string()))),
     }
 }
 
 fn first_word(text: &str) -> String {
-    text.split_whitespace().next().unwrap_or("that").to_uppercase()
+    text.split_whitespace().next().unwrap_or("unknown").to_uppercase()
 }
 
-/// Looks through the whole logical plan, subqueries included.
-pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRefusal> {
-    let mut refused = None;
+/// Checks the logical plan, including subqueries, against the allow-list and the cost limits.
+pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
+    let mut rejection = None;
     let walked = plan.apply_with_subqueries(|node| {
         if !allow_list::has_node(node) {
-            refused = Some(match node {
-                LogicalPlan::RecursiveQuery(_) => SqlRefusal::Recursive,
-                _ => SqlRefusal::NotAQuery(first_word(&node.display().to_string())),
+            rejection = Some(match node {
+                LogicalPlan::RecursiveQuery(_) => SqlRejection::Recursive,
+                _ => SqlRejection::NotAQuery(first_word(&node.display().to_string())),
             });
             return Ok(TreeNodeRecursion::Stop);
         }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
                 if let Some(name) = function_name(expr).filter(|name| !allow_list::has_function(name)) {
-                    refused = Some(match name {
+                    rejection = Some(match name {
                         // The planner calls these for syntax; calls by name were rejected in the parsed statement.
                         "struct" | "named_struct" => {
-                            SqlRefusal::unsupported("a row value in this position", "use one column at a time")
+                            SqlRejection::unsupported("a row value in this position", "use one column at a time")
                         }
-                        _ if name.contains("array") => SqlRefusal::unsupported("an array operator", "use rows"),
-                        _ => SqlRefusal::DeniedFunction(name.to_owned()),
+                        _ if name.contains("array") => SqlRejection::unsupported("an array operator", "use rows"),
+                        _ => SqlRejection::DeniedFunction(name.to_owned()),
                     });
                 }
-                if refused.is_none() {
-                    refused = costly(expr);
+                if rejection.is_none() {
+                    rejection = check_expression(expr);
                 }
                 if let Expr::WindowFunction(window) = expr
                     && COLLECTING.contains(&window.fun.name())
                     && !is_narrow(&window.params.window_frame)
                 {
-                    refused = Some(SqlRefusal::CollectingWindow(window.fun.name().to_owned()));
+                    rejection = Some(SqlRejection::CollectingWindow(window.fun.name().to_owned()));
                 }
-                Ok(if refused.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+                Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
             })
         })
     });
-    match (refused, walked) {
-        (Some(refused), _) => Err(refused),
+    match (rejection, walked) {
+        (Some(rejection), _) => Err(rejection),
         (None, Ok(_)) => Ok(()),
-        (None, Err(error)) => Err(SqlRefusal::Syntax(error.strip_backtrace())),
+        (None, Err(error)) => Err(SqlRejection::Syntax(error.strip_backtrace())),
     }
 }
 
@@ -249,29 +251,29 @@ fn function_name(expr: &Expr) -> Option<&str> {
     }
 }
 
-/// What would take much for little, or is not what it looks like.
-fn costly(expr: &Expr) -> Option<SqlRefusal> {
+/// Returns a rejection if the expression is disproportionately expensive or would be misinterpreted.
+fn check_expression(expr: &Expr) -> Option<SqlRejection> {
     let is_constant = |expr: &Expr| expr.column_refs().is_empty() && !expr.contains_outer();
     match expr {
         Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) if has_fixed_size(field.data_type()) => {
-            Some(SqlRefusal::FixedSize)
+            Some(SqlRejection::FixedSize)
         }
         Expr::BinaryExpr(BinaryExpr { op, right, .. }) if is_regex(*op) && !is_constant(right) => {
-            Some(SqlRefusal::RegexNotConstant)
+            Some(SqlRejection::RegexNotConstant)
         }
         Expr::ScalarFunction(function) => {
-            let text = function.args.get(1).and_then(literal_text);
+            let text = function.args.get(1).and_then(literal_str);
             match function.name() {
-                // The name of a type.
+                // The second argument is a type name.
                 "arrow_cast" | "arrow_try_cast" if text.is_some_and(|name| name.contains("Fixed")) => {
-                    Some(SqlRefusal::FixedSize)
+                    Some(SqlRejection::FixedSize)
                 }
                 name if name.starts_with("regexp_") && !function.args.get(1).is_some_and(is_constant) => {
-                    Some(SqlRefusal::RegexNotConstant)
+                    Some(SqlRejection::RegexNotConstant)
                 }
-                "to_char" | "to_date" | "to_timestamp" => {
-                    text.filter(|format| !format.contains('%')).map(|format| SqlRefusal::TimeFormat(format.to_owned()))
-                }
+                "to_char" | "to_date" | "to_timestamp" => text
+                    .filter(|format| !format.contains('%'))
+                    .map(|format| SqlRejection::TimeFormat(format.to_owned())),
                 _ => None,
             }
         }
@@ -279,14 +281,14 @@ fn costly(expr: &Expr) -> Option<SqlRefusal> {
     }
 }
 
-fn literal_text(expr: &Expr) -> Option<&str> {
+fn literal_str(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Literal(value, _) => value.try_as_str().flatten(),
         _ => None,
     }
 }
 
-/// Whether a frame has no more rows than a row may collect.
+/// Returns whether the frame extends at most `COLLECTED_ROWS_MAX` rows in each direction.
 fn is_narrow(frame: &WindowFrame) -> bool {
     let is_near = |bound: &WindowFrameBound| match bound {
         WindowFrameBound::CurrentRow => true,
@@ -306,13 +308,13 @@ mod tests {
     fn check(sql: &str, expected: &str) {
         let message = match parse(sql, &observations()) {
             Ok(_) => "ok".to_owned(),
-            Err(refused) => refused.to_string(),
+            Err(rejection) => rejection.to_string(),
         };
         assert!(message.contains(expected), "{:.80}: {message}", sql);
     }
 
     #[test]
-    fn one_query_is_let_in() {
+    fn accepts_single_query() {
         check("SELECT 1", "ok");
         check("  -- a comment\nWITH a AS (SELECT 1) SELECT * FROM a;", "ok");
         check("EXPLAIN SELECT 1", "ok");
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_refused_in_words() {
+    fn rejects_other_statements_with_explanation() {
         check("", "no statement");
         check(";", "no statement");
         check("SELECT 1; SELECT 2", "2 statements");

@@ -1,48 +1,48 @@
-//! What SQL is refused for, in words that say what to change, and the bounds that they name.
+//! The reasons for rejecting a SQL statement, and the limits that they refer to.
 
 use overlay_core::plural::{agree, plural};
 
-/// Longest statement. An order of magnitude above what people write by hand.
+/// The maximum statement length in bytes. An order of magnitude above hand-written queries.
 pub const SQL_BYTES_MAX: usize = 64 * 1024;
-/// Most operators, and keywords that may stand inside one another. A flat chain of about 2,000 `+` ends a process with
-/// a small stack (datafusion issue 22229); a query written by a person has some dozens.
+/// The maximum number of operators and nestable keywords. A flat chain of about 2,000 `+` overflows a small stack
+/// (datafusion issue 22229); a hand-written query has a few dozen.
 pub const SQL_OPERATORS_MAX: usize = 500;
-/// Deepest nesting of parentheses and brackets.
+/// The maximum nesting depth of parentheses and brackets.
 pub const SQL_NESTING_MAX: usize = 32;
-/// The most tables that a statement reads when every WITH is written out where it is named. People join a handful.
+/// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
-/// The most ways in which one SELECT groups its rows: a CUBE of six columns.
+/// The maximum number of grouping sets in one SELECT, which equals a CUBE of six columns.
 pub const GROUPINGS_MAX: u64 = 64;
-/// Rows before and behind its own that a row may collect. A text of a hundred names has some kilobytes, and every row
-/// has one.
+/// The maximum number of preceding or following rows in the frame of a collecting window aggregate. A string of a
+/// hundred names takes several kilobytes, and every row gets one.
 pub const COLLECTED_ROWS_MAX: u64 = 100;
-/// The most SQL that the PIVOT clauses of a statement may expand to: about a thousand columns.
+/// The maximum size of the SQL that a statement's PIVOT clauses may expand to: about a thousand columns.
 pub const PIVOT_BYTES_MAX: usize = SQL_BYTES_MAX;
 
-/// SQL that is not let in; the words say what to change.
+/// The reason a statement was rejected. Each message explains how to fix the statement.
 #[derive(Debug, thiserror::Error)]
-pub enum SqlRefusal {
-    #[error("the statement has {0} bytes; at most {SQL_BYTES_MAX} are taken")]
+pub enum SqlRejection {
+    #[error("statement is too long: {0} bytes exceeds the limit of {SQL_BYTES_MAX}")]
     TooLong(usize),
-    #[error("the statement has more than {SQL_OPERATORS_MAX} operators")]
+    #[error("statement has more than {SQL_OPERATORS_MAX} operators")]
     TooManyOperators,
-    #[error("the statement is nested deeper than {SQL_NESTING_MAX}")]
+    #[error("statement is nested deeper than {SQL_NESTING_MAX} levels")]
     TooDeep,
-    #[error("there is no statement")]
+    #[error("query contains no statement")]
     Empty,
-    #[error("there are {0} statements; send one at a time")]
+    #[error("query contains {0} statements; send one at a time")]
     SeveralStatements(usize),
-    #[error("only queries are answered, not {0}: this table is read-only")]
+    #[error("only read-only queries are supported, not {0}")]
     NotAQuery(String),
-    #[error("the function {0} is not available here; see docs/sql_dialect.md for the supported functions")]
+    #[error("function {0} is not available; see docs/reference/sql_dialect.md for the supported functions")]
     DeniedFunction(String),
-    #[error("the statement reads {0} tables once each WITH is written out where it is named; at most {TABLES_MAX}")]
+    #[error("statement references {0} tables after WITH queries are inlined; the limit is {TABLES_MAX}")]
     TooManyTables(u64),
-    #[error("the statement groups its rows in {0} ways; at most {GROUPINGS_MAX}")]
+    #[error("statement has {0} grouping sets; the limit is {GROUPINGS_MAX}")]
     TooManyGroupings(u64),
     #[error(
-        "{0} OVER gives every row all that is collected before it; give it a frame of at most {COLLECTED_ROWS_MAX} ROWS on both \
-         sides, or GROUP BY"
+        "window function {0} requires a ROWS frame of at most {COLLECTED_ROWS_MAX} rows on each side; narrow the \
+             frame or use GROUP BY"
     )]
     CollectingWindow(String),
     #[error(
@@ -54,53 +54,63 @@ pub enum SqlRefusal {
     VolatileAlias(String),
     #[error("{feature} is not supported; {alternative}")]
     Unsupported { feature: String, alternative: &'static str },
-    #[error("{0} is the name of several output columns; order by a position or give them different aliases")]
+    #[error("column reference \"{0}\" is ambiguous; order by position or use distinct aliases for the output columns")]
     AmbiguousKey(String),
     #[error("PIVOT expands to more than {PIVOT_BYTES_MAX} bytes of SQL; list fewer values or aggregates")]
     PivotTooLarge,
-    #[error("recursive queries are not available here; use a window function or a fixed number of joins")]
+    #[error("recursive queries are not supported; use a window function or a fixed number of joins")]
     Recursive,
-    #[error("{0} is not known here; {alternative}", alternative = alternative_to(.0))]
-    UnreadClause(&'static str),
-    #[error("the pattern of SIMILAR TO must be a constant text")]
+    #[error("{0} is not supported; {alternative}", alternative = alternative_to(.0))]
+    IgnoredClause(&'static str),
+    #[error("the pattern of SIMILAR TO must be a string constant")]
     PatternNotConstant,
-    #[error("a regular expression must be a constant text here: each other one would be made anew, and kept")]
+    #[error("regular expression must be a string constant; patterns that vary by row are not supported")]
     RegexNotConstant,
-    #[error("types of a fixed size are not available here: a value takes all of it, also where there is none")]
+    #[error(
+        "fixed-size types are not supported, because even NULL values occupy the full size; use a variable-size type"
+    )]
     FixedSize,
-    #[error("the time format {0:?} is not supported; write its fields as in %Y-%m-%d %H:%M:%S")]
+    #[error("time format {0:?} is not supported; use specifiers such as %Y-%m-%d %H:%M:%S")]
     TimeFormat(String),
-    #[error("there is no window {0:?}")]
+    #[error("window {0:?} does not exist")]
     NoSuchWindow(String),
-    #[error("OVER ({0} …) may add an order or a frame that {0} does not have, and cannot change what it has")]
-    ChangedWindow(String),
-    #[error("the statement writes the same expressions out {0} times, one in the other; name them in a subquery")]
+    #[error(
+        "cannot override the PARTITION BY, ORDER BY or frame clause of window \"{0}\"; OVER ({0} …) may only add an \
+         ORDER BY or a frame"
+    )]
+    WindowOverride(String),
+    #[error("nested expressions in the statement would be duplicated {0} times; compute them in a subquery")]
     TooManyCopies(u64),
-    #[error("{0} has no place in 64 bits; write it with a point to have it as a float")]
+    #[error("integer {0} is out of the 64-bit range; add a decimal point to use a floating-point number")]
     LargeInteger(String),
-    #[error("{0:?} cannot be an escape character; it must be a single one, or none")]
+    #[error("invalid escape string {0:?}; it must be empty or one character")]
     Escape(String),
-    #[error("column {0:?} is shared by several joins with USING; name its table, as in a.{0}, and join with ON")]
+    #[error(
+        "column {0:?} is ambiguous because it appears in several USING joins; qualify it, as in a.{0}, and join with \
+         ON"
+    )]
     SharedColumn(String),
-    #[error("a natural RIGHT or FULL JOIN is not available here; name the columns with USING")]
+    #[error("NATURAL RIGHT JOIN and NATURAL FULL JOIN are not supported; list the columns with USING")]
     NaturalJoin,
     #[error(
-        "the statement has {}, and {} {} given",
+        "statement has {}, but {} {} supplied",
         plural(parameters, "parameter"),
         plural(values, "value"),
         agree(values, "was", "were")
     )]
     Parameters { parameters: usize, values: usize },
-    #[error("there is no parameter {0}; write ? for each value, or $1 for the first")]
+    #[error("invalid parameter {0}; use ? for each value, or $1, $2 and so on")]
     NamedParameter(String),
-    #[error("write either ? or $1 for parameters, not both")]
+    #[error("cannot mix parameter styles; use either ? or $1")]
     MixedParameters,
-    #[error("a value of the type {0} cannot be given for a parameter")]
+    #[error("parameter values of type {0} are not supported")]
     ParameterType(String),
-    #[error("a value of the type {0} cannot be given for a parameter; write one ? for each value, as in IN (?, ?)")]
+    #[error("parameter values of type {0} are not supported; write one ? for each value, as in IN (?, ?)")]
     ParameterList(String),
-    #[error("no value can stand after {0:?}; a parameter is a value, not a name")]
-    ParameterPlace(String),
+    #[error(
+        "a parameter is not allowed after {0:?}; parameters can replace only values, not names or column positions"
+    )]
+    ParameterPosition(String),
     #[error("{0}")]
     Syntax(String),
 }
@@ -114,9 +124,9 @@ fn alternative_to(clause: &str) -> &'static str {
     }
 }
 
-impl SqlRefusal {
+impl SqlRejection {
     /// Rejects a feature by name and suggests what to write instead.
-    pub fn unsupported(feature: impl Into<String>, alternative: &'static str) -> SqlRefusal {
-        SqlRefusal::Unsupported { feature: feature.into(), alternative }
+    pub fn unsupported(feature: impl Into<String>, alternative: &'static str) -> SqlRejection {
+        SqlRejection::Unsupported { feature: feature.into(), alternative }
     }
 }

@@ -1,10 +1,10 @@
-//! Windows and groupings by a text that DataFusion computes get their texts as views.
+//! Converts dictionary strings to string views below windows and aggregations that DataFusion executes on the Leader.
 //!
-//! Each day has dictionaries of its own, which DataFusion merges, or spells out again, whenever it moves rows. So texts
-//! are spelled out once, below such an operator, and stay views for as long as the plan only passes them on or has them
-//! as keys. No expression is typed anew, what holders do is not touched, and the answer has the types that it had.
+//! Each partition has its own dictionaries, which DataFusion merges or decodes whenever it moves rows. This rewrite
+//! decodes the strings once, below such an operator. They remain views as long as the plan only forwards them or uses
+//! them as keys. Expression types, the work of the scanning nodes and the result types are unchanged.
 //!
-//! Joins keep their dictionaries: they hash each text once, and took up to two thirds longer with views.
+//! Joins keep their dictionaries: they hash each string once, and were up to two thirds slower with views.
 
 use std::sync::Arc;
 
@@ -15,116 +15,124 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Projection, cas
 use datafusion::physical_expr::expressions::{self, Column};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
-use overlay_columnar::decode_dictionaries::{is_text_dictionary, plain_schema};
+use overlay_columnar::decode_dictionaries::{is_string_dictionary, plain_schema};
 
-use super::aggregate_pushdown::HOLDERS_FUNCTIONS;
+use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
 
-/// Where views become dictionaries again.
+/// The point at which views are converted back to dictionaries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Until {
-    /// Above the finished plan.
-    Answer,
-    /// Within it, which must not be above a sort: DataFusion may divide what a projection computes among threads.
+enum ViewBoundary {
+    /// Above the final physical plan.
+    Output,
+    /// In a projection inside the plan. It must not be above a sort, because DataFusion may split a projection across
+    /// threads.
     Projection,
 }
 
-/// An optimised plan with views. They may reach its top, so its physical plan has to pass [`with_dictionaries`].
+/// Rewrites an optimized plan to use views. They may reach the output, so the physical plan must then be passed to
+/// [`with_dictionaries`].
 pub fn with_views(plan: LogicalPlan) -> Result<LogicalPlan> {
     if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
         return plan.map_children(|explained| with_views(explained).map(Transformed::yes)).data();
     }
-    if !plan.exists(|node| Ok(gains_by_views(node)))? {
+    if !plan.exists(|node| Ok(benefits_from_views(node)))? {
         return Ok(plan);
     }
-    if let Some(whole) = over_views(&plan, Until::Answer) {
-        return Ok(whole);
+    if let Some(rewritten) = rebuild_with_views(&plan, ViewBoundary::Output) {
+        return Ok(rewritten);
     }
     let in_parts = plan.transform_down(|node| {
-        let part = over_views(&node, Until::Projection).and_then(|part| in_types(part, node.schema().as_arrow()));
+        let part = rebuild_with_views(&node, ViewBoundary::Projection)
+            .and_then(|part| cast_columns(part, node.schema().as_arrow()));
         Ok(part.map_or(Transformed::no(node), |part| Transformed::new(part, true, TreeNodeRecursion::Jump)))
     });
     in_parts.data()
 }
 
-/// The finished plan, with dictionaries where the statement's columns are such.
-pub fn with_dictionaries(plan: Arc<dyn ExecutionPlan>, wanted: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
-    let given = plan.schema();
-    let types =
-        || given.fields().iter().zip(wanted.fields()).map(|(given, wanted)| (given.data_type(), wanted.data_type()));
-    let is_spelled_out = |(given, wanted): (&DataType, &DataType)| given != wanted && is_text_dictionary(wanted);
-    if !types().any(is_spelled_out) {
+/// Casts the output columns of the final plan back to dictionaries where `expected` has them.
+pub fn with_dictionaries(plan: Arc<dyn ExecutionPlan>, expected: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
+    let actual = plan.schema();
+    let types = || {
+        actual
+            .fields()
+            .iter()
+            .zip(expected.fields())
+            .map(|(actual, expected)| (actual.data_type(), expected.data_type()))
+    };
+    let is_decoded = |(actual, expected): (&DataType, &DataType)| actual != expected && is_string_dictionary(expected);
+    if !types().any(is_decoded) {
         return Ok(plan);
     }
-    let columns = types().enumerate().map(|(place, (_, wanted))| {
-        let name = given.field(place).name();
-        Ok((expressions::cast(Arc::new(Column::new(name, place)), &given, wanted.clone())?, name.clone()))
+    let columns = types().enumerate().map(|(index, (_, expected))| {
+        let name = actual.field(index).name();
+        Ok((expressions::cast(Arc::new(Column::new(name, index)), &actual, expected.clone())?, name.clone()))
     });
     Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, plan)?))
 }
 
-/// The same rows with views for all dictionaries, if the node or one below it gains by that.
-fn over_views(node: &LogicalPlan, until: Until) -> Option<LogicalPlan> {
+/// Rebuilds `node` with views instead of dictionaries, if it or a node below it benefits.
+fn rebuild_with_views(node: &LogicalPlan, boundary: ViewBoundary) -> Option<LogicalPlan> {
     let [input] = node.inputs()[..] else { return None };
-    if !takes_views(node, input.schema(), until) {
+    if !accepts_views(node, input.schema(), boundary) {
         return None;
     }
-    let input = match over_views(input, until) {
+    let input = match rebuild_with_views(input, boundary) {
         Some(ready) => ready,
-        None if gains_by_views(node) => in_types(input.clone(), &plain_schema(input.schema().inner()))?,
+        None if benefits_from_views(node) => cast_columns(input.clone(), &plain_schema(input.schema().inner()))?,
         None => return None,
     };
     let rebuilt = node.clone().map_children(|_| Ok(Transformed::yes(input.clone())));
     let rebuilt = rebuilt.data().and_then(LogicalPlan::recompute_schema).ok()?;
-    let wanted = plain_schema(node.schema().inner());
-    let is_as_meant = rebuilt.schema().columns() == node.schema().columns() && has_types(&rebuilt, &wanted);
-    is_as_meant.then_some(rebuilt)
+    let expected = plain_schema(node.schema().inner());
+    let has_expected_schema = rebuilt.schema().columns() == node.schema().columns() && has_types(&rebuilt, &expected);
+    has_expected_schema.then_some(rebuilt)
 }
 
-/// Whether DataFusion is going to compare or hash a text as its key.
-fn gains_by_views(node: &LogicalPlan) -> bool {
+/// Returns whether DataFusion will compare or hash a string key in this node.
+fn benefits_from_views(node: &LogicalPlan) -> bool {
     match node {
         LogicalPlan::Window(window) => window.window_expr.iter().any(|function| {
             matches!(unaliased(function), Expr::WindowFunction(call)
-                if call.params.partition_by.iter().any(|key| is_text(key, window.input.schema())))
+                if call.params.partition_by.iter().any(|key| is_string_column(key, window.input.schema())))
         }),
         LogicalPlan::Aggregate(aggregate) => {
-            let is_not_for_holders = |function| matches!(unaliased(function), Expr::AggregateFunction(call) if !HOLDERS_FUNCTIONS.contains(&call.func.name()));
+            let runs_on_leader = |function| matches!(unaliased(function), Expr::AggregateFunction(call) if !PUSHDOWN_FUNCTIONS.contains(&call.func.name()));
             let is_joined = aggregate.input.exists(|below| Ok(matches!(below, LogicalPlan::Join(_)))).unwrap_or(false);
-            (is_joined || aggregate.aggr_expr.iter().any(is_not_for_holders))
-                && aggregate.group_expr.iter().any(|key| is_text(key, aggregate.input.schema()))
+            (is_joined || aggregate.aggr_expr.iter().any(runs_on_leader))
+                && aggregate.group_expr.iter().any(|key| is_string_column(key, aggregate.input.schema()))
         }
         _ => false,
     }
 }
 
-/// Whether the node means the same over views: it computes nothing of a text.
-fn takes_views(node: &LogicalPlan, columns: &DFSchema, until: Until) -> bool {
-    let is_text = |expr: &Expr| is_text(expr, columns);
-    let has_no_text = |expr: &Expr| expr.exists(|part| Ok(is_text(part))).is_ok_and(|has| !has);
-    let passes = |expr: &Expr| is_text(expr) || has_no_text(expr);
+/// Returns whether the node behaves identically on views, that is, it computes nothing from a dictionary string.
+fn accepts_views(node: &LogicalPlan, columns: &DFSchema, boundary: ViewBoundary) -> bool {
+    let is_string = |expr: &Expr| is_string_column(expr, columns);
+    let has_no_string = |expr: &Expr| expr.exists(|part| Ok(is_string(part))).is_ok_and(|has| !has);
+    let passes = |expr: &Expr| is_string(expr) || has_no_string(expr);
     match node {
         LogicalPlan::SubqueryAlias(_) => true,
-        LogicalPlan::Limit(_) => until == Until::Answer,
-        LogicalPlan::Sort(sort) => until == Until::Answer && sort.expr.iter().all(|key| passes(&key.expr)),
+        LogicalPlan::Limit(_) => boundary == ViewBoundary::Output,
+        LogicalPlan::Sort(sort) => boundary == ViewBoundary::Output && sort.expr.iter().all(|key| passes(&key.expr)),
         LogicalPlan::Projection(projection) => projection.expr.iter().all(passes),
-        LogicalPlan::Filter(filter) => has_no_text(&filter.predicate),
+        LogicalPlan::Filter(filter) => has_no_string(&filter.predicate),
         LogicalPlan::Aggregate(aggregate) => {
-            aggregate.group_expr.iter().all(passes) && aggregate.aggr_expr.iter().all(has_no_text)
+            aggregate.group_expr.iter().all(passes) && aggregate.aggr_expr.iter().all(has_no_string)
         }
         LogicalPlan::Window(window) => window.window_expr.iter().all(|function| {
             let Expr::WindowFunction(call) = unaliased(function) else { return false };
-            // The bounds of a frame have the type of its order.
+            // Frame bounds have the type of the ORDER BY key.
             let order = call.params.order_by.iter().map(|key| &key.expr);
             let mut computed = call.params.args.iter().chain(call.params.filter.as_deref()).chain(order);
-            call.params.partition_by.iter().all(passes) && computed.all(has_no_text)
+            call.params.partition_by.iter().all(passes) && computed.all(has_no_string)
         }),
         _ => false,
     }
 }
 
-/// Whether it is a column that is a dictionary of texts, and nothing more.
-fn is_text(expr: &Expr, columns: &DFSchema) -> bool {
-    matches!(unaliased(expr), Expr::Column(_)) && expr.get_type(columns).is_ok_and(|found| is_text_dictionary(&found))
+/// Returns whether the expression is a plain reference to a string dictionary column.
+fn is_string_column(expr: &Expr, columns: &DFSchema) -> bool {
+    matches!(unaliased(expr), Expr::Column(_)) && expr.get_type(columns).is_ok_and(|found| is_string_dictionary(&found))
 }
 
 fn unaliased(mut expr: &Expr) -> &Expr {
@@ -134,24 +142,24 @@ fn unaliased(mut expr: &Expr) -> &Expr {
     expr
 }
 
-fn has_types(plan: &LogicalPlan, wanted: &Schema) -> bool {
+fn has_types(plan: &LogicalPlan, expected: &Schema) -> bool {
     plan.schema()
         .fields()
         .iter()
         .map(|field| field.data_type())
-        .eq(wanted.fields().iter().map(|field| field.data_type()))
+        .eq(expected.fields().iter().map(|field| field.data_type()))
 }
 
-/// The same columns in these types; `None` where their names do not tell them apart.
-fn in_types(plan: LogicalPlan, wanted: &Schema) -> Option<LogicalPlan> {
-    if has_types(&plan, wanted) {
+/// Casts the columns to the types in `expected`. Returns `None` if their names are ambiguous.
+fn cast_columns(plan: LogicalPlan, expected: &Schema) -> Option<LogicalPlan> {
+    if has_types(&plan, expected) {
         return Some(plan);
     }
-    let columns = plan.schema().iter().zip(wanted.fields()).map(|((table, field), wanted)| {
+    let columns = plan.schema().iter().zip(expected.fields()).map(|((table, field), target)| {
         let column = Expr::from((table, field));
-        match field.data_type() == wanted.data_type() {
+        match field.data_type() == target.data_type() {
             true => column,
-            false => cast(column, wanted.data_type().clone()).alias_qualified(table.cloned(), field.name()),
+            false => cast(column, target.data_type().clone()).alias_qualified(table.cloned(), field.name()),
         }
     });
     Projection::try_new(columns.collect(), Arc::new(plan)).ok().map(LogicalPlan::Projection)

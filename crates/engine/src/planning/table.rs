@@ -1,4 +1,5 @@
-//! A table as DataFusion sees it: prunes partitions, takes filters, columns and limit, and gives a leaf.
+//! The DataFusion table provider. It prunes partitions, accepts pushed-down filters, projections and limits, and
+//! creates the plan's leaf.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,10 +18,10 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, crea
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::DatasetId;
 
-use super::estimate::{LeafRequest, rows_expected};
+use super::estimate::{LeafFilter, rows_expected};
 use super::leaf::OverlayScanExec;
-use super::string_in_list::as_list;
-use super::time_ranges::as_ranges;
+use super::string_in_list::to_in_list;
+use super::time_ranges::to_time_ranges;
 use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
 use crate::message::{ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
@@ -28,7 +29,7 @@ use crate::scan::predicate;
 use crate::storage::statistics::PartitionBounds;
 use crate::wire_predicate::{self, WirePredicate};
 
-/// A table within one query.
+/// A table as seen by one query.
 #[derive(Debug)]
 pub struct OverlayTable {
     context: Arc<QueryContext>,
@@ -36,12 +37,12 @@ pub struct OverlayTable {
     pinned: PinnedTable,
     schema: SchemaRef,
     df_schema: DFSchema,
-    /// Counts the leaves of the query's plans, whichever table they read.
+    /// The leaf counter, shared by all tables of the query.
     leaves: Arc<AtomicU32>,
 }
 
 impl OverlayTable {
-    /// The data set's table, over the partitions that the query is pinned to.
+    /// Creates the table for a dataset, over the partitions that the query has pinned.
     pub fn try_new(
         context: &Arc<QueryContext>,
         dataset: DatasetId,
@@ -60,12 +61,12 @@ impl OverlayTable {
         })
     }
 
-    /// The partitions that the query is pinned to.
+    /// Returns the partitions that the query has pinned.
     pub fn partitions(&self) -> &[PinnedPartition] {
         &self.pinned.partitions
     }
 
-    /// Whether every node can evaluate the filter: it depends on the row alone, and survives the wire.
+    /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     fn is_pushable(&self, filter: &Expr) -> bool {
         let mut row_wise = !filter.is_volatile();
         let walk = filter.apply(|expr| {
@@ -83,20 +84,20 @@ impl OverlayTable {
             );
             Ok(if row_wise { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
         });
-        row_wise && walk.is_ok() && self.survives_the_wire(filter)
+        row_wise && walk.is_ok() && self.is_serializable(filter)
     }
 
     fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
-        // The optimizer asks with names such as `observations.utc`; the table's own schema knows `utc`.
+        // The optimizer passes qualified names such as `observations.utc`, but the table's schema has only `utc`.
         let filter = &self.with_time_ranges(unnormalize_col(filter.clone()))?;
         create_physical_expr(filter, &self.df_schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())
     }
 
     fn with_time_ranges(&self, filter: Expr) -> Result<Expr> {
-        if self.context.scan_path == ScanPath::Reference { Ok(filter) } else { as_ranges(filter, &self.df_schema) }
+        if self.context.scan_path == ScanPath::Reference { Ok(filter) } else { to_time_ranges(filter, &self.df_schema) }
     }
 
-    fn survives_the_wire(&self, filter: &Expr) -> bool {
+    fn is_serializable(&self, filter: &Expr) -> bool {
         let Ok(physical) = self.to_physical(filter) else {
             return false;
         };
@@ -105,16 +106,16 @@ impl OverlayTable {
             .is_ok()
     }
 
-    /// The rows that a scan of this table will give, at a guess; `None` where nobody has counted.
+    /// Estimates the number of rows that a scan returns. Returns `None` if no row counts are available.
     pub fn rows_expected(&self, scan: &TableScan) -> Result<Option<f64>> {
         let filters = scan.filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
-        let read = RangePredicate::of(&conjunction(filters.iter().cloned()), &self.schema);
-        let asked = match &read {
-            _ if filters.is_empty() => LeafRequest::Everything,
-            Some(read) => LeafRequest::Rows(read),
-            None => LeafRequest::SomeRows,
+        let ranges = RangePredicate::from_expr(&conjunction(filters.iter().cloned()), &self.schema);
+        let request = match &ranges {
+            _ if filters.is_empty() => LeafFilter::Unfiltered,
+            Some(ranges) => LeafFilter::Range(ranges),
+            None => LeafFilter::Other,
         };
-        let rows = rows_expected(&self.pinned.partitions, &asked, &self.schema);
+        let rows = rows_expected(&self.pinned.partitions, &request, &self.schema);
         Ok(rows.map(|rows| scan.fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
 
@@ -126,7 +127,7 @@ impl OverlayTable {
     ) -> (Vec<PinnedPartition>, Vec<PinnedPartition>) {
         let all = partitions.iter();
         let Some(predicate) = predicate else { return (all.cloned().collect(), Vec::new()) };
-        let ranges = RangePredicate::of(predicate, &self.schema);
+        let ranges = RangePredicate::from_expr(predicate, &self.schema);
         if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
             return all
                 .cloned()
@@ -175,7 +176,7 @@ impl TableProvider for OverlayTable {
             .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
             .collect::<Result<Vec<_>>>()?;
         let predicate = conjunction_opt(filters.iter().map(|filter| {
-            let list = as_list(filter, &self.pinned.partitions, &self.schema);
+            let list = to_in_list(filter, &self.pinned.partitions, &self.schema);
             list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
         }));
         let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
@@ -196,9 +197,9 @@ impl TableProvider for OverlayTable {
             schema,
             limit: limit.map(|limit| limit as u64),
         };
-        if !self.pinned.left_out.is_empty() {
-            let (lacking, _) = self.prune(&self.pinned.left_out, conjunction_opt(filters).as_ref());
-            self.context.sink.lacks(leaf, lacking.iter().map(|day| day.id.date).collect());
+        if !self.pinned.unassigned.is_empty() {
+            let (missing, _) = self.prune(&self.pinned.unassigned, conjunction_opt(filters).as_ref());
+            self.context.sink.record_unassigned_days(leaf, missing.iter().map(|partition| partition.id.date).collect());
         }
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
         Ok(Arc::new(OverlayScanExec::new(Arc::clone(&self.context), spec, predicate, pruned)))

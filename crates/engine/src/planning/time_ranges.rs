@@ -1,8 +1,8 @@
-//! Turns conditions on local days, months and years into ranges of the time column.
+//! Rewrites conditions on local days, months and years to ranges of the time column.
 //!
-//! `(utc AT TIME ZONE z)::date = d` says nothing to a partition's bounds, but `utc >= a AND utc < b` prunes partitions and
-//! takes the fast scan. Each supported function is non-decreasing, so `f(x) >= c` is `x >= t` for some threshold `t`, and
-//! the other comparisons follow from that. Where there is no such threshold, the condition stays as it is.
+//! Partition bounds cannot evaluate `(utc AT TIME ZONE z)::date = d`, whereas `utc >= a AND utc < b` prunes partitions
+//! and uses the fast scan. Each supported function is non-decreasing, so `f(x) >= c` is equivalent to `x >= t` for some
+//! threshold `t`, and the other comparisons follow from that. A condition with no such threshold is left unchanged.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::NaiveDate;
@@ -17,16 +17,16 @@ use crate::functions::datetime::signatures::is_instant;
 use crate::functions::datetime::zone_rules::ZoneRules;
 
 /// The longest `IN` list that becomes ranges. A longer one is faster as a hash lookup.
-const LISTED_MAX: usize = 64;
+const IN_LIST_LEN_MAX: usize = 64;
 
-/// Rewrites a simplified filter of a table.
-pub fn as_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {
+/// Rewrites the time conditions in a simplified table filter to ranges.
+pub fn to_time_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {
     let ranges = filter.transform_up(|expr| {
         let range = match &expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 compare(left, *op, right, columns).or_else(|| compare(right, op.swap()?, left, columns))
             }
-            Expr::InList(list) if !list.negated && list.list.len() <= LISTED_MAX => {
+            Expr::InList(list) if !list.negated && list.list.len() <= IN_LIST_LEN_MAX => {
                 let each = list.list.iter().map(|value| compare(&list.expr, Operator::Eq, value, columns));
                 each.collect::<Option<Vec<_>>>().and_then(disjunction)
             }
@@ -105,7 +105,7 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
 
 /// Returns the first instant that is truncated to `bound` or later.
 fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<i64> {
-    // From the start of a unit, this reaches into the next one.
+    // Adding this step to the start of one unit always lands inside the next unit.
     let step = match unit {
         TimeField::Clock(length) if zone == ZoneRules::UTC => length,
         TimeField::Day => 36 * HOUR,
@@ -120,7 +120,7 @@ fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<
     zone.threshold(zone.to_local(start))
 }
 
-/// Reads the optional last argument of a function.
+/// Parses a function's optional time zone argument, which defaults to UTC.
 fn zone_of(argument: &[Expr]) -> Option<ZoneRules> {
     argument.first().map_or(Some(ZoneRules::UTC), |zone| literal_str(zone)?.parse().ok())
 }

@@ -1,7 +1,7 @@
-//! The first rows of an order are found by those who hold them.
+//! Pushes top-k selection down to the scanning nodes.
 //!
-//! For `ORDER BY concentration DESC LIMIT 10` no zone has more than ten rows to give. The sort stays where it is, and
-//! finds the ten among those of all zones. Rows that are equal in the order are any of them, as without this.
+//! For `ORDER BY concentration DESC LIMIT 10`, each zone needs to return at most ten rows. The sort stays in the plan
+//! and selects the overall ten from them. Ties are broken arbitrarily, as they are without this rewrite.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use super::leaf::OverlayScanExec;
 use crate::message::{ColumnOrder, PartialStage, TopRows};
 
-/// More than half of a zone's rows are not worth looking for the first ones.
+/// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
 const COUNT_MAX: usize = 4096;
 
-/// To run before DataFusion's rules put anything between a sort and its leaf.
+/// Pushes each sort's limit into its leaf. Must run before DataFusion's rules insert operators between the two.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_down(|plan| {
         let Some(sort) = plan.downcast_ref::<SortExec>() else { return Ok(Transformed::no(plan)) };
@@ -29,7 +29,7 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
         };
         let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
         let columns = order.iter().map(|order| Arc::clone(&order.expr)).collect();
-        Ok(match first_rows(sort.input(), columns, &order, count)? {
+        Ok(match push_into_leaf(sort.input(), columns, &order, count)? {
             Some(input) => Transformed::yes(replace_children_if_necessary(plan, vec![input])?),
             None => Transformed::no(plan),
         })
@@ -37,24 +37,26 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
     rewritten.data()
 }
 
-/// The plan, its leaf giving the first rows in this order; `columns` are what it is ordered by. `None` if that is no
-/// column of a leaf.
-fn first_rows(
+/// Returns `plan` with a leaf that emits only the first `count` rows of each zone in `order`. `columns` are the sort
+/// keys in terms of `plan`. Returns `None` if they are not plain columns of a leaf.
+fn push_into_leaf(
     plan: &Arc<dyn ExecutionPlan>,
     columns: Vec<Arc<dyn PhysicalExpr>>,
     order: &[&PhysicalSortExpr],
     count: usize,
 ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let places = columns.iter().map(|expr| expr.downcast_ref::<Column>().map(Column::index));
-    let Some(places) = places.collect::<Option<Vec<usize>>>() else { return Ok(None) };
+    let indices = columns.iter().map(|expr| expr.downcast_ref::<Column>().map(Column::index));
+    let Some(indices) = indices.collect::<Option<Vec<usize>>>() else { return Ok(None) };
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        let below = places.iter().map(|place| Arc::clone(&projection.expr()[*place].expr)).collect();
-        let input = first_rows(projection.input(), below, order, count)?;
+        let below = indices.iter().map(|index| Arc::clone(&projection.expr()[*index].expr)).collect();
+        let input = push_into_leaf(projection.input(), below, order, count)?;
         return input.map(|input| replace_children_if_necessary(Arc::clone(plan), vec![input])).transpose();
     }
-    let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.takes_stage()) else { return Ok(None) };
-    let order = places.iter().zip(order).map(|(place, order)| ColumnOrder {
-        column: leaf.projection()[*place],
+    let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage()) else {
+        return Ok(None);
+    };
+    let order = indices.iter().zip(order).map(|(index, order)| ColumnOrder {
+        column: leaf.projection()[*index],
         descending: order.options.descending,
         nulls_first: order.options.nulls_first,
     });

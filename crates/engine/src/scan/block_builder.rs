@@ -1,102 +1,105 @@
-//! Zones that leave in one block: those that one job looks at, as far as they follow each other.
+//! Packs the matching rows of a job's consecutive zones into one block.
 //!
-//! A block costs something however few rows it has, and what is the same over many rows is sent once a block. The
-//! answers stay one a zone, each with its own counts, so that acceptance and retry know zones only.
+//! Each block has a fixed overhead, and values that repeat over many rows are sent once per block. There is still one
+//! result per zone, with its own counts, so deduplication and retry deal only with zones.
 
 use std::time::Duration;
 
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
 use super::predicate::Matches;
-use super::{Error, ScanJobs, ZoneLook, ZoneOutcome, column_bytes};
-use crate::message::{How, ZoneAnswer};
+use super::{Error, PendingZone, ScanJobs, ZoneOutcome, column_bytes};
+use crate::message::{ZoneAccess, ZoneResult};
 
-/// The zones of one job so far.
-pub(super) struct Together<'a> {
+/// Accumulates the zones of one job into blocks.
+pub(super) struct BlockBuilder<'a> {
     jobs: &'a ScanJobs,
-    asked: PartitionId,
+    requested: PartitionId,
     outcomes: Vec<ZoneOutcome>,
     open: Option<Span>,
 }
 
-/// Zones that follow each other, and which of their rows match.
+/// Consecutive zones and their matching rows.
 struct Span {
-    answers: Vec<ZoneAnswer>,
+    results: Vec<ZoneResult>,
     rows: ZoneRows,
     matches: Matches,
 }
 
 impl ScanJobs {
-    /// Looks at these zones of one partition; what they give goes out together.
-    pub(super) fn scan_together(&self, looks: &[ZoneLook]) -> Vec<ZoneOutcome> {
-        let Some(asked) = looks.first().map(|look| look.asked) else { return Vec::new() };
-        let mut together = self.together(asked);
-        for look in looks {
-            let zone = look.zone;
+    /// Scans zones of one partition and packs their rows into shared blocks.
+    pub(super) fn scan_into_blocks(&self, pending_zones: &[PendingZone]) -> Vec<ZoneOutcome> {
+        let Some(requested) = pending_zones.first().map(|pending| pending.requested) else { return Vec::new() };
+        let mut builder = self.block_builder(requested);
+        for pending in pending_zones {
+            let zone = pending.zone;
             if self.stop.reason().is_some() {
-                together.outcomes.push(ZoneOutcome::Skipped(asked));
+                builder.outcomes.push(ZoneOutcome::Skipped(requested));
                 continue;
             }
             let start = (self.work_clock)();
-            let matches = match self.matches(look).and_then(|matches| self.narrowed(&look.entry().rows, matches)) {
-                Ok(matches) => matches,
-                Err(error) => {
-                    together.outcomes.push(self.failed(asked, zone, &error.into()));
-                    continue;
-                }
-            };
-            let entry = look.entry();
-            let mut answer = self.answer(asked, entry, look.held.zones.len(), How::Scanned);
-            answer.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
-            answer.cpu = look.cpu_before() + (self.work_clock)().since(start);
-            together.add(answer, &entry.rows, matches);
+            let matches =
+                match self.matches(pending).and_then(|matches| self.apply_top_k(&pending.entry().rows, matches)) {
+                    Ok(matches) => matches,
+                    Err(error) => {
+                        builder.outcomes.push(self.failed(requested, zone, &error.into()));
+                        continue;
+                    }
+                };
+            let entry = pending.entry();
+            let mut result = self.empty_result(requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
+            result.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
+            result.cpu = pending.evaluation_cpu() + (self.work_clock)().since(start);
+            builder.add(result, &entry.rows, matches);
         }
-        together.finish()
+        builder.finish()
     }
 
-    pub(super) fn together(&self, asked: PartitionId) -> Together<'_> {
-        Together { jobs: self, asked, outcomes: Vec::new(), open: None }
+    pub(super) fn block_builder(&self, requested: PartitionId) -> BlockBuilder<'_> {
+        BlockBuilder { jobs: self, requested, outcomes: Vec::new(), open: None }
     }
 
-    fn close(&self, asked: PartitionId, span: Span) -> ZoneOutcome {
+    fn close(&self, requested: PartitionId, span: Span) -> ZoneOutcome {
         let start = (self.work_clock)();
-        let zone = span.answers.first().map_or(0, |answer| answer.zone);
+        let zone = span.results.first().map_or(0, |result| result.zone);
         match self.pack(span) {
-            Ok(mut answers) => {
-                if let Some(first) = answers.first_mut() {
+            Ok(mut results) => {
+                if let Some(first) = results.first_mut() {
                     first.cpu += (self.work_clock)().since(start);
                 }
-                let took: Duration = answers.iter().map(|answer| answer.cpu).sum();
-                ZoneOutcome::Answered(answers, took)
+                let cpu_time: Duration = results.iter().map(|result| result.cpu).sum();
+                ZoneOutcome::Completed(results, cpu_time)
             }
-            Err(error) => ZoneOutcome::Failed(asked, format!("zone {zone} and after: {error}")),
+            Err(error) => {
+                ZoneOutcome::Failed(requested, format!("failed to scan the zones starting at {zone}: {error}"))
+            }
         }
     }
 
-    /// The answers with their rows: in one block, or each in parts if that were too large.
-    fn pack(&self, span: Span) -> Result<Vec<ZoneAnswer>, Error> {
-        let Span { mut answers, rows, matches } = span;
+    /// Attaches the rows to the results as one block. If that block is too large, packs each zone separately in parts.
+    fn pack(&self, span: Span) -> Result<Vec<ZoneResult>, Error> {
+        let Span { mut results, rows, matches } = span;
         if matches.rows == 0 {
-            return Ok(answers);
+            return Ok(results);
         }
         let block = self.filter.pack(&rows, &matches)?;
         if block.bytes().len() <= self.part_bytes_max {
-            let count = in_32_bits(answers.len());
-            if let Some(first) = answers.first_mut() {
+            let count = to_u32(results.len());
+            if let Some(first) = results.first_mut() {
                 first.payload = self.packed(block, count);
             }
-            return Ok(answers);
+            return Ok(results);
         }
         let all = self.filter.take(&rows, &matches, matches.rows)?;
         let mut at = 0;
         let mut parts = Vec::new();
-        for answer in answers {
-            let count = answer.rows as usize;
+        for result in results {
+            let count = result.rows as usize;
             match count {
-                0 => parts.push(answer),
-                _ => parts.extend(self.in_parts(answer, &all.slice(at, count))?),
+                0 => parts.push(result),
+                _ => parts.extend(self.pack_in_parts(result, &all.slice(at, count))?),
             }
             at += count;
         }
@@ -104,28 +107,28 @@ impl ScanJobs {
     }
 }
 
-impl Together<'_> {
-    /// The next zone, its rows and those that match.
-    pub(super) fn add(&mut self, mut answer: ZoneAnswer, rows: &ZoneRows, matches: Matches) {
-        answer.rows = matches.rows as u64;
+impl BlockBuilder<'_> {
+    /// Appends the next zone, with its rows and matches.
+    pub(super) fn add(&mut self, mut result: ZoneResult, rows: &ZoneRows, matches: Matches) {
+        result.rows = matches.rows as u64;
         self.open = Some(match self.open.take() {
-            None => Span { answers: vec![answer], rows: rows.clone(), matches },
-            Some(before) => match before.rows.joined(rows) {
+            None => Span { results: vec![result], rows: rows.clone(), matches },
+            Some(previous) => match previous.rows.joined(rows) {
                 Some(joined) => Span {
-                    matches: before.matches.joined(&before.rows, matches, rows),
+                    matches: previous.matches.concat(&previous.rows, matches, rows),
                     rows: joined,
-                    answers: before.answers.into_iter().chain([answer]).collect(),
+                    results: previous.results.into_iter().chain([result]).collect(),
                 },
                 None => {
-                    self.outcomes.push(self.jobs.close(self.asked, before));
-                    Span { answers: vec![answer], rows: rows.clone(), matches }
+                    self.outcomes.push(self.jobs.close(self.requested, previous));
+                    Span { results: vec![result], rows: rows.clone(), matches }
                 }
             },
         });
     }
 
     pub(super) fn finish(mut self) -> Vec<ZoneOutcome> {
-        self.outcomes.extend(self.open.map(|span| self.jobs.close(self.asked, span)));
+        self.outcomes.extend(self.open.map(|span| self.jobs.close(self.requested, span)));
         self.outcomes
     }
 }

@@ -1,8 +1,8 @@
-//! Predicates that only DataFusion evaluates, a part of the rows at a time.
+//! Evaluates general DataFusion predicates incrementally, in time slices.
 //!
-//! Nobody knows what a statement computes for each row: texts made of texts take a thousand times as long as a
-//! comparison. A job must not keep its thread from others for that, so it evaluates for as long as a job may take, and
-//! what is left goes back into the queue of its pool. A query that is cancelled ends there as well.
+//! The cost per row is unknown in advance: string functions can take a thousand times as long as a comparison. To avoid
+//! monopolizing a thread, a job evaluates for one time slice and then returns the remaining work to its pool's queue.
+//! Cancellation is checked between steps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,73 +15,75 @@ use overlay_scheduler::executor::Clock;
 
 use super::predicate::{Matches, ZoneFilter};
 
-/// How long a job evaluates at a time. Lower: more hand-overs, each some 10 µs. Higher: what a small query waits for.
-const PIECE: Duration = Duration::from_millis(2);
-/// Rows that are evaluated before it is known how long one takes.
-const ROWS_FIRST: usize = 256;
-/// Fewer cost more to begin with than to evaluate.
+/// The length of a time slice. A shorter slice causes more handoffs, at about 10 µs each; a longer one delays small
+/// queries.
+const TIME_SLICE: Duration = Duration::from_millis(2);
+/// The number of rows per step before the cost of a row has been measured.
+const ROWS_INITIAL: usize = 256;
+/// The minimum number of rows per step. Below this, the setup cost dominates.
 const ROWS_MIN: usize = 16;
-/// A quarter of a zone: the next rows may take much longer than the last ones, where a condition guards another.
+/// The maximum number of rows per step: a quarter of a zone. If one condition guards another, the next rows may take
+/// much longer than the previous ones.
 const ROWS_MAX: usize = 2048;
 
-/// What a row took in the scan so far, in nanoseconds; 0: not known yet. All of its jobs tell it, and go by it.
+/// The most recently measured cost of one row in nanoseconds, or 0 if unknown. Shared by all jobs of a scan.
 #[derive(Debug, Default)]
 pub struct RowCost(AtomicU64);
 
 impl RowCost {
-    /// How many rows can be evaluated in the time.
-    fn rows_in(&self, left: Duration) -> usize {
+    /// Returns the number of rows that can be evaluated in `budget`.
+    fn rows_in(&self, budget: Duration) -> usize {
         match u128::from(self.0.load(Ordering::Relaxed)) {
-            0 => ROWS_FIRST,
-            cost => usize::try_from(left.as_nanos() / cost).unwrap_or(usize::MAX).clamp(ROWS_MIN, ROWS_MAX),
+            0 => ROWS_INITIAL,
+            cost => usize::try_from(budget.as_nanos() / cost).unwrap_or(usize::MAX).clamp(ROWS_MIN, ROWS_MAX),
         }
     }
 
-    fn note(&self, rows: usize, took: Duration) {
-        let cost = took.as_nanos() / rows.max(1) as u128;
+    fn record(&self, rows: usize, elapsed: Duration) {
+        let cost = elapsed.as_nanos() / rows.max(1) as u128;
         self.0.store(u64::try_from(cost).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
     }
 
-    /// Evaluates the predicate for these zones, as far as there is time and somebody wants it. Whether they are ready
-    /// to be looked at; if not, the rest is for later.
+    /// Evaluates the predicate on `zones` for at most one time slice. Returns `true` if evaluation is complete or no
+    /// longer needed, and `false` if it must be resumed later.
     pub(super) fn evaluate<'a>(
         &self,
         filter: &ZoneFilter,
         work_clock: &Clock,
-        is_over: impl Fn() -> bool,
+        should_stop: impl Fn() -> bool,
         zones: impl Iterator<Item = (&'a mut Evaluation, &'a ZoneRows)>,
     ) -> bool {
         let start = work_clock();
         let mut spent = Duration::ZERO;
         for (evaluation, rows) in zones {
             while !evaluation.is_complete(rows) {
-                if is_over() {
+                if should_stop() {
                     return true;
                 }
-                if spent >= PIECE {
+                if spent >= TIME_SLICE {
                     return false;
                 }
-                let evaluated = evaluation.go_on(filter, rows, self.rows_in(PIECE - spent));
+                let evaluated = evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent));
                 let before = std::mem::replace(&mut spent, work_clock().since(start));
                 evaluation.cpu += spent - before;
-                self.note(evaluated, spent - before);
+                self.record(evaluated, spent - before);
             }
         }
         true
     }
 }
 
-/// Which rows of a zone match, as far as that is known.
+/// The progress of evaluating a predicate on one zone.
 pub(super) struct Evaluation {
-    /// Of the first rows.
+    /// The match bits of the rows evaluated so far.
     mask: BooleanBufferBuilder,
     error: Option<Arc<DataFusionError>>,
-    /// What it took.
+    /// The CPU time spent so far.
     pub cpu: Duration,
 }
 
 impl Evaluation {
-    /// Nothing is known yet.
+    /// Creates the state for a zone of which no row has been evaluated.
     pub fn new() -> Evaluation {
         Evaluation { mask: BooleanBufferBuilder::new(0), error: None, cpu: Duration::ZERO }
     }
@@ -90,11 +92,11 @@ impl Evaluation {
         self.error.is_some() || self.mask.len() >= rows.len()
     }
 
-    /// Evaluates up to so many rows more. What fails for many rows is tried with fewer, so that an error is that of one
-    /// row, and does not depend on how many there was time for.
-    fn go_on(&mut self, filter: &ZoneFilter, rows: &ZoneRows, at_most: usize) -> usize {
+    /// Evaluates up to `rows_max` more rows and returns their number. A failing slice is halved until a single row
+    /// fails, so the reported error does not depend on timing.
+    fn advance(&mut self, filter: &ZoneFilter, rows: &ZoneRows, rows_max: usize) -> usize {
         let start = self.mask.len();
-        let mut count = at_most.min(rows.len() - start);
+        let mut count = rows_max.min(rows.len() - start);
         loop {
             match filter.apply(&rows.slice(start, count)) {
                 Ok(matches) => matches.append_to(count, &mut self.mask),
@@ -108,11 +110,11 @@ impl Evaluation {
         }
     }
 
-    /// The rows that match; those that were not evaluated before are now.
+    /// Returns the matching rows. If evaluation is incomplete, evaluates the whole zone now.
     pub fn matches(&self, filter: &ZoneFilter, rows: &ZoneRows) -> Result<Matches> {
         match &self.error {
             Some(error) => Err(DataFusionError::Shared(Arc::clone(error))),
-            None if self.is_complete(rows) => Ok(match Matches::of(self.mask.finish_cloned()) {
+            None if self.is_complete(rows) => Ok(match Matches::from_mask(self.mask.finish_cloned()) {
                 every if every.rows == rows.len() => Matches::all(rows),
                 some => some,
             }),

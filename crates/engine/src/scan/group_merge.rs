@@ -1,8 +1,8 @@
-//! The partial states of a holder's zones as one, where another node reads them: a group is sent once, and not once a
-//! zone.
+//! Merges the partial aggregate states of a node's zones before they are sent to another node, so that each group is
+//! sent once instead of once per zone.
 //!
-//! A merged state cannot be taken apart again. So it is of whole partitions: of what was asked for of one it has all,
-//! or nothing. Its reader takes all of it or refuses it ([`crate::exchange::zone_deduplication`]).
+//! A merged state cannot be split again. It therefore covers whole partitions: it includes either all requested zones
+//! of a partition or none. The receiver accepts or rejects it as a unit ([`crate::exchange::zone_deduplication`]).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,62 +13,64 @@ use futures::{Stream, StreamExt};
 use overlay_columnar::encoding::checksum;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_core::PartitionId;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use tokio::sync::oneshot;
 
 use super::zone_groups::ZoneGroups;
 use super::zone_stage::ZoneStage;
 use super::{Error, ScanJobs, ZoneOutcome};
-use crate::message::{ZoneAnswer, ZonePayload};
+use crate::message::{ZonePayload, ZoneResult};
 
-/// States that are held until they are merged, in values. More would be merged better; they take 8 bytes each.
+/// The maximum number of state values buffered for merging, at 8 bytes each. A larger buffer would merge more
+/// effectively.
 const VALUES_MAX: usize = 1 << 20;
 
-/// Zones that are told of in one message.
+/// The number of buffered zone results that triggers a message.
 const ZONES_MAX: usize = 1024;
 
-/// Holds answers back until they can leave together.
+/// Buffers zone results until they can be merged.
 struct GroupMerge {
     jobs: Arc<ScanJobs>,
     zones: BoxStream<'static, ZoneOutcome>,
-    /// How many zones of each partition were asked for.
-    asked: BTreeMap<PartitionId, usize>,
-    /// Of partitions that are not whole yet.
-    incomplete: BTreeMap<PartitionId, Vec<ZoneAnswer>>,
-    whole: Vec<ZoneAnswer>,
-    /// Of all that is held.
+    /// The number of requested zones in each partition.
+    requested: BTreeMap<PartitionId, usize>,
+    /// The results of partitions that still have outstanding zones.
+    incomplete: BTreeMap<PartitionId, Vec<ZoneResult>>,
+    complete: Vec<ZoneResult>,
+    /// The number of state values in all buffered results.
     values: usize,
-    /// Time that was spent on what is held.
-    took: Duration,
-    /// Nearly every row was a group of its own: then nothing is held back any more.
-    is_in_vain: bool,
+    /// The CPU time spent on the buffered results.
+    cpu_time: Duration,
+    /// Set when merging has proved ineffective because nearly every row was its own group. Disables buffering.
+    is_ineffective: bool,
     ready: VecDeque<ZoneOutcome>,
 }
 
-/// What came of merging some answers.
-struct Leaving {
-    /// Each a message.
-    answers: Vec<Vec<ZoneAnswer>>,
-    /// Merging them saved little.
-    is_in_vain: bool,
+/// The outcome of merging and packing a set of zone results.
+struct PackedStates {
+    /// The zone results, grouped into messages.
+    messages: Vec<Vec<ZoneResult>>,
+    /// Whether merging saved too little to continue.
+    is_ineffective: bool,
 }
 
-fn values_of(answer: &ZoneAnswer) -> usize {
-    match &answer.payload {
+fn value_count(result: &ZoneResult) -> usize {
+    match &result.payload {
         ZonePayload::Batch(states) => states.num_rows() * states.num_columns(),
         _ => 0,
     }
 }
 
-/// The same outcomes with merged states; `asked` says how many zones of each partition there will be.
-pub(super) fn merged(
+/// Wraps a stream of outcomes, merging their states. `requested` is the expected number of zones per partition.
+pub(super) fn merge_states(
     jobs: Arc<ScanJobs>,
-    asked: BTreeMap<PartitionId, usize>,
+    requested: BTreeMap<PartitionId, usize>,
     zones: BoxStream<'static, ZoneOutcome>,
 ) -> impl Stream<Item = ZoneOutcome> + Send {
-    let (incomplete, whole, ready) = (BTreeMap::new(), Vec::new(), VecDeque::new());
-    let took = Duration::ZERO;
-    let merge = GroupMerge { jobs, zones, asked, incomplete, whole, values: 0, took, is_in_vain: false, ready };
+    let (incomplete, complete, ready) = (BTreeMap::new(), Vec::new(), VecDeque::new());
+    let cpu_time = Duration::ZERO;
+    let merge =
+        GroupMerge { jobs, zones, requested, incomplete, complete, values: 0, cpu_time, is_ineffective: false, ready };
     stream::unfold(Some(merge), |merge| async move {
         let mut merge = merge?;
         loop {
@@ -76,25 +78,25 @@ pub(super) fn merged(
                 return Some((outcome, Some(merge)));
             }
             match merge.zones.next().await {
-                Some(ZoneOutcome::Answered(answers, took)) => {
-                    merge.took += took;
-                    merge.hold(answers);
-                    let is_full = merge.values >= VALUES_MAX || merge.whole.len() >= ZONES_MAX;
-                    if merge.is_in_vain || is_full {
-                        merge.release().await;
+                Some(ZoneOutcome::Completed(results, cpu_time)) => {
+                    merge.cpu_time += cpu_time;
+                    merge.buffer(results);
+                    let is_full = merge.values >= VALUES_MAX || merge.complete.len() >= ZONES_MAX;
+                    if merge.is_ineffective || is_full {
+                        merge.flush().await;
                     }
                     if merge.values >= VALUES_MAX {
-                        // A partition with so many groups is not merged.
-                        merge.release_incomplete().await;
+                        // A partition with this many groups is sent unmerged.
+                        merge.flush_incomplete().await;
                     }
                 }
                 Some(other) => return Some((other, Some(merge))),
                 None => {
-                    merge.release().await;
-                    // Another zone of these failed. It is asked for alone then, so these have to stay apart.
-                    merge.release_incomplete().await;
+                    merge.flush().await;
+                    // Another zone of these partitions failed and will be retried alone, so these must stay unmerged.
+                    merge.flush_incomplete().await;
                     let first = merge.ready.pop_front()?;
-                    // Its zones are over, so that this comes to an end.
+                    // The zone stream is fused and exhausted, so this terminates.
                     return Some((first, Some(merge)));
                 }
             }
@@ -103,61 +105,61 @@ pub(super) fn merged(
 }
 
 impl GroupMerge {
-    fn hold(&mut self, answers: Vec<ZoneAnswer>) {
-        if self.is_in_vain {
-            self.whole.extend(answers);
+    fn buffer(&mut self, results: Vec<ZoneResult>) {
+        if self.is_ineffective {
+            self.complete.extend(results);
             return;
         }
-        for answer in answers {
-            let id = answer.asked;
-            self.values += values_of(&answer);
-            let of_partition = self.incomplete.entry(id).or_default();
-            of_partition.push(answer);
-            if Some(&of_partition.len()) == self.asked.get(&id) {
-                self.whole.extend(self.incomplete.remove(&id).into_iter().flatten());
+        for result in results {
+            let id = result.requested;
+            self.values += value_count(&result);
+            let partition_results = self.incomplete.entry(id).or_default();
+            partition_results.push(result);
+            if Some(&partition_results.len()) == self.requested.get(&id) {
+                self.complete.extend(self.incomplete.remove(&id).into_iter().flatten());
             }
         }
     }
 
-    /// Lets go of zones whose partition is not whole, each for itself, and of all that follow.
-    async fn release_incomplete(&mut self) {
-        self.is_in_vain = true;
-        self.whole = std::mem::take(&mut self.incomplete).into_values().flatten().collect();
-        self.release().await;
+    /// Emits the zones of incomplete partitions unmerged, and disables merging for all later zones.
+    async fn flush_incomplete(&mut self) {
+        self.is_ineffective = true;
+        self.complete = std::mem::take(&mut self.incomplete).into_values().flatten().collect();
+        self.flush().await;
     }
 
-    /// Lets go of what is whole, in turn with the node's other work.
-    async fn release(&mut self) {
-        let answers = std::mem::take(&mut self.whole);
-        self.values -= self.values.min(answers.iter().map(values_of).sum());
-        if answers.is_empty() {
+    /// Merges and emits the complete partitions. The work runs on the scan pool, so it is scheduled fairly.
+    async fn flush(&mut self) {
+        let results = std::mem::take(&mut self.complete);
+        self.values -= self.values.min(results.iter().map(value_count).sum());
+        if results.is_empty() {
             return;
         }
-        let mut partitions: Vec<PartitionId> = answers.iter().map(|answer| answer.asked).collect();
+        let mut partitions: Vec<PartitionId> = results.iter().map(|result| result.requested).collect();
         partitions.dedup();
-        let (jobs, may_merge) = (Arc::clone(&self.jobs), !self.is_in_vain);
-        let (tell, told) = oneshot::channel();
+        let (jobs, may_merge) = (Arc::clone(&self.jobs), !self.is_ineffective);
+        let (sender, receiver) = oneshot::channel();
         let job = move || {
             let start = (jobs.work_clock)();
-            let leaving = jobs.packed_states(answers, may_merge);
-            // The receiver may be gone by now; then nobody wants them.
-            let _ = tell.send((leaving, (jobs.work_clock)().since(start)));
+            let packed = jobs.pack_states(results, may_merge);
+            // If the receiver has been dropped, the results are no longer needed.
+            let _ = sender.send((packed, (jobs.work_clock)().since(start)));
         };
         self.jobs.pool.spawn(&self.jobs.share, Box::new(job));
-        match told.await {
-            Ok((Ok(leaving), took)) => {
-                self.is_in_vain |= leaving.is_in_vain;
-                let mut took = std::mem::take(&mut self.took) + took;
-                for answers in leaving.answers {
-                    self.ready.push_back(ZoneOutcome::Answered(answers, std::mem::take(&mut took)));
+        match receiver.await {
+            Ok((Ok(packed), pack_time)) => {
+                self.is_ineffective |= packed.is_ineffective;
+                let mut cpu_time = std::mem::take(&mut self.cpu_time) + pack_time;
+                for message in packed.messages {
+                    self.ready.push_back(ZoneOutcome::Completed(message, std::mem::take(&mut cpu_time)));
                 }
             }
             Ok((Err(error), _)) => {
-                let failed = |id| ZoneOutcome::Failed(id, format!("its groups cannot be sent: {error}"));
+                let failed = |id| ZoneOutcome::Failed(id, format!("failed to encode partial aggregates: {error}"));
                 self.ready.extend(partitions.into_iter().map(failed));
             }
             Err(_) => {
-                let lost = |id| ZoneOutcome::Failed(id, "a scan job was lost".to_owned());
+                let lost = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
                 self.ready.extend(partitions.into_iter().map(lost));
             }
         }
@@ -165,42 +167,43 @@ impl GroupMerge {
 }
 
 impl ScanJobs {
-    /// Answers with their states as other nodes take them: merged if that is fewer, else each for itself.
-    fn packed_states(&self, answers: Vec<ZoneAnswer>, may_merge: bool) -> Result<Leaving, Error> {
+    /// Encodes the states for another node: merged if that reduces the number of groups enough, otherwise per zone.
+    fn pack_states(&self, results: Vec<ZoneResult>, may_merge: bool) -> Result<PackedStates, Error> {
         if let Some(ZoneStage::Groups(groups)) = self.stage.as_ref().filter(|_| may_merge)
-            && let Some(block) = self.merged_block(groups, &answers)?
+            && let Some(block) = self.merged_block(groups, &results)?
         {
-            return Ok(Leaving { answers: vec![sharing(&block, answers)], is_in_vain: false });
+            return Ok(PackedStates { messages: vec![with_shared_block(&block, results)], is_ineffective: false });
         }
-        // Of a single one nothing can be concluded.
-        let is_in_vain = may_merge && answers.iter().filter(|answer| values_of(answer) > 0).nth(1).is_some();
-        let mut leaving: Vec<Vec<ZoneAnswer>> = Vec::new();
+        // A single non-empty result is no evidence that merging is ineffective.
+        let is_ineffective = may_merge && results.iter().filter(|result| value_count(result) > 0).nth(1).is_some();
+        let mut messages: Vec<Vec<ZoneResult>> = Vec::new();
         let mut bytes = 0;
-        for mut answer in answers {
-            let parts = match std::mem::replace(&mut answer.payload, ZonePayload::None) {
-                ZonePayload::Batch(states) => self.in_parts(answer, &states)?,
-                _ => vec![answer],
+        for mut result in results {
+            let parts = match std::mem::replace(&mut result.payload, ZonePayload::None) {
+                ZonePayload::Batch(states) => self.pack_in_parts(result, &states)?,
+                _ => vec![result],
             };
             let added = parts.iter().map(|part| part.payload.bytes_sent()).sum::<u64>();
-            // States are so small that a message for each zone would cost more than they do.
-            match leaving.last_mut().filter(|_| bytes + added <= self.part_bytes_max as u64) {
+            // States are small, so one message per zone would cost more than the states themselves.
+            match messages.last_mut().filter(|_| bytes + added <= self.part_bytes_max as u64) {
                 Some(message) => {
                     message.extend(parts);
                     bytes += added;
                 }
                 None => {
-                    leaving.push(parts);
+                    messages.push(parts);
                     bytes = added;
                 }
             }
         }
-        Ok(Leaving { answers: leaving, is_in_vain })
+        Ok(PackedStates { messages: messages, is_ineffective })
     }
 
-    /// All states as one; `None` where that saves little, or is more than a message has.
-    fn merged_block(&self, groups: &ZoneGroups, answers: &[ZoneAnswer]) -> Result<Option<RowBlock>, Error> {
+    /// Merges all states into one block. Returns `None` if that saves too little, or if the block does not fit in a
+    /// message.
+    fn merged_block(&self, groups: &ZoneGroups, results: &[ZoneResult]) -> Result<Option<RowBlock>, Error> {
         let states = || {
-            answers.iter().filter_map(|answer| match &answer.payload {
+            results.iter().filter_map(|result| match &result.payload {
                 ZonePayload::Batch(states) => Some(states),
                 _ => None,
             })
@@ -216,23 +219,25 @@ impl ScanJobs {
         if merge.len() * 4 > rows * 3 {
             return Ok(None);
         }
-        let block = RowBlock::of_batch(&merge.states(groups.schema())?)?;
+        let block = RowBlock::from_batch(&merge.states(groups.schema())?)?;
         Ok(Some(block).filter(|block| block.bytes().len() <= self.part_bytes_max))
     }
 }
 
-/// The answers with their states in one block for another node, which the first of them has. Whose group is whose is lost,
-/// so the groups are counted to the zones as they come: each has more rows than groups.
-pub fn sharing(block: &RowBlock, mut answers: Vec<ZoneAnswer>) -> Vec<ZoneAnswer> {
-    let mut left = block.rows() as u64;
-    for answer in &mut answers {
-        answer.payload = ZonePayload::None;
-        answer.rows = left.min(answer.rows);
-        left -= answer.rows;
+/// Attaches a block of merged states to the first of `results`, for sending to another node.
+///
+/// Merging loses the association between groups and zones. The block's rows are therefore attributed to the zones in
+/// order, each up to its previous row count.
+pub fn with_shared_block(block: &RowBlock, mut results: Vec<ZoneResult>) -> Vec<ZoneResult> {
+    let mut remaining = block.rows() as u64;
+    for result in &mut results {
+        result.payload = ZonePayload::None;
+        result.rows = remaining.min(result.rows);
+        remaining -= result.rows;
     }
-    let (bytes, count) = (block.bytes().clone(), in_32_bits(answers.len()));
-    if let Some(first) = answers.first_mut() {
-        first.payload = ZonePayload::Packed { xxh3: checksum(&bytes), bytes, answers: count };
+    let (bytes, count) = (block.bytes().clone(), to_u32(results.len()));
+    if let Some(first) = results.first_mut() {
+        first.payload = ZonePayload::Packed { xxh3: checksum(&bytes), bytes, result_count: count };
     }
-    answers
+    results
 }

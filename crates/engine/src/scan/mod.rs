@@ -1,9 +1,14 @@
-//! Scans zones that this node holds: small jobs of one zone or a few ([`job`]), on the pool passed in.
+//! Scans the zones stored on this node, as small jobs on a pool supplied by the caller.
 //!
-//! A query keeps a few jobs in flight for every thread of the pool, so that no query fills the pool's queue. Jobs never
-//! block, and where DataFusion evaluates the predicate they give their turn back in between ([`evaluation`]). Their
-//! results are taken in the order of the zones. A job that is lost or panics is an error, never the end of the stream.
-//! Cancel is noticed between two zones. A zone that its bounds or its index decide is told without a job.
+//! A query keeps only a few jobs in flight per pool thread, so it cannot fill the pool's queue. Jobs never block, and
+//! their results are consumed in zone order. A job that is dropped or panics produces an error, never a truncated
+//! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
+//!
+//! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk.
+//! - [`predicate`] filters zones, using `run_predicate` and `short_circuit`.
+//! - [`evaluation`] splits slow predicates into time slices.
+//! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
+//! - `block_builder` and [`group_merge`] combine the output of several zones.
 
 mod block_builder;
 pub mod evaluation;
@@ -30,70 +35,71 @@ use overlay_columnar::encoding::row_block::message::PackedEncoding;
 use overlay_columnar::encoding::{checksum, size};
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::api::reason::FailureKind;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::{Clock, ScanPool};
 use overlay_scheduler::share::Share;
 use tokio::sync::oneshot;
 
-use crate::message::{How, ZoneAnswer, ZonePayload};
+use crate::message::{ZoneAccess, ZonePayload, ZoneResult};
 use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
 use evaluation::{Evaluation, RowCost};
-use job::{RowRange, Task, Tasks, ZoneLook, Zones};
+use job::{FilterMethod, PendingZone, Task, Tasks, Zones};
 use predicate::{EvaluationError, Matches, ZoneFilter};
 use zone_stage::ZoneStage;
 
-/// A zone's rows leave in parts of about this many bytes at most, so that one message stays far below the size limit
-/// of a connection and streams share it in small turns. Only a row that has more is a part that has more.
+/// The approximate maximum size of one part of a zone's rows. It keeps messages far below a connection's size limit and
+/// lets streams interleave. A part is larger only if a single row is.
 pub const PART_BYTES_MAX: usize = 1 << 20;
 
-/// Jobs of a scan that wait or run, or whose rows were not taken yet, for every thread of the pool. Fewer: on a busy
-/// node the pool is through with them before the query's task, which needs a core as well, has come to queue more, and
-/// the query's turns go to others. More: rows of more zones are held beside those that are stored, about 2 MB a job.
+/// The number of jobs per pool thread that a scan keeps queued, running or waiting to be consumed.
+///
+/// With fewer, a busy node's pool drains them before the query's task gets a core to queue more, and the query loses
+/// its share. With more, additional rows are buffered, at about 2 MB per job.
 const JOBS_PER_THREAD: usize = 8;
 
-/// Why a zone could not be scanned; told, never looked into.
+/// The reason a zone could not be scanned, for reporting in a message.
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Rows that may still be handed out, shared by everything that one hop asks for.
+/// The number of rows that a LIMIT still allows, shared by all requests of one hop.
 #[derive(Debug)]
-pub struct Remaining(Option<AtomicU64>);
+pub struct RowBudget(Option<AtomicU64>);
 
-impl Remaining {
-    /// With no limit there is always room.
-    pub fn new(limit: Option<u64>) -> Remaining {
-        Remaining(limit.map(AtomicU64::new))
+impl RowBudget {
+    /// Creates a budget of `limit` rows, or an unlimited one for `None`.
+    pub fn new(limit: Option<u64>) -> RowBudget {
+        RowBudget(limit.map(AtomicU64::new))
     }
 
-    /// Takes up to `wanted` rows; gives the number taken.
-    pub fn take(&self, wanted: u64) -> u64 {
-        let Some(left) = &self.0 else { return wanted };
-        let before = left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| Some(left - wanted.min(left)));
-        before.unwrap_or_else(|left| left).min(wanted)
+    /// Takes up to `count` rows from the budget and returns the number taken.
+    pub fn take(&self, count: u64) -> u64 {
+        let Some(left) = &self.0 else { return count };
+        let before = left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| Some(left - count.min(left)));
+        before.unwrap_or_else(|left| left).min(count)
     }
 
-    /// What is left, or `None` without a limit.
-    pub fn left(&self) -> Option<u64> {
+    /// Returns the number of remaining rows, or `None` if there is no limit.
+    pub fn remaining(&self) -> Option<u64> {
         self.0.as_ref().map(|left| left.load(Ordering::Acquire))
     }
 
-    /// Whether a limit is used up.
-    pub fn exhausted(&self) -> bool {
-        self.left() == Some(0)
+    /// Returns whether the limit has been reached.
+    pub fn is_exhausted(&self) -> bool {
+        self.remaining() == Some(0)
     }
 }
 
-/// The form in which rows are wanted.
+/// The format in which a scan emits rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Output {
-    /// The reader is in this process.
+    /// Arrow batches, for a consumer in this process.
     Batches,
-    /// The rows go on to a client and are not looked at here.
+    /// Packed blocks, which are forwarded to a client without being decoded.
     Packed,
-    /// The reader is another node: packed, with checksums.
+    /// Packed blocks with checksums, for another node.
     ForPeer,
 }
 
@@ -103,90 +109,92 @@ impl Output {
     }
 }
 
-/// Everything that the jobs of one scan share.
+/// The state shared by the jobs of one scan.
 pub struct ScanJobs {
-    pub me: NodeId,
+    pub node: NodeId,
     pub pool: Arc<dyn ScanPool>,
-    /// Whose turns the jobs take.
+    /// The scheduling share that the jobs are charged to.
     pub share: Share,
-    /// Tells what a job computed; see [`Clock`].
+    /// Measures the CPU time of jobs; see [`Clock`].
     pub work_clock: Clock,
     pub filter: Arc<ZoneFilter>,
-    /// What is done with the rows that match before they leave.
+    /// The operation applied to the matching rows before they are emitted.
     pub stage: Option<ZoneStage>,
-    pub remaining: Arc<Remaining>,
+    pub remaining: Arc<RowBudget>,
     pub row_cost: RowCost,
-    pub stop: Stop,
+    pub stop: CancelToken,
     pub output: Output,
     /// See [`PART_BYTES_MAX`].
     pub part_bytes_max: usize,
 }
 
-/// What came of one zone.
+/// The outcome of scanning one or more zones.
 pub enum ZoneOutcome {
-    /// One zone that was looked at, in one part or more, and the time that it took; or several that needed no look.
-    Answered(Vec<ZoneAnswer>, Duration),
-    /// The limit was reached before, or the scan stopped: nothing is known of this zone.
+    /// Zone results and their CPU time: the parts of a scanned zone, or several zones reported together.
+    Completed(Vec<ZoneResult>, Duration),
+    /// The zone was not scanned, because the limit had been reached or the scan was cancelled.
     Skipped(PartitionId),
-    /// The zone could not be scanned; another holder may do.
+    /// The zone could not be scanned. Another replica may succeed.
     Failed(PartitionId, String),
-    /// The query is at fault, or the engine with it: every holder would end so.
-    Refused(FailureKind, String),
+    /// The query is invalid, or triggers an engine bug. Every replica would fail in the same way.
+    QueryFailed(FailureKind, String),
 }
 
-/// A job in the pool, and who waits for what comes of it.
+/// A job in the pool, with the channel for its outcomes.
 struct ScanJob {
     jobs: Arc<ScanJobs>,
     task: Task,
-    /// `None` if it panicked.
+    /// Carries `None` if the job panicked.
     sender: oneshot::Sender<Option<Vec<ZoneOutcome>>>,
 }
 
 impl ScanJob {
-    /// Does it, or a part of it: then the pool gets the rest back.
+    /// Runs the job for one time slice, and returns it to the pool if work remains.
     fn run(mut self) {
-        // Nobody waits any more: the query was cancelled while the job stood in the queue.
+        // The query was cancelled while the job was queued.
         if self.sender.is_closed() {
             return;
         }
         let jobs = Arc::clone(&self.jobs);
         let scanned = match catch_unwind(AssertUnwindSafe(|| jobs.prepare(&mut self.task))) {
             Ok(false) => return jobs.pool.resume(&jobs.share, Box::new(|| self.run())),
-            Ok(true) => catch_unwind(AssertUnwindSafe(|| jobs.work(self.task))).ok(),
+            Ok(true) => catch_unwind(AssertUnwindSafe(|| jobs.execute(self.task))).ok(),
             Err(_) => None,
         };
-        // The receiver may be gone by now; then nobody wants the rows.
+        // If the receiver has been dropped, the rows are no longer needed.
         let _ = self.sender.send(scanned);
     }
 }
 
 impl ScanJobs {
-    /// Scans the wanted zones of the partitions; `zones` gives `None` for all zones of one.
+    /// Scans the requested zones of `partitions`. A zone list of `None` selects all zones of that partition.
     pub fn run(
         self,
         partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
     ) -> impl Stream<Item = ZoneOutcome> + Send {
         let in_flight = self.pool.width() * JOBS_PER_THREAD;
         let jobs = Arc::new(self);
-        let merging = (jobs.gives_groups() && jobs.output == Output::ForPeer).then(|| {
-            let zones = |(id, stored, wanted): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {
-                (*id, wanted.as_ref().map_or_else(|| stored.zone_count(), Vec::len))
+        let merging = (jobs.is_aggregating() && jobs.output == Output::ForPeer).then(|| {
+            let zones = |(id, stored, zone_ids): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {
+                (*id, zone_ids.as_ref().map_or_else(|| stored.zone_count(), Vec::len))
             };
             (Arc::clone(&jobs), partitions.iter().map(zones).collect())
         });
         let outcomes = stream::iter(Tasks::new(&jobs, partitions))
             .map(move |task| {
-                let asked = task.asked();
-                if asked.is_empty() {
-                    return Either::Left(std::future::ready(jobs.work(task)));
+                let requested = task.partitions();
+                if requested.is_empty() {
+                    return Either::Left(std::future::ready(jobs.execute(task)));
                 }
-                if jobs.is_over() {
-                    return Either::Left(std::future::ready(asked.into_iter().map(ZoneOutcome::Skipped).collect()));
+                if jobs.should_stop() {
+                    return Either::Left(std::future::ready(requested.into_iter().map(ZoneOutcome::Skipped).collect()));
                 }
                 let is_tiny = task.is_tiny();
                 let lost = move || -> Vec<ZoneOutcome> {
-                    let failed = |asked: &PartitionId| ZoneOutcome::Failed(*asked, "a scan job was lost".to_owned());
-                    asked.iter().map(failed).collect()
+                    let failed = |partition: &PartitionId| {
+                        ZoneOutcome::Failed(*partition, "a scan job was dropped before it finished".to_owned())
+                    };
+                    requested.iter().map(failed).collect()
                 };
                 let (sender, receiver) = oneshot::channel();
                 let job = ScanJob { jobs: Arc::clone(&jobs), task, sender };
@@ -197,7 +205,9 @@ impl ScanJobs {
                 Either::Right(async move {
                     match receiver.await {
                         Ok(Some(outcomes)) => outcomes,
-                        Ok(None) => vec![ZoneOutcome::Refused(FailureKind::Unknown, "a scan job panicked".to_owned())],
+                        Ok(None) => {
+                            vec![ZoneOutcome::QueryFailed(FailureKind::Unknown, "a scan job panicked".to_owned())]
+                        }
                         Err(_) => lost(),
                     }
                 })
@@ -205,233 +215,242 @@ impl ScanJobs {
             .buffered(in_flight)
             .flat_map(stream::iter);
         match merging {
-            Some((jobs, asked)) => Either::Left(group_merge::merged(jobs, asked, outcomes.fuse().boxed())),
+            Some((jobs, requested)) => {
+                Either::Left(group_merge::merge_states(jobs, requested, outcomes.fuse().boxed()))
+            }
             None => Either::Right(outcomes),
         }
     }
 
-    /// Whether nothing more is wanted.
-    fn is_over(&self) -> bool {
-        self.stop.reason().is_some() || self.remaining.exhausted()
+    /// Returns whether the scan was cancelled or has reached its limit.
+    fn should_stop(&self) -> bool {
+        self.stop.reason().is_some() || self.remaining.is_exhausted()
     }
 
-    /// Evaluates the predicate as far as that is for DataFusion to do and there is time. Whether the task is ready to
-    /// be done.
+    /// Evaluates the DataFusion predicate, if any, for one time slice. Returns whether the task is ready to execute.
     fn prepare(&self, task: &mut Task) -> bool {
         match task {
-            Task::Zones(zones) => self.evaluate(zones.looks.iter_mut().filter_map(ZoneLook::evaluation)),
-            Task::Read(file) => self.evaluate(self.opened(file)),
+            Task::Zones(zones) => self.evaluate(zones.pending.iter_mut().filter_map(PendingZone::evaluation)),
+            Task::Read(file) => self.evaluate(self.file_evaluations(file)),
         }
     }
 
     fn evaluate<'a>(&self, zones: impl Iterator<Item = (&'a mut Evaluation, &'a ZoneRows)>) -> bool {
-        self.row_cost.evaluate(&self.filter, &self.work_clock, || self.is_over(), zones)
+        self.row_cost.evaluate(&self.filter, &self.work_clock, || self.should_stop(), zones)
     }
 
-    /// Does what is to be done, on the caller's thread.
-    fn work(&self, task: Task) -> Vec<ZoneOutcome> {
+    /// Executes the task on the calling thread.
+    fn execute(&self, task: Task) -> Vec<ZoneOutcome> {
         match task {
-            Task::Zones(Zones { told: mut outcomes, looks }) => {
-                let is_same = |one: &ZoneLook, next: &ZoneLook| one.asked == next.asked;
-                for looks in looks.chunk_by(is_same) {
+            Task::Zones(Zones { resolved: mut outcomes, pending }) => {
+                let is_same = |previous: &PendingZone, next: &PendingZone| previous.requested == next.requested;
+                for zones in pending.chunk_by(is_same) {
                     match self.shares_blocks() {
-                        true => outcomes.extend(self.scan_together(looks)),
-                        false => outcomes.extend(looks.iter().map(|look| self.scan_zone(look))),
+                        true => outcomes.extend(self.scan_into_blocks(zones)),
+                        false => outcomes.extend(zones.iter().map(|zone| self.scan_zone(zone))),
                     }
                 }
-                if self.gives_groups() { Self::told_together(outcomes) } else { outcomes }
+                if self.is_aggregating() { Self::coalesce(outcomes) } else { outcomes }
             }
             Task::Read(file) => self.scan_file(file),
         }
     }
 
-    /// Whether zones that are looked at together leave in one block. A limit is counted zone by zone.
+    /// Returns whether the zones of a job are packed into shared blocks. A limit prevents this, because it is applied
+    /// zone by zone.
     fn shares_blocks(&self) -> bool {
-        self.output.is_packed() && !self.filter.counts_only() && !self.gives_groups() && self.remaining.left().is_none()
+        self.output.is_packed()
+            && !self.filter.counts_only()
+            && !self.is_aggregating()
+            && self.remaining.remaining().is_none()
     }
 
-    /// Whether partial states leave instead of rows.
-    fn gives_groups(&self) -> bool {
+    /// Returns whether the scan emits partial aggregate states instead of rows.
+    fn is_aggregating(&self) -> bool {
         matches!(self.stage, Some(ZoneStage::Groups(_)))
     }
 
-    /// Of the rows that match those that leave, where only the first of an order do.
-    fn narrowed(&self, rows: &ZoneRows, matches: Matches) -> datafusion::error::Result<Matches> {
+    /// Reduces the matches to the zone's top-k rows, if the scan has a top-k stage.
+    fn apply_top_k(&self, rows: &ZoneRows, matches: Matches) -> datafusion::error::Result<Matches> {
         match &self.stage {
             Some(ZoneStage::Top(top)) => zone_stage::top_matches(top, rows, matches),
             Some(ZoneStage::Groups(_)) | None => Ok(matches),
         }
     }
 
-    /// Whether a count without a look at rows is an answer: no row is wanted, and no limit has to be shared.
-    fn may_tell_counts(&self) -> bool {
-        self.filter.counts_only() && self.remaining.left().is_none()
+    /// Returns whether a count alone can serve as a zone's result: no column is projected and there is no limit.
+    fn counts_suffice(&self) -> bool {
+        self.filter.counts_only() && self.remaining.remaining().is_none()
     }
 
-    /// The states of all rows of a zone, where they need no look.
-    fn pre_aggregated(&self, kept: &PreAggregates) -> Option<RecordBatch> {
+    /// Returns the states for all rows of a zone from its pre-aggregates, if they are cached.
+    fn pre_aggregated(&self, cached: &PreAggregates) -> Option<RecordBatch> {
         match &self.stage {
-            Some(ZoneStage::Groups(groups)) if self.filter.may_use_index() => groups.kept_in(kept),
+            Some(ZoneStage::Groups(groups)) if self.filter.may_use_index() => groups.cached_states(cached),
             _ => None,
         }
     }
 
-    /// What there is to say of a zone, one of so many of its partition, before its rows are looked at.
-    fn answer(&self, asked: PartitionId, zone: &Zone, zone_count: usize, how: How) -> ZoneAnswer {
-        ZoneAnswer {
-            asked,
-            // The names come from the zone itself, not from what was asked: the reader compares.
+    /// Creates a result with no rows for a zone. `zone_count` is the number of zones in its partition.
+    fn empty_result(&self, requested: PartitionId, zone: &Zone, zone_count: usize, access: ZoneAccess) -> ZoneResult {
+        ZoneResult {
+            requested,
+            // Take the identity from the zone, not from the request, so that the receiver can detect a mismatch.
             partition: zone.partition,
             zone: zone.index,
-            zone_count: in_32_bits(zone_count),
+            zone_count: to_u32(zone_count),
             part: 0,
             last: true,
             rows: 0,
             rows_scanned: zone.rows.len() as u64,
             bytes_scanned: 0,
             cpu: Duration::ZERO,
-            how,
-            cut: false,
-            node: self.me.clone(),
+            access,
+            truncated: false,
+            node: self.node.clone(),
             payload: ZonePayload::None,
         }
     }
 
-    /// What an error makes of a zone, or of several from this one on.
-    fn failed(&self, asked: PartitionId, zone: impl fmt::Display, error: &Error) -> ZoneOutcome {
+    /// Converts an error to the outcome for a zone, or for a range of zones.
+    fn failed(&self, requested: PartitionId, zone: impl fmt::Display, error: &Error) -> ZoneOutcome {
         match EvaluationError::find(error.as_ref()) {
-            Some(failed) => ZoneOutcome::Refused(FailureKind::InvalidArgument, failed.to_string()),
-            None => ZoneOutcome::Failed(asked, format!("zone {zone}: {error}")),
+            Some(failed) => ZoneOutcome::QueryFailed(FailureKind::InvalidArgument, failed.to_string()),
+            None => ZoneOutcome::Failed(requested, format!("failed to scan zone {zone}: {error}")),
         }
     }
 
-    fn scan_zone(&self, look: &ZoneLook) -> ZoneOutcome {
-        let (asked, zone) = (look.asked, look.zone);
-        if self.is_over() {
-            return ZoneOutcome::Skipped(asked);
+    fn scan_zone(&self, pending: &PendingZone) -> ZoneOutcome {
+        let (requested, zone) = (pending.requested, pending.zone);
+        if self.should_stop() {
+            return ZoneOutcome::Skipped(requested);
         }
         let start = (self.work_clock)();
-        match self.filter_zone(look) {
-            Ok(Some(mut answers)) => {
-                let took = look.cpu_before() + (self.work_clock)().since(start);
-                if let Some(first) = answers.first_mut() {
-                    first.cpu = took;
+        match self.filter_zone(pending) {
+            Ok(Some(mut results)) => {
+                let cpu_time = pending.evaluation_cpu() + (self.work_clock)().since(start);
+                if let Some(first) = results.first_mut() {
+                    first.cpu = cpu_time;
                 }
-                ZoneOutcome::Answered(answers, took)
+                ZoneOutcome::Completed(results, cpu_time)
             }
-            Ok(None) => ZoneOutcome::Skipped(asked),
-            Err(error) => self.failed(asked, zone, &error),
+            Ok(None) => ZoneOutcome::Skipped(requested),
+            Err(error) => self.failed(requested, zone, &error),
         }
     }
 
-    fn matches(&self, look: &ZoneLook) -> datafusion::error::Result<Matches> {
-        let zone_rows = &look.entry().rows;
-        match (&look.look, self.filter.resolve(&look.held.typed)) {
-            (RowRange::Compare(open), Some(terms)) => self.filter.apply_typed(zone_rows, &terms, open),
-            (RowRange::TakeAll, _) => Ok(Matches::all(zone_rows)),
-            (RowRange::Evaluate(evaluation), _) => evaluation.matches(&self.filter, zone_rows),
-            (RowRange::Compare(_), None) => self.filter.apply(zone_rows),
+    fn matches(&self, pending: &PendingZone) -> datafusion::error::Result<Matches> {
+        let zone_rows = &pending.entry().rows;
+        match (&pending.selection, self.filter.resolve(&pending.partition.index)) {
+            (FilterMethod::Compare(open), Some(terms)) => self.filter.apply_typed(zone_rows, &terms, open),
+            (FilterMethod::TakeAll, _) => Ok(Matches::all(zone_rows)),
+            (FilterMethod::Evaluate(evaluation), _) => evaluation.matches(&self.filter, zone_rows),
+            (FilterMethod::Compare(_), None) => self.filter.apply(zone_rows),
         }
     }
 
-    fn filter_zone(&self, look: &ZoneLook) -> Result<Option<Vec<ZoneAnswer>>, Error> {
-        let entry = look.entry();
-        let mut answer = self.answer(look.asked, entry, look.held.zones.len(), How::Scanned);
-        answer.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
-        if let (Some(ZoneStage::Groups(groups)), RowRange::TakeAll) = (&self.stage, &look.look) {
-            let states = groups.of_all(&entry.rows, look.held.typed.pre_aggregates(look.zone as usize))?;
-            return Ok(Some(vec![Self::hand_out_groups(answer, states)]));
+    fn filter_zone(&self, pending: &PendingZone) -> Result<Option<Vec<ZoneResult>>, Error> {
+        let entry = pending.entry();
+        let mut result =
+            self.empty_result(pending.requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
+        result.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
+        if let (Some(ZoneStage::Groups(groups)), FilterMethod::TakeAll) = (&self.stage, &pending.selection) {
+            let states =
+                groups.aggregate_all(&entry.rows, pending.partition.index.pre_aggregates(pending.zone as usize))?;
+            return Ok(Some(vec![Self::emit_states(result, states)]));
         }
-        self.hand_out(answer, &entry.rows, &self.narrowed(&entry.rows, self.matches(look)?)?)
+        self.emit_rows(result, &entry.rows, &self.apply_top_k(&entry.rows, self.matches(pending)?)?)
     }
 
-    /// The answer with the rows that match, as many as the limit leaves; `None` if it leaves none.
-    fn hand_out(
+    /// Attaches as many matching rows to `result` as the limit allows. Returns `None` if rows match but the limit
+    /// allows none.
+    fn emit_rows(
         &self,
-        mut answer: ZoneAnswer,
+        mut result: ZoneResult,
         zone_rows: &ZoneRows,
         matches: &Matches,
-    ) -> Result<Option<Vec<ZoneAnswer>>, Error> {
+    ) -> Result<Option<Vec<ZoneResult>>, Error> {
         if let Some(ZoneStage::Groups(groups)) = &self.stage {
-            return Ok(Some(vec![Self::hand_out_groups(answer, groups.of(zone_rows, matches)?)]));
+            return Ok(Some(vec![Self::emit_states(result, groups.aggregate(zone_rows, matches)?)]));
         }
         let matched = matches.rows as u64;
         let rows = self.remaining.take(matched);
         if rows == 0 && matched > 0 {
             return Ok(None);
         }
-        answer.rows = rows;
-        answer.cut = rows < matched;
+        result.rows = rows;
+        result.truncated = rows < matched;
         if rows == 0 || self.filter.counts_only() {
-            return Ok(Some(vec![answer]));
+            return Ok(Some(vec![result]));
         }
         let batch = self.filter.take(zone_rows, matches, rows as usize)?;
         if !self.output.is_packed() {
-            answer.payload = ZonePayload::Batch(batch);
-            return Ok(Some(vec![answer]));
+            result.payload = ZonePayload::Batch(batch);
+            return Ok(Some(vec![result]));
         }
-        self.in_parts(answer, &batch).map(Some)
+        self.pack_in_parts(result, &batch).map(Some)
     }
 
-    /// The answer with its partial states, which are a zone's rows to all who pass them on. How they leave for another node is for
-    /// [`group_merge`] to say.
-    fn hand_out_groups(mut answer: ZoneAnswer, states: RecordBatch) -> ZoneAnswer {
-        answer.rows = states.num_rows() as u64;
-        if answer.rows > 0 {
-            answer.payload = ZonePayload::Batch(states);
+    /// Attaches partial states to `result`. Relaying nodes treat them as the zone's rows; [`group_merge`] encodes them
+    /// for transfer.
+    fn emit_states(mut result: ZoneResult, states: RecordBatch) -> ZoneResult {
+        result.rows = states.num_rows() as u64;
+        if result.rows > 0 {
+            result.payload = ZonePayload::Batch(states);
         }
-        answer
+        result
     }
 
-    /// The same outcomes in one, as far as they follow each other: states are so small that a message a zone would cost
-    /// more than they do.
-    fn told_together(outcomes: Vec<ZoneOutcome>) -> Vec<ZoneOutcome> {
-        let mut together: Vec<ZoneOutcome> = Vec::new();
+    /// Combines consecutive successful outcomes. States are small, so one message per zone would cost more than the
+    /// states themselves.
+    fn coalesce(outcomes: Vec<ZoneOutcome>) -> Vec<ZoneOutcome> {
+        let mut coalesced: Vec<ZoneOutcome> = Vec::new();
         for outcome in outcomes {
-            match (together.last_mut(), outcome) {
-                (Some(ZoneOutcome::Answered(before, took_before)), ZoneOutcome::Answered(answers, took)) => {
-                    before.extend(answers);
-                    *took_before += took;
+            match (coalesced.last_mut(), outcome) {
+                (Some(ZoneOutcome::Completed(previous, previous_time)), ZoneOutcome::Completed(results, cpu_time)) => {
+                    previous.extend(results);
+                    *previous_time += cpu_time;
                 }
-                (_, outcome) => together.push(outcome),
+                (_, outcome) => coalesced.push(outcome),
             }
         }
-        together
+        coalesced
     }
 
-    fn packed(&self, block: RowBlock, answers: u32) -> ZonePayload {
+    fn packed(&self, block: RowBlock, result_count: u32) -> ZonePayload {
         match self.output {
             Output::ForPeer => {
                 let bytes = block.bytes().clone();
-                ZonePayload::Packed { xxh3: checksum(&bytes), bytes, answers }
+                ZonePayload::Packed { xxh3: checksum(&bytes), bytes, result_count }
             }
-            _ => ZonePayload::Block { block, answers },
+            _ => ZonePayload::Block { block, result_count },
         }
     }
 
-    /// The answer with its rows in blocks, in as many parts as their size asks for.
-    fn in_parts(&self, answer: ZoneAnswer, batch: &RecordBatch) -> Result<Vec<ZoneAnswer>, Error> {
+    /// Packs a zone's rows into blocks, split into as many parts as their size requires.
+    fn pack_in_parts(&self, result: ZoneResult, batch: &RecordBatch) -> Result<Vec<ZoneResult>, Error> {
         let parts = size::parts(batch, &PackedEncoding, self.part_bytes_max as u64)?;
         let last = parts.len() - 1;
         let parts = parts.into_iter().enumerate().map(|(part, rows)| {
-            // Of the texts each part has only those of its own rows.
-            let block = RowBlock::of_batch(&batch.slice(rows.start, rows.len()))?;
-            Ok(ZoneAnswer {
-                part: in_32_bits(part),
+            // Each part carries only the dictionary entries that its rows use.
+            let block = RowBlock::from_batch(&batch.slice(rows.start, rows.len()))?;
+            Ok(ZoneResult {
+                part: to_u32(part),
                 last: part == last,
                 rows: rows.len() as u64,
-                // Billed once, with the first part.
-                bytes_scanned: if part == 0 { answer.bytes_scanned } else { 0 },
-                cpu: if part == 0 { answer.cpu } else { Duration::ZERO },
+                // Charged once, with the first part.
+                bytes_scanned: if part == 0 { result.bytes_scanned } else { 0 },
+                cpu: if part == 0 { result.cpu } else { Duration::ZERO },
                 payload: self.packed(block, 1),
-                ..answer.clone()
+                ..result.clone()
             })
         });
         parts.collect()
     }
 }
 
-/// Bytes of the columns' values in the table's types; dictionaries, which many zones share, are left out.
+/// Returns the size in bytes of the columns' values in the table's types. Excludes dictionaries, which many zones
+/// share.
 fn column_bytes(rows: &ZoneRows, columns: impl Iterator<Item = usize>) -> u64 {
     let width = |column: usize| {
         let data_type = rows.schema().field(column).data_type();

@@ -1,7 +1,7 @@
-//! How a node applies a predicate to its zones.
+//! Applies a predicate to a node's zones.
 //!
-//! A predicate is a DataFusion physical expression over the whole table. DataFusion evaluates it, here as anywhere
-//! else, and prunes with it over our statistics; but where it is a [`RangePredicate`], plain comparisons do both.
+//! A predicate is a DataFusion physical expression over the table's schema. In general, DataFusion evaluates it and
+//! prunes with it, using our statistics. For a [`RangePredicate`], direct comparisons do both.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -21,22 +21,21 @@ use overlay_columnar::zone_rows::ZoneRows;
 
 use super::run_predicate::RunPredicate;
 use super::short_circuit;
-use crate::functions::in_words;
+use crate::functions::display_condition;
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
 use crate::storage::zone_index::{ResolvedTerms, ZoneIndex};
 
-/// An expression that cannot be evaluated for some row, such as a division by its zero: the query is at fault, not the
-/// node.
+/// An expression failed on some row, for example by dividing by zero. The query is at fault, not the node.
 #[derive(Debug, thiserror::Error)]
-#[error("{expression} fails on a row: {cause}")]
+#[error("could not evaluate {expression}: {cause}")]
 pub struct EvaluationError {
     expression: String,
     cause: String,
 }
 
 impl EvaluationError {
-    /// The error itself, if it is one of these; nodes wrap them on their way.
+    /// Returns the evaluation error inside `error`, looking through DataFusion's wrappers.
     pub fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a EvaluationError> {
         let inner = match error.downcast_ref::<DataFusionError>() {
             Some(DataFusionError::External(inner)) => inner.as_ref(),
@@ -46,15 +45,19 @@ impl EvaluationError {
         inner.downcast_ref()
     }
 
-    /// Of the conditions that all have to hold, the one that fails; or the error as it is, if no value is to blame for
-    /// it.
-    pub(super) fn of(predicate: &Arc<dyn PhysicalExpr>, rows: &RecordBatch, error: DataFusionError) -> DataFusionError {
+    /// Wraps `error` with the conjunct of `predicate` that fails. Errors that are not caused by the data are returned
+    /// unchanged.
+    pub(super) fn wrap(
+        predicate: &Arc<dyn PhysicalExpr>,
+        rows: &RecordBatch,
+        error: DataFusionError,
+    ) -> DataFusionError {
         if matches!(error.find_root(), DataFusionError::Internal(_) | DataFusionError::ResourcesExhausted(_)) {
             return error;
         }
         let conditions = split_conjunction(predicate);
         let failing = conditions.into_iter().find(|condition| condition.evaluate(rows).is_err()).unwrap_or(predicate);
-        let expression = in_words(failing);
+        let expression = display_condition(failing);
         let cause = error.find_root().strip_backtrace();
         DataFusionError::External(Box::new(EvaluationError { expression, cause }))
     }
@@ -63,13 +66,13 @@ impl EvaluationError {
 /// A predicate and projection, ready to be applied to zones.
 pub struct ZoneFilter {
     predicate: Option<Arc<dyn PhysicalExpr>>,
-    /// The same over only the columns that it asks about, which are these.
-    predicate_of_columns: Option<(Arc<dyn PhysicalExpr>, Vec<usize>)>,
-    /// The predicate as plain comparisons, where it is of that form and the path allows it.
+    /// The predicate rewritten over only the columns it references, and their indices in the table.
+    projected_predicate: Option<(Arc<dyn PhysicalExpr>, Vec<usize>)>,
+    /// The predicate as direct comparisons, if it has that form and the scan path allows it.
     conjunction: Option<RangePredicate>,
-    /// Of one that is not, where the path allows it.
+    /// The per-run form of any other predicate, if the scan path allows it.
     by_run: Option<RunPredicate>,
-    /// Made when it is first asked for: plain comparisons do without.
+    /// Built on first use, because range predicates do not need it.
     pruning: OnceLock<Option<PruningPredicate>>,
     schema: SchemaRef,
     projection: Vec<usize>,
@@ -77,7 +80,7 @@ pub struct ZoneFilter {
 }
 
 impl ZoneFilter {
-    /// Fails if the projection names a column that the table does not have.
+    /// Creates a filter. Fails if the projection refers to a column that the table does not have.
     pub fn new(
         predicate: Option<Arc<dyn PhysicalExpr>>,
         projection: Vec<usize>,
@@ -85,21 +88,23 @@ impl ZoneFilter {
         path: ScanPath,
     ) -> Result<ZoneFilter> {
         if let Some(column) = projection.iter().find(|column| **column >= schema.fields().len()) {
-            return Err(DataFusionError::Plan(format!("no column {column} in a table of {}", schema.fields().len())));
+            return Err(DataFusionError::Plan(format!(
+                "column index {column} is out of range for a table with {} columns",
+                schema.fields().len()
+            )));
         }
         let conjunction = match (&predicate, path) {
             (_, ScanPath::Reference) => None,
             (None, _) => Some(RangePredicate::default()),
-            (Some(predicate), _) => RangePredicate::of(predicate, schema),
+            (Some(predicate), _) => RangePredicate::from_expr(predicate, schema),
         };
-        let predicate_of_columns =
-            predicate.as_ref().map(|predicate| over_own_columns(predicate, schema)).transpose()?;
+        let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
         let evaluated = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
-        let by_run = evaluated.and_then(|predicate| RunPredicate::of(predicate, schema));
+        let by_run = evaluated.and_then(|predicate| RunPredicate::split(predicate, schema));
         let pruning = OnceLock::new();
         Ok(ZoneFilter {
             predicate,
-            predicate_of_columns,
+            projected_predicate,
             conjunction,
             by_run,
             pruning,
@@ -109,82 +114,82 @@ impl ZoneFilter {
         })
     }
 
-    /// For each container whether it may hold a matching row.
+    /// Returns whether each container may contain a matching row.
     pub fn may_match(&self, statistics: &dyn PruningStatistics) -> Vec<bool> {
         let pruning =
             self.pruning.get_or_init(|| self.predicate.as_ref().and_then(|predicate| pruning(predicate, &self.schema)));
         prune(pruning.as_ref(), statistics)
     }
 
-    /// The predicate as it reads in this partition, if plain comparisons decide it there.
+    /// Resolves the predicate against a partition's index, if direct comparisons can evaluate it there.
     pub fn resolve<'a>(&self, zones: &'a ZoneIndex) -> Option<ResolvedTerms<'a>> {
         zones.resolve(self.conjunction.as_ref()?)
     }
 
-    /// The columns that the predicate asks about, by position, ascending; none without one.
+    /// Returns the ascending indices of the columns that the predicate references. Empty if there is no predicate.
     pub fn predicate_columns(&self) -> &[usize] {
-        self.predicate_of_columns.as_ref().map_or(&[], |(_, columns)| columns)
+        self.projected_predicate.as_ref().map_or(&[], |(_, columns)| columns)
     }
 
-    /// The columns that are wanted, by position.
+    /// Returns the indices of the projected columns.
     pub fn projection(&self) -> &[usize] {
         &self.projection
     }
 
-    /// Whether every row matches.
-    pub fn takes_all(&self) -> bool {
+    /// Returns whether there is no predicate, so that every row matches.
+    pub fn matches_all(&self) -> bool {
         self.predicate.is_none()
     }
 
-    /// Whether only the number of rows is wanted.
+    /// Returns whether the scan needs only the number of rows.
     pub fn counts_only(&self) -> bool {
         self.projection.is_empty()
     }
 
-    /// Whether counts that were kept beside the rows may answer.
+    /// Returns whether the scan path allows results from count indexes and pre-aggregates.
     pub fn may_use_index(&self) -> bool {
         self.path == ScanPath::Any
     }
 
-    /// The rows of a zone that match, evaluated by DataFusion over the columns that it asks about.
+    /// Returns the matching rows of a zone, as evaluated by DataFusion.
     pub fn apply(&self, zone: &ZoneRows) -> Result<Matches> {
-        let Some((predicate, columns)) = &self.predicate_of_columns else { return Ok(Matches::all(zone)) };
+        let Some((predicate, columns)) = &self.projected_predicate else { return Ok(Matches::all(zone)) };
         if let Some(mask) = self.by_run.as_ref().and_then(|predicate| predicate.mask(zone)) {
-            return Ok(Matches::of(mask));
+            return Ok(Matches::from_mask(mask));
         }
         let batch = zone.select(columns, None)?;
         let mask = short_circuit::evaluate(predicate, &batch);
-        let mask = mask.map_err(|error| EvaluationError::of(predicate, &batch, error))?;
+        let mask = mask.map_err(|error| EvaluationError::wrap(predicate, &batch, error))?;
         let mask = if mask.null_count() > 0 { prep_null_mask_filter(&mask) } else { mask };
-        Ok(Matches::of(mask.values().clone()))
+        Ok(Matches::from_mask(mask.values().clone()))
     }
 
-    /// The same by plain comparisons of the conditions that the zone's bounds left open. Where only their number is
-    /// wanted, it is not said which rows they are.
+    /// Returns the matching rows by directly comparing the terms in `open`, which the zone's bounds did not decide. If
+    /// only a count is needed, the result may have no mask.
     pub fn apply_typed(&self, zone: &ZoneRows, terms: &ResolvedTerms<'_>, open: &[usize]) -> Result<Matches> {
         if self.counts_only()
             && let Some(rows) = terms.count_by_comparing(zone, open)
         {
-            return Ok(Matches { rows: rows as usize, kept: None });
+            return Ok(Matches { rows: rows as usize, mask: None });
         }
         match terms.mask(zone, open) {
-            Some(mask) => Ok(Matches::of(mask)),
+            Some(mask) => Ok(Matches::from_mask(mask)),
             None => self.apply(zone),
         }
     }
 
-    /// The first `count` matching rows, projected.
+    /// Returns the first `count` matching rows, projected.
     pub fn take(&self, zone: &ZoneRows, matches: &Matches, count: usize) -> Result<RecordBatch> {
-        let all = zone.select(&self.projection, matches.kept.as_ref())?;
+        let all = zone.select(&self.projection, matches.mask.as_ref())?;
         Ok(if count < all.num_rows() { all.slice(0, count) } else { all })
     }
 
-    /// All matching rows, projected, as a block.
+    /// Returns all matching rows, projected and packed as a block.
     pub fn pack(&self, zone: &ZoneRows, matches: &Matches) -> Result<RowBlock, EncodeError> {
-        zone.pack(&self.projection, matches.kept.as_ref())
+        zone.pack(&self.projection, matches.mask.as_ref())
     }
 
-    /// Columns that the predicate or the projection touches, by position.
+    /// Returns the indices of the columns that the predicate or the projection references.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         let mut columns = self.projection.clone();
         if let Some(predicate) = &self.predicate {
@@ -198,82 +203,83 @@ impl ZoneFilter {
 
 /// The matching rows of one zone, before they are copied out.
 pub struct Matches {
-    /// Rows that match.
+    /// The number of matching rows.
     pub rows: usize,
-    /// Which; `None`: all, or nobody asks.
-    kept: Option<BooleanBuffer>,
+    /// One bit per row. `None` if all rows match, or if only the count is needed.
+    mask: Option<BooleanBuffer>,
 }
 
 impl Matches {
-    /// Every row.
+    /// Selects every row of the zone.
     pub fn all(zone: &ZoneRows) -> Matches {
-        Matches { rows: zone.len(), kept: None }
+        Matches { rows: zone.len(), mask: None }
     }
 
-    /// Those of one zone and of the next, as of one.
-    pub fn joined(self, zone: &ZoneRows, next: Matches, next_zone: &ZoneRows) -> Matches {
+    /// Concatenates the matches of two consecutive zones.
+    pub fn concat(self, zone: &ZoneRows, next: Matches, next_zone: &ZoneRows) -> Matches {
         let rows = self.rows + next.rows;
-        if self.kept.is_none() && next.kept.is_none() {
-            return Matches { rows, kept: None };
+        if self.mask.is_none() && next.mask.is_none() {
+            return Matches { rows, mask: None };
         }
         let mut both = BooleanBufferBuilder::new(zone.len() + next_zone.len());
         self.append_to(zone.len(), &mut both);
         next.append_to(next_zone.len(), &mut both);
-        Matches { rows, kept: Some(both.finish()) }
+        Matches { rows, mask: Some(both.finish()) }
     }
 
-    /// Which rows they are; `None`: all, or nobody asked.
-    pub fn kept(&self) -> Option<&BooleanBuffer> {
-        self.kept.as_ref()
+    /// Returns the row mask. `None` if all rows match, or if only the count was computed.
+    pub fn mask(&self) -> Option<&BooleanBuffer> {
+        self.mask.as_ref()
     }
 
-    /// Calls `f` for each span of rows that follow each other, in order.
-    pub fn each_span(&self, zone: &ZoneRows, mut f: impl FnMut(Range<usize>)) {
-        match &self.kept {
-            Some(kept) => kept.set_slices().for_each(|(start, end)| f(start..end)),
+    /// Calls `f` for each range of consecutive matching rows, in order.
+    pub fn for_each_span(&self, zone: &ZoneRows, mut f: impl FnMut(Range<usize>)) {
+        match &self.mask {
+            Some(mask) => mask.set_slices().for_each(|(start, end)| f(start..end)),
             None => f(0..zone.len()),
         }
     }
 
-    /// Adds to a mask which of so many rows these are.
+    /// Appends the match bits for a zone of `rows` rows to `mask`.
     pub fn append_to(&self, rows: usize, mask: &mut BooleanBufferBuilder) {
-        match &self.kept {
-            Some(kept) => mask.append_buffer(kept),
+        match &self.mask {
+            Some(bits) => mask.append_buffer(bits),
             None => mask.append_n(rows, true),
         }
     }
 
-    /// No row.
+    /// Selects no row of the zone.
     pub fn none(zone: &ZoneRows) -> Matches {
-        Matches::of(BooleanBuffer::new_unset(zone.len()))
+        Matches::from_mask(BooleanBuffer::new_unset(zone.len()))
     }
 
-    /// Those of a mask.
-    pub fn of(mask: BooleanBuffer) -> Matches {
-        Matches { rows: mask.count_set_bits(), kept: Some(mask) }
+    /// Selects the rows whose bit is set.
+    pub fn from_mask(mask: BooleanBuffer) -> Matches {
+        Matches { rows: mask.count_set_bits(), mask: Some(mask) }
     }
 }
 
-/// A predicate over the table as one over only the columns that it asks about, with their places in the table.
-pub(crate) fn over_own_columns(
+/// Rewrites a predicate over the table to one over only the columns it references. Also returns their indices in the
+/// table.
+pub(crate) fn project_expr(
     predicate: &Arc<dyn PhysicalExpr>,
     schema: &SchemaRef,
 ) -> Result<(Arc<dyn PhysicalExpr>, Vec<usize>)> {
     let mut columns: Vec<usize> = collect_columns(predicate).iter().map(|column| column.index()).collect();
     columns.sort_unstable();
     columns.dedup();
-    let own = reassign_expr_columns(Arc::clone(predicate), &schema.project(&columns)?)?;
-    Ok((own, columns))
+    let projected = reassign_expr_columns(Arc::clone(predicate), &schema.project(&columns)?)?;
+    Ok((projected, columns))
 }
 
-/// What can be pruned with, or nothing for a predicate that no statistics can decide.
+/// Builds a pruning predicate, or returns `None` if statistics can never exclude anything.
 pub fn pruning(predicate: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<PruningPredicate> {
     let pruning =
         PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(Arc::clone(predicate)).ok()?;
     (!pruning.always_true()).then_some(pruning)
 }
 
-/// For each container whether it may hold a matching row; a predicate that cannot be decided prunes nothing.
+/// Returns whether each container may contain a matching row. A predicate that cannot be evaluated prunes nothing.
 pub fn prune(pruning: Option<&PruningPredicate>, statistics: &dyn PruningStatistics) -> Vec<bool> {
     pruning
         .and_then(|pruning| pruning.prune(statistics).ok())
@@ -296,7 +302,7 @@ mod tests {
     fn physical(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
         let schema = Arc::clone(&observations()).to_dfschema().unwrap();
         let expr =
-            crate::planning::range_filter::filter_expr(&filter, partitions, Default::default()).unwrap().unwrap();
+            crate::planning::range_filter::filter_expr(filter, partitions, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
     }
 
@@ -317,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn statistics_rule_partitions_out() {
+    fn statistics_prune_partitions() {
         let mut partitions = vec![
             partition(10, &["CO", "PM2.5"], (0.0, 20.0)),
             partition(14, &["CO", "pm2.5"], (0.0, 90.0)),
@@ -345,13 +351,13 @@ mod tests {
     }
 
     #[test]
-    fn a_box_across_180_degrees_keeps_both_sides() {
+    fn bounding_box_across_antimeridian_matches_both_sides() {
         let partitions = [(165.0, 179.0), (-180.0, -170.0), (-124.5, -67.0), (-124.5, 178.0)].map(|(min, max)| {
             let mut partition = partition(10, &["CO"], (0.0, 20.0));
-            let known = partition.stats.take().unwrap();
-            let kept = ["parameters", "utc", "concentration"].map(|key| (key, known.get(key).cloned()));
+            let stats = partition.stats.take().unwrap();
+            let existing = ["parameters", "utc", "concentration"].map(|key| (key, stats.get(key).cloned()));
             let longitude = ("longitude", Some(ColumnStats::Floats(Bounds { min, max })));
-            partition.stats = Some(PartitionStats::from_keys(known.rows, kept.into_iter().chain([longitude])));
+            partition.stats = Some(PartitionStats::from_keys(stats.rows, existing.into_iter().chain([longitude])));
             partition
         });
         let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };

@@ -1,4 +1,4 @@
-//! What a holder does with the rows of a zone that match, before they leave ([`PartialStage`]).
+//! The operation that a scanning node applies to a zone's matching rows before sending them ([`PartialStage`]).
 
 use arrow::array::{BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
-use overlay_columnar::zone_rows::{ColumnOfZone, ZoneRows};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use overlay_core::plural::plural;
 
 use super::predicate::Matches;
@@ -21,21 +21,22 @@ pub enum ZoneStage {
 }
 
 impl ZoneStage {
-    /// For a table of this schema.
+    /// Prepares a stage for zones with the schema `table`.
     ///
     /// # Errors
-    /// For what no reader of ours would ask; a holder does not rely on it.
+    /// Fails if the stage is invalid. Our planner never produces such a stage, but requests from other nodes are not
+    /// trusted.
     pub fn new(stage: &PartialStage, functions: &TaskContext, table: &SchemaRef) -> Result<ZoneStage> {
         match stage {
             PartialStage::Aggregate(aggregate) => {
-                Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.open(functions, table)?, table)?))
+                Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table)?, table)?))
             }
             PartialStage::Top(top) => {
                 let columns = table.fields().len();
-                let is_known = top.order.iter().all(|order| order.column < columns);
-                if !is_known || top.order.is_empty() || top.order.len() > columns {
+                let is_in_range = top.order.iter().all(|order| order.column < columns);
+                if !is_in_range || top.order.is_empty() || top.order.len() > columns {
                     return plan_err!(
-                        "rows cannot be put in order by {:?} of {}",
+                        "invalid top-k sort keys {:?} for a table with {}",
                         top.order,
                         plural(columns, "column")
                     );
@@ -46,15 +47,15 @@ impl ZoneStage {
     }
 }
 
-/// Rows that match, among them the first in this order: where what decides first is kept in codes, few are left to be
-/// sorted.
+/// Narrows the matches to a superset of the top-k rows. If the first sort key is dictionary-encoded, a histogram of its
+/// codes leaves few rows to sort.
 fn candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
     let Some(order) = top.order.first() else { return matches };
-    let ColumnOfZone::Coded(coded, rows) = zone.column(order.column) else { return matches };
+    let ZoneColumnView::Coded(coded, rows) = zone.column(order.column) else { return matches };
     let (codes, values) = (coded.codes(rows), coded.value_count());
-    // Its place among the values in this order; nulls come before or after all of them.
+    // The rank of a code in sort order. Nulls rank before or after all values.
     let rank = |code: u16| match usize::from(code) {
-        none if none == values => {
+        null_code if null_code == values => {
             if order.nulls_first {
                 0
             } else {
@@ -65,40 +66,40 @@ fn candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
         code => code + 1,
     };
     let mut rows_of_rank = vec![0_usize; values + 2];
-    matches.each_span(zone, |span| codes[span].iter().for_each(|code| rows_of_rank[rank(*code)] += 1));
+    matches.for_each_span(zone, |span| codes[span].iter().for_each(|code| rows_of_rank[rank(*code)] += 1));
     let mut rows = 0;
     let last = rows_of_rank.iter().position(|count| {
         rows += count;
         rows >= top.count
     });
-    // One more: the two zeros stand side by side, in either order.
+    // Include one more rank, because 0.0 and -0.0 are adjacent and may sort either way.
     let last = last.map_or(values + 1, |last| last + 1);
     let first = BooleanBuffer::collect_bool(zone.len(), |row| rank(codes[row]) <= last);
-    Matches::of(match matches.kept() {
-        Some(kept) => kept & &first,
+    Matches::from_mask(match matches.mask() {
+        Some(mask) => mask & &first,
         None => first,
     })
 }
 
-/// Of the rows that match the first in this order.
+/// Returns the first `top.count` matching rows in sort order.
 pub(super) fn top_matches(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
     if matches.rows <= top.count {
         return Ok(matches);
     }
     let matches = candidates(top, zone, matches);
     let columns: Vec<usize> = top.order.iter().map(|order| order.column).collect();
-    let values = zone.select(&columns, matches.kept())?;
-    let by = values.columns().iter().zip(&top.order).map(|(values, order)| SortColumn {
+    let values = zone.select(&columns, matches.mask())?;
+    let sort_columns = values.columns().iter().zip(&top.order).map(|(values, order)| SortColumn {
         values: values.clone(),
         options: Some(SortOptions { descending: order.descending, nulls_first: order.nulls_first }),
     });
-    let first: UInt32Array = lexsort_to_indices(&by.collect::<Vec<_>>(), Some(top.count))?;
-    let places: Option<Vec<usize>> = matches.kept().map(|kept| kept.set_indices().collect());
+    let first: UInt32Array = lexsort_to_indices(&sort_columns.collect::<Vec<_>>(), Some(top.count))?;
+    let matching_rows: Option<Vec<usize>> = matches.mask().map(|bits| bits.set_indices().collect());
     let mut mask = BooleanBufferBuilder::new(zone.len());
     mask.append_n(zone.len(), false);
     for row in first.values() {
         let row = *row as usize;
-        mask.set_bit(places.as_ref().map_or(row, |places| places[row]), true);
+        mask.set_bit(matching_rows.as_ref().map_or(row, |rows| rows[row]), true);
     }
-    Ok(Matches::of(mask.finish()))
+    Ok(Matches::from_mask(mask.finish()))
 }

@@ -1,21 +1,21 @@
-//! How a cache is used: counted by the cache, told by the node.
+//! Cache usage counters, maintained by each cache and reported by the node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The figures of one cache since the node's start.
+/// The metrics of one cache since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct CacheFigures {
-    /// Kept now.
+pub struct CacheMetrics {
+    /// The current number of entries.
     pub entries: u64,
-    /// What they take in memory; 0 where that is not counted.
+    /// The memory used by the entries in bytes, or 0 if it is not tracked.
     pub bytes: u64,
-    /// Times that what was looked for was there.
+    /// The number of lookups that found an entry.
     pub hits: u64,
-    /// Times that it was not, and had to be made.
+    /// The number of lookups that had to compute the entry.
     pub misses: u64,
 }
 
-/// Counts what was looked for.
+/// Hit and miss counters.
 #[derive(Debug, Default)]
 pub(crate) struct Lookups {
     hits: AtomicU64,
@@ -23,19 +23,19 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// It was there.
+    /// Records a hit.
     pub fn hit(&self) {
         self.hits.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It was not.
+    /// Records a miss.
     pub fn miss(&self) {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The counts, with what the cache holds.
-    pub fn figures(&self, entries: u64, bytes: u64) -> CacheFigures {
+    /// Returns the counters together with the cache's current size.
+    pub fn metrics(&self, entries: u64, bytes: u64) -> CacheMetrics {
         let (hits, misses) = (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed));
-        CacheFigures { entries, bytes, hits, misses }
+        CacheMetrics { entries, bytes, hits, misses }
     }
 }

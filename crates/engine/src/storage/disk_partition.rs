@@ -1,10 +1,11 @@
-//! Partitions that lie in their Parquet files, because memory is full: opened, and read in pieces by each scan.
+//! Partitions that do not fit in memory and are scanned from their Parquet files.
 //!
-//! What opening finds out, which zones there are and between which bounds they lie, is kept for the scans that follow,
-//! up to [`FOOTER_BYTES_MAX`] a node. Beyond that a file is opened for every job anew. What is kept stays for as long
-//! as its partition is held: scans go over all days in turn, so making room for the day at hand would only throw out
-//! the one that is needed next. A file is immutable and named by its content, so what is kept of it cannot become old;
-//! every page is still compared with what it was when the file was opened.
+//! A file's metadata (its zones and their bounds) is cached after the first open, up to [`FOOTER_BYTES_MAX`] per node.
+//! Beyond that limit, each job reopens the file. Entries are never evicted while their partition is stored: scans cycle
+//! through the partitions, so eviction would discard the entry that is needed next.
+//!
+//! Files are immutable and named by their content, so cached metadata cannot become stale. Every page is still verified
+//! against its state at the time the file was opened.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 use overlay_core::PartitionId;
 use overlay_ingest::{Cache, Error, PartitionFile};
 
-use super::cache_metrics::{CacheFigures, Lookups};
+use super::cache_metrics::{CacheMetrics, Lookups};
 use super::statistics::ZoneMap;
 
-/// What is kept of all files of a node. A day of the 2020 fire season takes 27 kB, so this is enough for some 2,400.
+/// The maximum size of a node's cached file metadata. A partition of the 2020 fire season needs 27 kB, so this covers
+/// about 2,400 partitions.
 pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
 
 /// A partition in its Parquet file.
@@ -25,20 +27,20 @@ pub struct PartitionOnDisk {
     id: PartitionId,
     rows: u64,
     zone_rows: usize,
-    kept: OnceLock<Arc<OpenPartition>>,
+    cached: OnceLock<Arc<OpenPartition>>,
     footers: Arc<Footers>,
-    is_damaged: AtomicBool,
+    is_corrupt: AtomicBool,
 }
 
-/// Its file, opened.
+/// A partition's opened file and its zone map.
 #[derive(Debug)]
 pub struct OpenPartition {
     pub file: PartitionFile,
-    /// From the bounds of its pages.
+    /// Built from the page bounds in the file.
     pub map: ZoneMap,
 }
 
-/// What is kept of the files of one node.
+/// The memory budget and counters for one node's cached file metadata.
 #[derive(Debug)]
 pub struct Footers {
     bytes_max: u64,
@@ -54,28 +56,28 @@ impl Default for Footers {
 }
 
 impl Footers {
-    /// Of at most so many bytes.
+    /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Footers {
         let (bytes, entries) = (AtomicU64::new(0), AtomicU64::new(0));
         Footers { bytes_max, bytes, entries, lookups: Lookups::default() }
     }
 
-    /// How it is used.
-    pub fn figures(&self) -> CacheFigures {
-        self.lookups.figures(self.entries.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    /// Returns the cache's usage metrics.
+    pub fn metrics(&self) -> CacheMetrics {
+        self.lookups.metrics(self.entries.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
     }
 
-    fn take(&self, bytes: u64) -> bool {
-        let taken = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
-            held.checked_add(bytes).filter(|held| *held <= self.bytes_max)
+    fn try_reserve(&self, bytes: u64) -> bool {
+        let reserved = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            used.checked_add(bytes).filter(|total| *total <= self.bytes_max)
         });
-        if taken.is_ok() {
+        if reserved.is_ok() {
             self.entries.fetch_add(1, Ordering::Relaxed);
         }
-        taken.is_ok()
+        reserved.is_ok()
     }
 
-    fn give_back(&self, bytes: u64) {
+    fn release(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.entries.fetch_sub(1, Ordering::Relaxed);
     }
@@ -83,10 +85,10 @@ impl Footers {
 
 impl OpenPartition {
     fn new(file: PartitionFile) -> OpenPartition {
-        OpenPartition { map: ZoneMap::of_file(&file), file }
+        OpenPartition { map: ZoneMap::from_file(&file), file }
     }
 
-    /// Its zones; one without rows if there are no rows.
+    /// Returns the number of zones. An empty partition has one empty zone.
     pub fn zone_count(&self) -> usize {
         self.file.zone_count().max(1)
     }
@@ -97,7 +99,8 @@ impl OpenPartition {
 }
 
 impl PartitionOnDisk {
-    /// The partition of this id in the cache; `None` if the cache has another of its day, or none.
+    /// Looks up partition `id` in the Parquet cache. Returns `None` if the cache has a different partition for that
+    /// date, or none.
     pub fn new(cache: &Arc<Cache>, id: PartitionId) -> Option<PartitionOnDisk> {
         let entry = cache.manifest().partition(id.date).filter(|entry| entry.id == id)?;
         Some(PartitionOnDisk {
@@ -105,58 +108,59 @@ impl PartitionOnDisk {
             id,
             rows: entry.rows,
             zone_rows: cache.manifest().zone_rows,
-            kept: OnceLock::new(),
+            cached: OnceLock::new(),
             footers: Arc::default(),
-            is_damaged: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
         })
     }
 
-    /// The same, with room for what is kept of it in `footers`.
-    pub(super) fn sharing(mut self, footers: &Arc<Footers>) -> PartitionOnDisk {
-        assert!(self.kept.get().is_none(), "what is kept was counted elsewhere");
+    /// Charges this partition's cached metadata to `footers`.
+    pub(super) fn with_footers(mut self, footers: &Arc<Footers>) -> PartitionOnDisk {
+        assert!(self.cached.get().is_none(), "the budget is set before any metadata is cached");
         self.footers = Arc::clone(footers);
         self
     }
 
-    /// Whose rows these are.
+    /// Returns the partition's ID.
     pub fn id(&self) -> PartitionId {
         self.id
     }
 
-    /// Its rows, over all zones.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// Its zones; one without rows if there are no rows.
+    /// Returns the number of zones. An empty partition has one empty zone.
     pub fn zone_count(&self) -> u32 {
         let zones = self.rows.div_ceil(self.zone_rows as u64).max(1);
-        u32::try_from(zones).expect("a day has fewer rows than 32 bits count")
+        u32::try_from(zones).expect("a partition's zone count fits in 32 bits")
     }
 
-    /// To be called when its file could not be read as it was written.
-    pub fn found_damaged(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+    /// Records that the file is corrupt or missing.
+    pub fn mark_corrupt(&self) {
+        self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
-    /// Whether somebody found that.
-    pub(super) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+    /// Returns whether the file has been marked as corrupt.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
     }
 
-    /// Its file, ready to be read. Fails like [`Cache::open_partition`].
+    /// Opens the file, using cached metadata if available. Fails like [`Cache::open_partition`].
     pub fn open(&self) -> Result<Arc<OpenPartition>, Error> {
-        if let Some(kept) = self.kept.get() {
+        if let Some(cached) = self.cached.get() {
             self.footers.lookups.hit();
-            return Ok(Arc::clone(kept));
+            return Ok(Arc::clone(cached));
         }
         self.footers.lookups.miss();
-        let entry = self.cache.manifest().partition(self.id.date).expect("looked up when this was made");
+        let entry =
+            self.cache.manifest().partition(self.id.date).expect("the constructor found the partition in the manifest");
         let opened = Arc::new(OpenPartition::new(self.cache.open_partition(entry)?));
         let bytes = opened.memory_bytes();
-        // Two jobs may open it at the same time: the second one's is dropped after use.
-        if self.footers.take(bytes) && self.kept.set(Arc::clone(&opened)).is_err() {
-            self.footers.give_back(bytes);
+        // Two jobs may open the file concurrently. The second job's copy is dropped after use.
+        if self.footers.try_reserve(bytes) && self.cached.set(Arc::clone(&opened)).is_err() {
+            self.footers.release(bytes);
         }
         Ok(opened)
     }
@@ -164,8 +168,8 @@ impl PartitionOnDisk {
 
 impl Drop for PartitionOnDisk {
     fn drop(&mut self) {
-        if let Some(kept) = self.kept.get() {
-            self.footers.give_back(kept.memory_bytes());
+        if let Some(cached) = self.cached.get() {
+            self.footers.release(cached.memory_bytes());
         }
     }
 }

@@ -1,9 +1,11 @@
-//! What a node holds: partitions, cut into zones, in memory or on disk, with what is known of each.
+//! A node's partitions, in memory or on disk, with their zones and indexes.
 //!
-//! - [`store`] has them all; [`disk_partition`] those that found no room in memory.
-//! - A [`zone`] is what they are scanned by.
-//! - [`statistics`] are the bounds of zones, [`zone_index`] and [`count_index`] an index over them, [`pre_aggregates`]
-//!   their totals.
+//! - [`store`] contains all partitions; [`disk_partition`] handles those that do not fit in memory.
+//! - [`zone`] defines the unit of scanning.
+//! - [`statistics`] exposes zone and partition bounds for pruning.
+//! - [`zone_index`] and [`count_index`] evaluate range predicates.
+//! - [`pre_aggregates`] caches per-zone totals.
+//! - [`cache_metrics`] counts cache hits and misses.
 
 pub mod cache_metrics;
 pub mod count_index;

@@ -1,51 +1,51 @@
-//! What the measurements of a zone come to for each parameter (small materialized aggregates; Moerkotte, 1998).
+//! Cached per-parameter aggregates of a zone's measurements (small materialized aggregates; Moerkotte, 1998).
 //!
-//! Each is computed by the first scan that wants it, and stays while the zone does, which never changes. So loading
-//! costs no more, nor does a column that nobody adds up. The schema is the bound: some forty columns of [`GROUPS_MAX`]
-//! numbers, if everything was asked.
+//! Each aggregate is computed by the first scan that needs it and lives as long as the zone, which is immutable.
+//! Loading is therefore no slower, and columns that are never aggregated cost nothing. The schema bounds the size: at
+//! most about forty columns of [`GROUPS_MAX`] numbers.
 
 use arrow::array::ArrayRef;
 use parking_lot::Mutex;
 
 use crate::aggregation::StateKind;
 
-/// Of a zone with more groups nothing is kept. Rows are sorted by parameter, so most have one to three.
+/// The maximum number of groups that are cached. Rows are sorted by parameter, so most zones have one to three.
 const GROUPS_MAX: usize = 16;
 
-/// Names a column of partial states, whichever statement has it.
+/// Identifies a column of partial states, independently of any statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StateColumn {
     Key,
     State {
         kind: StateKind,
-        /// A column of the table; `None`: the rows.
+        /// The aggregated table column, or `None` for a row count.
         argument: Option<usize>,
         is_float: bool,
-        /// Which of the state's columns.
+        /// The index among the state's columns.
         part: usize,
     },
 }
 
-/// Those of one zone. Invariant: all have the same groups, in the same order.
+/// The pre-aggregates of one zone. Invariant: all columns have the same groups, in the same order.
 #[derive(Debug, Default)]
 pub struct PreAggregates(Mutex<Vec<(StateColumn, ArrayRef)>>);
 
 impl PreAggregates {
-    /// These, if all are here.
+    /// Returns the named columns, if all of them are cached.
     pub fn get(&self, names: &[StateColumn]) -> Option<Vec<ArrayRef>> {
-        let kept = self.0.lock();
+        let cached = self.0.lock();
         names
             .iter()
-            .map(|name| kept.iter().find(|(known, _)| known == name).map(|(_, values)| values.clone()))
+            .map(|name| cached.iter().find(|(existing, _)| existing == name).map(|(_, values)| values.clone()))
             .collect()
     }
 
-    /// Keeps those that are new.
-    pub fn keep(&self, names: &[StateColumn], columns: &[ArrayRef]) {
-        let mut kept = self.0.lock();
+    /// Caches the columns that are not yet present.
+    pub fn insert(&self, names: &[StateColumn], columns: &[ArrayRef]) {
+        let mut cached = self.0.lock();
         for (name, values) in names.iter().zip(columns) {
-            if values.len() <= GROUPS_MAX && kept.iter().all(|(known, _)| known != name) {
-                kept.push((*name, values.clone()));
+            if values.len() <= GROUPS_MAX && cached.iter().all(|(existing, _)| existing != name) {
+                cached.push((*name, values.clone()));
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Least and greatest values, in the form DataFusion's pruning asks for: of the zones of a held partition, and of
-//! the partitions of a manifest. What is not known is null, and null never prunes.
+//! Exposes the minimum and maximum values of zones and partitions to DataFusion's pruning.
+//!
+//! An unknown bound is null, and null never prunes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,14 +12,14 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::{DataType, Float64Type, Schema, SchemaRef, TimeUnit};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
-use overlay_columnar::float_order::float_of_key;
+use overlay_columnar::float_order::float_from_key;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_ingest::PartitionFile;
 
 use super::zone::Zone;
 use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};
 
-/// Per column, one entry a zone.
+/// The bounds of each column in each zone of a partition.
 #[derive(Debug)]
 pub struct ZoneMap {
     schema: SchemaRef,
@@ -35,7 +36,7 @@ struct ColumnBounds {
 
 impl ZoneMap {
     /// Converts the bounds in the index of `zones`, which must not be empty. No row is read.
-    pub fn of(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
+    pub fn from_index(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
         let schema = Arc::clone(zones[0].rows.schema());
         let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
         let fields = schema.fields().iter().enumerate();
@@ -43,8 +44,8 @@ impl ZoneMap {
         ZoneMap { schema, columns, rows: Arc::new(rows) }
     }
 
-    /// From what a file says of its pages, without reading any.
-    pub fn of_file(file: &PartitionFile) -> ZoneMap {
+    /// Builds the zone map from a file's page statistics, without reading any page.
+    pub fn from_file(file: &PartitionFile) -> ZoneMap {
         let schema = file.schema();
         let bounds = |column| {
             let bounds = file.bounds(column)?;
@@ -57,12 +58,12 @@ impl ZoneMap {
         ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
     }
 
-    /// The table's schema.
+    /// Returns the table's schema.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// The same of some of the zones, as far as there are so many; nothing is copied.
+    /// Returns a zero-copy view of up to `zones` zones, starting at `start`.
     pub fn slice(&self, start: usize, zones: usize) -> ZoneMap {
         let start = start.min(self.rows.len());
         let zones = zones.min(self.rows.len() - start);
@@ -85,13 +86,13 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
     let bounds = index.bounds(column)?;
     let values = |end: Extreme| -> Option<ArrayRef> {
         let key =
-            |zone: &ZoneBounds| (zone.low <= zone.high).then(|| end.of(&Bounds { min: zone.low, max: zone.high }));
+            |zone: &ZoneBounds| (zone.low <= zone.high).then(|| end.select(&Bounds { min: zone.low, max: zone.high }));
         let keys: Int64Array = bounds.iter().map(key).collect();
         match data_type {
             // Both zeros have one key, so a lower bound of zero must include -0.0.
             DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, end) {
-                (0, Extreme::Least) => -0.0,
-                _ => float_of_key(key),
+                (0, Extreme::Min) => -0.0,
+                _ => float_from_key(key),
             }))),
             DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
             _ => cast(&keys, data_type).ok(),
@@ -103,7 +104,7 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
         false => Some(0),
     });
     let null_count = Arc::new(null_count.collect::<UInt64Array>());
-    Some(ColumnBounds { min: values(Extreme::Least)?, max: values(Extreme::Greatest)?, null_count })
+    Some(ColumnBounds { min: values(Extreme::Min)?, max: values(Extreme::Max)?, null_count })
 }
 
 impl PruningStatistics for ZoneMap {
@@ -132,55 +133,55 @@ impl PruningStatistics for ZoneMap {
     }
 }
 
-/// The statistics of a list of partitions of one schema, one entry each; `None` where nothing is known yet.
+/// The statistics of partitions that share a schema. An entry is `None` if its statistics are not yet available.
 pub struct PartitionBounds<'a> {
     pub schema: &'a Schema,
     pub partitions: Vec<Option<&'a PartitionStats>>,
 }
 
-/// One of the two ends of bounds.
+/// Selects the lower or the upper bound.
 #[derive(Clone, Copy)]
 enum Extreme {
-    Least,
-    Greatest,
+    Min,
+    Max,
 }
 
 impl Extreme {
-    fn of<T: Copy>(self, bounds: &Bounds<T>) -> T {
+    fn select<T: Copy>(self, bounds: &Bounds<T>) -> T {
         match self {
-            Extreme::Least => bounds.min,
-            Extreme::Greatest => bounds.max,
+            Extreme::Min => bounds.min,
+            Extreme::Max => bounds.max,
         }
     }
 }
 
 impl PartitionBounds<'_> {
-    /// What is known of a column, by partition.
-    fn known(&self, column: usize) -> impl Iterator<Item = Option<&ColumnStats>> {
+    /// Returns a column's statistics for each partition.
+    fn column_stats(&self, column: usize) -> impl Iterator<Item = Option<&ColumnStats>> {
         self.partitions.iter().map(move |stats| stats.and_then(|stats| stats.column(column)))
     }
 
-    fn ends(&self, column: &Column, end: Extreme) -> Option<ArrayRef> {
+    fn extremes(&self, column: &Column, end: Extreme) -> Option<ArrayRef> {
         let index = self.schema.index_of(&column.name).ok()?;
         let integers = || {
-            self.known(index).map(|known| match known {
-                Some(ColumnStats::Integers(bounds)) => Some(end.of(bounds)),
+            self.column_stats(index).map(|stats| match stats {
+                Some(ColumnStats::Integers(bounds)) => Some(end.select(bounds)),
                 _ => None,
             })
         };
         Some(match self.schema.field(index).data_type() {
-            DataType::Float64 => Arc::new(Float64Array::from_iter(self.known(index).map(|known| match known {
-                Some(ColumnStats::Floats(bounds)) => Some(end.of(bounds)),
+            DataType::Float64 => Arc::new(Float64Array::from_iter(self.column_stats(index).map(|stats| match stats {
+                Some(ColumnStats::Floats(bounds)) => Some(end.select(bounds)),
                 _ => None,
             }))),
             DataType::Timestamp(TimeUnit::Second, zone) => {
                 Arc::new(TimestampSecondArray::from_iter(integers()).with_timezone_opt(zone.clone()))
             }
             DataType::Int8 | DataType::Int16 => Arc::new(Int64Array::from_iter(integers())),
-            DataType::Dictionary(..) if self.lists_texts(index) => {
-                Arc::new(StringArray::from_iter(self.known(index).map(|known| match (known, end) {
-                    (Some(ColumnStats::Texts(texts)), Extreme::Least) => texts.iter().min(),
-                    (Some(ColumnStats::Texts(texts)), Extreme::Greatest) => texts.iter().max(),
+            DataType::Dictionary(..) if self.lists_strings(index) => {
+                Arc::new(StringArray::from_iter(self.column_stats(index).map(|stats| match (stats, end) {
+                    (Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
+                    (Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
                     _ => None,
                 })))
             }
@@ -188,18 +189,18 @@ impl PartitionBounds<'_> {
         })
     }
 
-    fn lists_texts(&self, column: usize) -> bool {
-        self.known(column).any(|known| matches!(known, Some(ColumnStats::Texts(_))))
+    fn lists_strings(&self, column: usize) -> bool {
+        self.column_stats(column).any(|stats| matches!(stats, Some(ColumnStats::Texts(_))))
     }
 }
 
 impl PruningStatistics for PartitionBounds<'_> {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.ends(column, Extreme::Least)
+        self.extremes(column, Extreme::Min)
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.ends(column, Extreme::Greatest)
+        self.extremes(column, Extreme::Max)
     }
 
     fn num_containers(&self) -> usize {
@@ -215,15 +216,18 @@ impl PruningStatistics for PartitionBounds<'_> {
     }
 
     fn contained(&self, column: &Column, values: &HashSet<ScalarValue>) -> Option<BooleanArray> {
-        let index = self.schema.index_of(&column.name).ok().filter(|index| self.lists_texts(*index))?;
-        let wanted: Option<Vec<&str>> = values.iter().map(|value| value.try_as_str().flatten()).collect();
-        let wanted = wanted?;
-        // False says that none of the values occurs; true would say that nothing else does, which is not claimed.
-        let absent = |known: Option<&ColumnStats>| match known {
-            Some(ColumnStats::Texts(texts)) if !texts.iter().any(|text| wanted.contains(&text.as_str())) => Some(false),
+        let index = self.schema.index_of(&column.name).ok().filter(|index| self.lists_strings(*index))?;
+        let candidates: Option<Vec<&str>> = values.iter().map(|value| value.try_as_str().flatten()).collect();
+        let candidates = candidates?;
+        // `false` means that none of the values occurs. `true` would mean that no other value occurs, and is never
+        // returned.
+        let absent = |stats: Option<&ColumnStats>| match stats {
+            Some(ColumnStats::Texts(texts)) if !texts.iter().any(|text| candidates.contains(&text.as_str())) => {
+                Some(false)
+            }
             _ => None,
         };
-        Some(BooleanArray::from_iter(self.known(index).map(absent)))
+        Some(BooleanArray::from_iter(self.column_stats(index).map(absent)))
     }
 }
 
@@ -247,7 +251,7 @@ mod tests {
         .unwrap();
         let id = PartitionId { date: Date::new(2020, 8, 10).unwrap(), digest: 0 };
         let zones = [0, 1, 2].map(|zone| Zone::new(id, zone, &batch.slice(2 * zone as usize, 2)));
-        let map = ZoneMap::of(&zones, &ZoneIndex::of(&zones));
+        let map = ZoneMap::from_index(&zones, &ZoneIndex::build(&zones));
         let min = |name| map.min_values(&Column::from_name(name)).unwrap();
         let max = |name| map.max_values(&Column::from_name(name)).unwrap();
         assert_eq!(min("f").as_primitive(), &Float64Array::from(vec![-0.0, -7.0, 3.0]));

@@ -1,15 +1,15 @@
-//! The partitions that a node holds, cut into zones: in memory, or, where that is full, in their Parquet files.
+//! The partitions stored on a node: in memory or, once memory is full, in their Parquet files.
 //!
-//! A scan takes the partition that it needs once, at its start, and keeps it alive: replacing or giving up a partition
-//! never changes an answer under way. Of one that lies in its file ([`super::disk_partition`]) each scan reads what it needs;
-//! the file of one that was replaced may be gone by then, and the scan of it fails by name.
+//! A scan acquires a reference to each partition at its start, so replacing or removing a partition never changes a
+//! running query's result. A partition on disk ([`super::disk_partition`]) is read on demand. If it has been replaced
+//! and its file deleted, the scan fails with an error that names it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::stats::PartitionStats;
 use overlay_ingest::Partition;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -19,160 +19,164 @@ use super::statistics::ZoneMap;
 use super::zone::Zone;
 use super::zone_index::ZoneIndex;
 
-/// One partition in memory. There is always at least one zone; that of an empty partition has no rows.
+/// A partition in memory. It always has at least one zone; an empty partition has one empty zone.
 #[derive(Debug)]
-pub struct HeldPartition {
+pub struct MemoryPartition {
     pub id: PartitionId,
     pub zones: Vec<Zone>,
     pub map: ZoneMap,
-    /// The same and more, for predicates that plain comparisons decide.
-    pub typed: ZoneIndex,
+    /// Bounds and counts for evaluating range predicates.
+    pub index: ZoneIndex,
     pub stats: PartitionStats,
-    /// Bytes of the CSV files it came from.
+    /// The size in bytes of the source CSV files.
     pub csv_bytes: u64,
-    /// What it takes in memory, but for what is small beside the rows.
+    /// The memory used by the rows and the index, excluding small overheads.
     pub memory_bytes: u64,
 }
 
-impl HeldPartition {
-    /// Cuts a partition into its zones, and keeps its rows as [`ZoneRows::compact`] does.
-    pub fn new(partition: &Partition) -> HeldPartition {
+impl MemoryPartition {
+    /// Encodes a partition's rows with [`ZoneRows::compact`] and splits them into zones.
+    pub fn new(partition: &Partition) -> MemoryPartition {
         let all = ZoneRows::compact(&partition.batch);
         let zone = |index: usize| {
             let start = index * partition.zone_rows;
             let rows = all.slice(start, partition.zone_rows.min(all.len() - start));
-            Zone { partition: partition.id, index: in_32_bits(index), rows }
+            Zone { partition: partition.id, index: to_u32(index), rows }
         };
         let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(zone).collect();
-        let typed = ZoneIndex::of(&zones);
-        HeldPartition {
+        let index = ZoneIndex::build(&zones);
+        MemoryPartition {
             id: partition.id,
-            map: ZoneMap::of(&zones, &typed),
-            memory_bytes: (all.memory_bytes() + typed.memory_bytes()) as u64,
-            typed,
+            map: ZoneMap::from_index(&zones, &index),
+            memory_bytes: (all.memory_bytes() + index.memory_bytes()) as u64,
+            index,
             zones,
             stats: partition.stats.clone(),
             csv_bytes: partition.csv_bytes,
         }
     }
 
-    /// Rows over all zones.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         self.zones.iter().map(|zone| zone.rows.len() as u64).sum()
     }
 }
 
-/// Where a partition lies.
+/// A stored partition, in memory or on disk.
 #[derive(Debug, Clone)]
 pub enum PartitionStorage {
-    InMemory(Arc<HeldPartition>),
+    InMemory(Arc<MemoryPartition>),
     OnDisk(Arc<PartitionOnDisk>),
 }
 
 impl PartitionStorage {
-    /// Its zones.
+    /// Returns the number of zones.
     pub fn zone_count(&self) -> usize {
         match self {
-            PartitionStorage::InMemory(held) => held.zones.len(),
+            PartitionStorage::InMemory(partition) => partition.zones.len(),
             PartitionStorage::OnDisk(on_disk) => on_disk.zone_count() as usize,
         }
     }
 
-    /// Its rows, over all zones.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         match self {
-            PartitionStorage::InMemory(held) => held.rows(),
+            PartitionStorage::InMemory(partition) => partition.rows(),
             PartitionStorage::OnDisk(on_disk) => on_disk.rows(),
         }
     }
 }
 
-/// What a node holds. Its size is bounded by whoever loads into it.
+/// The partitions of one node. The code that loads partitions is responsible for limiting the total size.
 #[derive(Debug, Default)]
 pub struct Store {
-    held: RwLock<BTreeMap<PartitionId, PartitionStorage>>,
+    partitions: RwLock<BTreeMap<PartitionId, PartitionStorage>>,
     footers: Arc<Footers>,
 }
 
 impl Store {
-    fn held(&self) -> RwLockReadGuard<'_, BTreeMap<PartitionId, PartitionStorage>> {
-        self.held.read()
+    fn partitions(&self) -> RwLockReadGuard<'_, BTreeMap<PartitionId, PartitionStorage>> {
+        self.partitions.read()
     }
 
     fn put(&self, id: PartitionId, stored: PartitionStorage) {
-        self.held.write().insert(id, stored);
+        self.partitions.write().insert(id, stored);
     }
 
-    /// The partition under exactly this id, wherever it lies.
+    /// Returns the partition with this ID, whether it is in memory or on disk.
     pub fn find(&self, id: &PartitionId) -> Option<PartitionStorage> {
-        self.held().get(id).cloned()
+        self.partitions().get(id).cloned()
     }
 
-    /// The partition under exactly this id, if it is in memory.
-    pub fn get(&self, id: &PartitionId) -> Option<Arc<HeldPartition>> {
+    /// Returns the partition with this ID, if it is in memory.
+    pub fn get(&self, id: &PartitionId) -> Option<Arc<MemoryPartition>> {
         match self.find(id)? {
-            PartitionStorage::InMemory(held) => Some(held),
+            PartitionStorage::InMemory(partition) => Some(partition),
             PartitionStorage::OnDisk(_) => None,
         }
     }
 
-    /// Holds the partition in memory from now on, under its id.
-    pub fn insert(&self, partition: HeldPartition) {
+    /// Stores a partition in memory.
+    pub fn insert(&self, partition: MemoryPartition) {
         self.insert_as(partition.id, partition);
     }
 
-    /// Puts a partition under an id that may not be its own. Only a test that wants to see the mistake caught does so.
-    pub fn insert_as(&self, id: PartitionId, partition: HeldPartition) {
+    /// Stores a partition under an ID that may not be its own. Tests use this to check that the mismatch is detected.
+    pub fn insert_as(&self, id: PartitionId, partition: MemoryPartition) {
         self.put(id, PartitionStorage::InMemory(Arc::new(partition)));
     }
 
-    /// Answers for the partition from its file from now on.
+    /// Registers a partition that is scanned from its file.
     pub fn insert_on_disk(&self, partition: PartitionOnDisk) {
-        let partition = partition.sharing(&self.footers);
+        let partition = partition.with_footers(&self.footers);
         self.put(partition.id(), PartitionStorage::OnDisk(Arc::new(partition)));
     }
 
-    /// What is kept of the files of those that lie in them.
+    /// Returns the metadata cache of the partitions on disk.
     pub fn footers(&self) -> &Footers {
         &self.footers
     }
 
-    /// Gives the partition up; scans under way keep it until they end.
+    /// Removes a partition. Running scans keep it alive until they finish.
     pub fn remove(&self, id: &PartitionId) -> Option<PartitionStorage> {
-        self.held.write().remove(id)
+        self.partitions.write().remove(id)
     }
 
-    /// The ids held, ascending.
+    /// Returns the IDs of all partitions, ascending.
     pub fn ids(&self) -> Vec<PartitionId> {
-        self.held().keys().copied().collect()
+        self.partitions().keys().copied().collect()
     }
 
-    /// Of those, the ones that lie in their files.
+    /// Returns the IDs of the partitions on disk.
     pub fn ids_on_disk(&self) -> Vec<PartitionId> {
-        let held = self.held();
-        held.iter().filter(|(_, stored)| matches!(stored, PartitionStorage::OnDisk(_))).map(|(id, _)| *id).collect()
+        let partitions = self.partitions();
+        partitions
+            .iter()
+            .filter(|(_, stored)| matches!(stored, PartitionStorage::OnDisk(_)))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    /// Of those, the ones whose file a scan found damaged or gone.
-    pub fn damaged(&self) -> Vec<PartitionId> {
-        let is_damaged = |stored: &PartitionStorage| match stored {
+    /// Returns the IDs of the partitions whose file a scan found corrupt or missing.
+    pub fn corrupt_ids(&self) -> Vec<PartitionId> {
+        let is_corrupt = |stored: &PartitionStorage| match stored {
             PartitionStorage::InMemory(_) => false,
-            PartitionStorage::OnDisk(on_disk) => on_disk.is_damaged(),
+            PartitionStorage::OnDisk(on_disk) => on_disk.is_corrupt(),
         };
-        self.held().iter().filter(|(_, stored)| is_damaged(stored)).map(|(id, _)| *id).collect()
+        self.partitions().iter().filter(|(_, stored)| is_corrupt(stored)).map(|(id, _)| *id).collect()
     }
 
-    /// Rows held in all.
+    /// Returns the total number of rows in all partitions.
     pub fn rows(&self) -> u64 {
-        self.held().values().map(PartitionStorage::rows).sum()
+        self.partitions().values().map(PartitionStorage::rows).sum()
     }
 
-    /// Bytes that the partitions in memory take.
+    /// Returns the bytes used by the partitions in memory.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = |stored: &PartitionStorage| match stored {
-            PartitionStorage::InMemory(held) => held.memory_bytes,
+            PartitionStorage::InMemory(partition) => partition.memory_bytes,
             PartitionStorage::OnDisk(_) => 0,
         };
-        self.held().values().map(bytes).sum()
+        self.partitions().values().map(bytes).sum()
     }
 }

@@ -1,11 +1,11 @@
-//! Zones: what a partition is scanned by.
+//! Zones, the unit in which partitions are scanned.
 
 use arrow::array::RecordBatch;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
 
-/// A run of rows of one partition. It carries its own name, so that what is scanned can be compared with what was
-/// asked for.
+/// A range of consecutive rows of one partition. It carries its own identity, so that a result can be checked against
+/// the request.
 #[derive(Debug, Clone)]
 pub struct Zone {
     pub partition: PartitionId,
@@ -14,13 +14,13 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// A zone that keeps these rows as they are.
+    /// Creates a zone from a batch, without re-encoding it.
     pub fn new(partition: PartitionId, index: u32, batch: &RecordBatch) -> Zone {
         Zone { partition, index, rows: ZoneRows::plain(batch) }
     }
 
-    /// Its rows in the table's types.
+    /// Returns the rows decoded to the table's types.
     pub fn batch(&self) -> RecordBatch {
-        self.rows.to_batch().expect("rows that were kept come out in the types that they had")
+        self.rows.to_batch().expect("stored rows decode to their original types")
     }
 }

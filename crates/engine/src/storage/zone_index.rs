@@ -1,8 +1,8 @@
-//! What a held partition knows of its zones beside the rows, for [`RangePredicate`]s: bounds of each column and counts.
+//! Column bounds and counts for evaluating [`RangePredicate`]s on a partition's zones.
 //!
-//! Built once, when a partition is held; about 1 to 3 bytes a row. It decides of a zone whether no row matches, every
-//! row does, or each has to be looked at, and then looks. Invariant: it describes exactly the zones that it was built
-//! from, which never change.
+//! The index is built once, when a partition is loaded, and takes about 1 to 3 bytes per row. For each zone it decides
+//! whether no row matches, every row matches, or the rows must be compared, and it performs that comparison. Invariant:
+//! the index describes exactly the zones it was built from, which are immutable.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,31 +14,31 @@ use arrow::datatypes::{
 };
 use overlay_columnar::dictionary_column::DictionaryColumn;
 use overlay_columnar::float_order::order_key;
-use overlay_columnar::zone_rows::{ColumnOfZone, ZoneRows};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 use super::count_index::{self, CountIndex};
 use super::pre_aggregates::PreAggregates;
 use super::zone::Zone;
 use crate::range_predicate::{RangePredicate, Term};
 
-/// The zones of one partition.
+/// The index over the zones of one partition.
 #[derive(Debug, Default)]
 pub struct ZoneIndex {
-    /// By column, then by zone; `None` for a type that is not looked at.
+    /// Indexed by column, then by zone. `None` for a column of an unsupported type.
     bounds: Vec<Option<Vec<Bounds>>>,
-    /// By column, the texts of a dictionary that all zones share.
-    texts: Vec<Option<ArrayRef>>,
-    /// By zone.
+    /// For each column, the dictionary that all zones share, if any.
+    dictionaries: Vec<Option<ArrayRef>>,
+    /// Indexed by zone.
     counts: Vec<Option<CountIndex>>,
-    /// The columns that [`CountIndex`] is about: texts, then numbers.
+    /// The string column and the numeric column that [`CountIndex`] covers.
     counted: Option<(usize, usize)>,
-    /// By zone.
+    /// Indexed by zone.
     pre_aggregates: Vec<PreAggregates>,
     rows: Vec<usize>,
 }
 
-/// The least and greatest value of a column in a zone: by [`order_key`], as an integer, or as a dictionary key. If all
-/// values are null, `low > high`.
+/// The minimum and maximum of a column in a zone, as an [`order_key`], an integer or a dictionary key. If all values
+/// are null, `low > high`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub low: i64,
@@ -46,7 +46,7 @@ pub(super) struct Bounds {
     pub nulls: bool,
 }
 
-/// A term as it reads in one partition.
+/// A term resolved against one partition's dictionaries.
 #[derive(Debug)]
 enum BoundTerm {
     Number {
@@ -54,49 +54,49 @@ enum BoundTerm {
         low: i64,
         high: i64,
     },
-    /// Keys ascending.
+    /// The matching dictionary keys, ascending.
     Keys {
         column: usize,
         keys: Vec<i64>,
     },
 }
 
-/// What the bounds say of a zone.
+/// The result of testing a predicate against a zone's bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     NoRow,
     EveryRow,
-    /// The conditions, by position, that some rows may meet and others not.
-    Open(Vec<usize>),
+    /// The indices of the terms that the bounds do not decide.
+    Undecided(Vec<usize>),
 }
 
-/// A conjunction as it reads in one partition.
+/// A range predicate resolved against one partition.
 #[derive(Debug)]
 pub struct ResolvedTerms<'a> {
     zones: &'a ZoneIndex,
     terms: Vec<BoundTerm>,
 }
 
-/// Conditions that have to be compared row by row, with what they are about.
-type ByRow<'a, 'z> = Vec<(&'a BoundTerm, ColumnOfZone<'z>)>;
+/// The terms that must be compared row by row, each with its column.
+type ByRow<'a, 'z> = Vec<(&'a BoundTerm, ZoneColumnView<'z>)>;
 
 impl ZoneIndex {
-    /// Reads the values of the zones once.
-    pub fn of(zones: &[Zone]) -> ZoneIndex {
+    /// Builds the index in one pass over the zones.
+    pub fn build(zones: &[Zone]) -> ZoneIndex {
         let Some(first) = zones.first() else {
             return ZoneIndex::default();
         };
         let schema = Arc::clone(first.rows.schema());
         let column = |index: usize| zones.iter().map(move |zone| zone.rows.column(index));
         let columns = 0..schema.fields().len();
-        let counted = count_index::columns_of(&schema);
+        let counted = count_index::indexed_columns(&schema);
         let counts = zones.iter().map(|zone| {
-            let (texts, numbers) = counted?;
-            CountIndex::of(&zone.rows, texts, numbers)
+            let (strings, numbers) = counted?;
+            CountIndex::build(&zone.rows, strings, numbers)
         });
         ZoneIndex {
             bounds: columns.clone().map(|index| column(index).map(|column| bounds_of(&column)).collect()).collect(),
-            texts: columns.map(|index| shared_texts(column(index))).collect(),
+            dictionaries: columns.map(|index| shared_dictionary(column(index))).collect(),
             counts: counts.collect(),
             counted,
             pre_aggregates: zones.iter().map(|_| PreAggregates::default()).collect(),
@@ -104,7 +104,7 @@ impl ZoneIndex {
         }
     }
 
-    /// What the conjunction asks of this partition; `None` if it asks about a column that is not looked at.
+    /// Resolves a predicate against this partition. Returns `None` if it references a column that is not indexed.
     pub fn resolve(&self, conjunction: &RangePredicate) -> Option<ResolvedTerms<'_>> {
         let terms = conjunction.terms.iter().map(|term| match term {
             Term::Number { column, low, high } => {
@@ -113,16 +113,17 @@ impl ZoneIndex {
             }
             Term::Text { column, any_of } => {
                 self.bounds(*column)?;
-                let texts = self.dictionary(*column)?.as_string::<i32>();
+                let dictionary = self.dictionary(*column)?.as_string::<i32>();
                 let mut keys: Vec<i64> = Vec::with_capacity(any_of.len());
                 for text in any_of {
-                    // Dictionaries come sorted from ingest; one that is not gives no wrong key, see `shared_texts`.
-                    let (mut low, mut high) = (0, texts.len());
+                    // Binary search is valid because `shared_dictionary` accepts only sorted dictionaries, as ingest
+                    // produces.
+                    let (mut low, mut high) = (0, dictionary.len());
                     while low < high {
                         let middle = (low + high) / 2;
-                        if texts.value(middle) < text.as_str() { low = middle + 1 } else { high = middle }
+                        if dictionary.value(middle) < text.as_str() { low = middle + 1 } else { high = middle }
                     }
-                    if low < texts.len() && texts.value(low) == text {
+                    if low < dictionary.len() && dictionary.value(low) == text {
                         keys.push(low as i64);
                     }
                 }
@@ -141,32 +142,32 @@ impl ZoneIndex {
 
     /// Returns the sorted dictionary that the bounds of a string column refer to.
     pub(super) fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
-        self.texts.get(column)?.as_ref()
+        self.dictionaries.get(column)?.as_ref()
     }
 
-    /// Those of a zone, which must be one of those described.
+    /// Returns the pre-aggregates of a zone. Panics if `zone` is out of range.
     pub fn pre_aggregates(&self, zone: usize) -> &PreAggregates {
         &self.pre_aggregates[zone]
     }
 
-    /// What the counts take; the rest is small.
+    /// Returns the size of the count indexes in bytes. The other fields are negligible.
     pub fn memory_bytes(&self) -> usize {
         self.counts.iter().flatten().map(CountIndex::memory_bytes).sum()
     }
 
-    /// Zones described.
+    /// Returns the number of zones.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no zones.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 }
 
 impl ResolvedTerms<'_> {
-    /// What is known of a zone without its rows. `zone` must be one of those described.
+    /// Tests the predicate against a zone's bounds. Panics if `zone` is out of range.
     pub fn verdict(&self, zone: usize) -> Verdict {
         if self.zones.rows[zone] == 0 {
             return Verdict::NoRow;
@@ -174,7 +175,7 @@ impl ResolvedTerms<'_> {
         let mut open = Vec::new();
         for (position, term) in self.terms.iter().enumerate() {
             let (column, Some((low, high))) = (term.column(), term.range()) else { return Verdict::NoRow };
-            // `resolve` let only columns with bounds through.
+            // `resolve` accepts only columns that have bounds.
             let Some(bounds) = self.zones.bounds[column].as_ref().map(|bounds| bounds[zone]) else {
                 open.push(position);
                 continue;
@@ -184,26 +185,27 @@ impl ResolvedTerms<'_> {
             }
             let inside = match term {
                 BoundTerm::Number { .. } => low <= bounds.low && bounds.high <= high,
-                // Between two keys that are meant may lie some that are not.
+                // The matching keys need not be contiguous.
                 BoundTerm::Keys { keys, .. } => bounds.low == bounds.high && keys.binary_search(&bounds.low).is_ok(),
             };
             if !inside || bounds.nulls {
                 open.push(position);
             }
         }
-        if open.is_empty() { Verdict::EveryRow } else { Verdict::Open(open) }
+        if open.is_empty() { Verdict::EveryRow } else { Verdict::Undecided(open) }
     }
 
-    /// The matching rows of a zone from its index; `None` if the index does not know.
+    /// Counts a zone's matching rows using its count index. Returns `None` if the index does not cover the terms in
+    /// `open`.
     pub fn count(&self, zone: usize, rows: &ZoneRows, open: &[usize]) -> Option<u64> {
-        let (texts, numbers) = self.zones.counted?;
+        let (strings, numbers) = self.zones.counted?;
         let index = self.zones.counts[zone].as_ref()?;
         let (mut keys, mut codes) = (None, None);
         for position in open {
             match &self.terms[*position] {
-                BoundTerm::Keys { column, keys: wanted } if *column == texts => keys = Some(wanted.as_slice()),
+                BoundTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
                 term @ BoundTerm::Number { column, .. } if *column == numbers => {
-                    let ColumnOfZone::Coded(coded, _) = rows.column(numbers) else { return None };
+                    let ZoneColumnView::Coded(coded, _) = rows.column(numbers) else { return None };
                     codes = Some(term.codes(coded)?);
                 }
                 _ => return None,
@@ -212,74 +214,75 @@ impl ResolvedTerms<'_> {
         index.count(keys, codes.as_ref())
     }
 
-    /// Which rows of a zone meet the open conditions. `None` for a type that is not compared here.
+    /// Returns the mask of rows that satisfy the terms in `open`, or `None` for an unsupported column type.
     pub fn mask(&self, rows: &ZoneRows, open: &[usize]) -> Option<BooleanBuffer> {
         let (spans, by_row) = self.spans(rows, open)?;
         let mut mask: Option<BooleanBuffer> = None;
         for (term, column) in by_row {
-            let own = match column {
-                ColumnOfZone::Nothing => return None,
-                ColumnOfZone::Coded(coded, place) => {
+            let term_mask = match column {
+                ZoneColumnView::NotRead => return None,
+                ZoneColumnView::Coded(coded, range) => {
                     let codes = term.codes(coded)?;
                     let mut words = vec![0u64; rows.len().div_ceil(64)];
                     for span in &spans {
-                        let span = place.start + span.start..place.start + span.end;
-                        coded.mark(span, &codes, place.start, &mut words);
+                        let span = range.start + span.start..range.start + span.end;
+                        coded.mark(span, &codes, range.start, &mut words);
                     }
                     BooleanBuffer::new(words.into(), 0, rows.len())
                 }
-                ColumnOfZone::Rows(values) | ColumnOfZone::Runs(values) => {
-                    let own = term.mask(&values)?;
-                    if spans_all(&spans, rows.len()) { own } else { &own & &bits_of_spans(&spans, rows.len()) }
+                ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => {
+                    let matches = term.mask(&values)?;
+                    if spans_all(&spans, rows.len()) { matches } else { &matches & &bits_of_spans(&spans, rows.len()) }
                 }
             };
             mask = Some(match mask {
-                None => own,
-                Some(before) => &before & &own,
+                None => term_mask,
+                Some(before) => &before & &term_mask,
             });
         }
         Some(mask.unwrap_or_else(|| bits_of_spans(&spans, rows.len())))
     }
 
-    /// How many rows of a zone meet the open conditions: as many as [`ResolvedTerms::mask`] has bits, often without
-    /// making them.
+    /// Counts the rows that satisfy the terms in `open`. Equals the number of bits set in [`ResolvedTerms::mask`], but
+    /// often avoids building the mask.
     pub fn count_by_comparing(&self, rows: &ZoneRows, open: &[usize]) -> Option<u64> {
         let (spans, by_row) = self.spans(rows, open)?;
         match by_row.as_slice() {
             [] => Some(spans.iter().map(|span| span.len() as u64).sum()),
-            [(term, ColumnOfZone::Coded(coded, place))] => {
+            [(term, ZoneColumnView::Coded(coded, range))] => {
                 let codes = term.codes(coded)?;
-                let count = |span: &Range<usize>| coded.count(place.start + span.start..place.start + span.end, &codes);
+                let count = |span: &Range<usize>| coded.count(range.start + span.start..range.start + span.end, &codes);
                 Some(spans.iter().map(count).sum())
             }
             _ => self.mask(rows, open).map(|mask| mask.count_set_bits() as u64),
         }
     }
 
-    /// The rows that meet the conditions on columns that are kept by run: spans that do not touch, ascending. And the
-    /// conditions that are left. In a partition's order a parameter's rows stand together, so there are few spans, and
-    /// what lies outside of them is not looked at.
+    /// Evaluates the terms on run-end encoded columns. Returns the matching row ranges, ascending and non-adjacent, and
+    /// the remaining terms.
+    ///
+    /// A partition is sorted by parameter, so there are few ranges, and rows outside them are never read.
     fn spans<'z>(&self, rows: &'z ZoneRows, open: &[usize]) -> Option<(Vec<Range<usize>>, ByRow<'_, 'z>)> {
-        let mut met: Option<BooleanBuffer> = None;
+        let mut run_mask: Option<BooleanBuffer> = None;
         let mut by_row = Vec::new();
         for position in open {
             let term = &self.terms[*position];
             match rows.column(term.column()) {
-                ColumnOfZone::Runs(values) => {
-                    let own = term.mask(&values)?;
-                    met = Some(match met {
-                        None => own,
-                        Some(before) => &before & &own,
+                ZoneColumnView::Runs(values) => {
+                    let term_mask = term.mask(&values)?;
+                    run_mask = Some(match run_mask {
+                        None => term_mask,
+                        Some(before) => &before & &term_mask,
                     });
                 }
                 column => by_row.push((term, column)),
             }
         }
-        let Some(met) = met else { return Some((std::iter::once(0..rows.len()).collect(), by_row)) };
+        let Some(run_mask) = run_mask else { return Some((std::iter::once(0..rows.len()).collect(), by_row)) };
         let mut spans: Vec<Range<usize>> = Vec::new();
-        for (is_met, run) in met.iter().zip(rows.rows_of_runs()) {
+        for (is_match, run) in run_mask.iter().zip(rows.rows_of_runs()) {
             match spans.last_mut() {
-                _ if !is_met => {}
+                _ if !is_match => {}
                 Some(last) if last.end == run.start => last.end = run.end,
                 _ => spans.push(run),
             }
@@ -309,7 +312,7 @@ impl BoundTerm {
         }
     }
 
-    /// From the least to the greatest that may match; `None` if nothing does.
+    /// Returns the smallest and largest value that may match, or `None` if none does.
     fn range(&self) -> Option<(i64, i64)> {
         match self {
             BoundTerm::Number { low, high, .. } => (low <= high).then_some((*low, *high)),
@@ -317,7 +320,7 @@ impl BoundTerm {
         }
     }
 
-    /// The codes of the values that are meant; `None` for texts, which have none.
+    /// Returns the range of codes that match a numeric term, or `None` for a string term.
     fn codes(&self, coded: &DictionaryColumn) -> Option<Range<usize>> {
         match self {
             BoundTerm::Number { low, high, .. } => Some(coded.codes_between(*low, *high)),
@@ -362,10 +365,10 @@ fn key_mask(column: &ArrayRef, wanted: &[i64]) -> Option<BooleanBuffer> {
     )
 }
 
-fn key_bits<K: ArrowNativeType>(keys: &[K], wanted: &[i64]) -> BooleanBuffer {
-    match wanted {
+fn key_bits<K: ArrowNativeType>(keys: &[K], matching: &[i64]) -> BooleanBuffer {
+    match matching {
         [] => BooleanBuffer::new_unset(keys.len()),
-        // A key that the type cannot hold occurs in no row.
+        // A key that does not fit the key type cannot occur in any row.
         [one] => match K::from_usize(*one as usize) {
             Some(one) => bits(keys, |key| key == one),
             None => BooleanBuffer::new_unset(keys.len()),
@@ -374,7 +377,7 @@ fn key_bits<K: ArrowNativeType>(keys: &[K], wanted: &[i64]) -> BooleanBuffer {
     }
 }
 
-/// A bit for each value, 64 at a time: the inner loop has no branch and no bound to check.
+/// Computes one bit per value, 64 at a time, so that the inner loop has no branches or bounds checks.
 fn bits<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut buffer = MutableBuffer::with_capacity(values.len().div_ceil(64) * 8);
     for chunk in values.chunks(64) {
@@ -384,11 +387,11 @@ fn bits<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
     BooleanBuffer::new(buffer.into(), 0, values.len())
 }
 
-fn bounds_of(column: &ColumnOfZone<'_>) -> Option<Bounds> {
+fn bounds_of(column: &ZoneColumnView<'_>) -> Option<Bounds> {
     match column {
-        ColumnOfZone::Nothing => None,
-        ColumnOfZone::Rows(values) | ColumnOfZone::Runs(values) => bounds_of_values(values),
-        ColumnOfZone::Coded(coded, rows) => {
+        ZoneColumnView::NotRead => None,
+        ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => bounds_of_values(values),
+        ZoneColumnView::Coded(coded, rows) => {
             let bounds = coded.bounds(rows.clone());
             Some(Bounds { low: bounds.0, high: bounds.1, nulls: bounds.2 })
         }
@@ -413,10 +416,10 @@ fn bounds_of_values(column: &ArrayRef) -> Option<Bounds> {
 
 fn range<T: Copy>(values: &[T], nulls: Option<&NullBuffer>, key: impl Fn(T) -> i64) -> (i64, i64) {
     let wider = |(low, high): (i64, i64), value: T| (low.min(key(value)), high.max(key(value)));
-    let nothing = (i64::MAX, i64::MIN);
+    let empty = (i64::MAX, i64::MIN);
     match nulls {
-        None => values.iter().fold(nothing, |range, value| wider(range, *value)),
-        Some(nulls) => nulls.valid_indices().fold(nothing, |range, row| wider(range, values[row])),
+        None => values.iter().fold(empty, |range, value| wider(range, *value)),
+        Some(nulls) => nulls.valid_indices().fold(empty, |range, row| wider(range, values[row])),
     }
 }
 
@@ -427,13 +430,13 @@ fn key_range(column: &ArrayRef) -> Option<(i64, i64)> {
     )
 }
 
-/// The texts behind a column, if all zones share them, in strictly ascending order and without null: then a text has
-/// one key at most, and it is found by halving.
-fn shared_texts<'a>(mut column: impl Iterator<Item = ColumnOfZone<'a>>) -> Option<ArrayRef> {
+/// Returns a column's dictionary if all zones share it and it is strictly ascending and free of nulls. Each string then
+/// has at most one key, which a binary search finds.
+fn shared_dictionary<'a>(mut column: impl Iterator<Item = ZoneColumnView<'a>>) -> Option<ArrayRef> {
     let first = column.next()?.into_values()?;
     let first = first.as_any_dictionary_opt()?.values();
-    let texts = first.as_string_opt::<i32>()?;
-    let ascending = (1..texts.len()).all(|index| texts.value(index - 1) < texts.value(index));
+    let strings = first.as_string_opt::<i32>()?;
+    let ascending = (1..strings.len()).all(|index| strings.value(index - 1) < strings.value(index));
     let shared = column.all(|other| {
         let Some(other) = other.into_values() else { return false };
         other.as_any_dictionary_opt().is_some_and(|other| {
@@ -441,5 +444,5 @@ fn shared_texts<'a>(mut column: impl Iterator<Item = ColumnOfZone<'a>>) -> Optio
             b.is_some_and(|b| a.values().ptr_eq(b.values()) && a.offsets() == b.offsets())
         })
     });
-    (ascending && shared && texts.null_count() == 0).then(|| Arc::clone(first))
+    (ascending && shared && strings.null_count() == 0).then(|| Arc::clone(first))
 }

@@ -1,7 +1,9 @@
-//! The one segment that all processes change: some counters, and the slots that say where entries are.
+//! The cache's index: a shared memory segment with counters and the slots that locate entries. It is the only memory
+//! that all processes modify.
 //!
-//! Every writer keeps it open and leaves an empty file in the host's folder whose name says where:
-//! `cache1-NAME.PID.DESCRIPTOR.TOKEN`. So it can be found as long as any of them lives, and is gone with the last.
+//! Every writer keeps the segment open and creates an empty marker file named `cache1-NAME.PID.DESCRIPTOR.TOKEN` in the
+//! host directory. The segment can therefore be found while any writer is running, and is freed when the last one
+//! exits.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -13,63 +15,71 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::EntryKind;
-use crate::HostFolder;
+use crate::HostDirectory;
 use crate::memory::{MemoryAddress, SharedWords};
 use crate::slots::{Record, SLOT_WORDS, Slot, Slots};
 
-/// The digit counts the layouts of the segment.
-const NOTE_PREFIX: &str = "cache1-";
-/// A lookup reads them all: 32 KiB.
+/// The prefix of marker files. The digit is the version of the segment layout.
+const MARKER_PREFIX: &str = "cache1-";
+/// The number of slots. A lookup scans all of them (32 KiB).
 pub const SLOTS: usize = 512;
-/// Before the slots: the [`Counter`]s, the budget, and four words for the version.
-pub const HEAD_WORDS: usize = 16;
-const BYTES_MAX: usize = 7;
-const VERSION: usize = 8;
-const WORDS: usize = HEAD_WORDS + SLOTS * SLOT_WORDS;
+/// The size of the header in words: the [`Counter`]s, the size limit, and four words for the data version.
+pub const HEADER_WORDS: usize = 16;
+const BYTES_MAX_INDEX: usize = 7;
+const VERSION_INDEX: usize = 8;
+const WORDS: usize = HEADER_WORDS + SLOTS * SLOT_WORDS;
 
-/// Writers that start together take turns, or each would make a segment. One that stands still in its turn is waited
-/// for for a second; two segments cost hits, and nothing else.
-const TURN_TRIES: usize = 500;
-const TURN_PAUSE: Duration = Duration::from_millis(2);
+/// Writers that start concurrently take a file lock so that they do not each create a segment. A writer waits at most
+/// one second for the lock, because a second segment only reduces the hit rate.
+const LOCK_ATTEMPTS: usize = 500;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Clone, Copy)]
 pub enum Counter {
     Hits,
     Misses,
     Evictions,
-    Damaged,
-    /// The hand of the CLOCK.
+    Corrupt,
+    /// The position of the hand in the CLOCK eviction algorithm.
     Hand,
 }
 
-/// What a slot says of an entry.
+/// The metadata that a slot stores about an entry.
 #[derive(Debug, Clone, Copy)]
 pub struct Listing {
     pub tag: u64,
     pub kind: EntryKind,
     pub bytes: u64,
-    /// Since the host started.
-    pub made: Duration,
+    /// The creation time, measured from the boot of the host.
+    pub created: Duration,
     pub address: MemoryAddress,
 }
 
 impl Listing {
     pub fn record(&self, slot: Slot) -> Record {
         let MemoryAddress { pid, descriptor, token } = self.address;
-        let place = u64::from(pid) << 32 | u64::from(descriptor);
-        let made = (self.made.as_millis() as u64) << 1 | self.kind as u64;
-        let check = checksum([self.tag, place, token, made, self.bytes, slot.writer.into(), slot.generation.into()]);
-        [self.tag, place, token, made, check]
+        let location = u64::from(pid) << 32 | u64::from(descriptor);
+        let created_and_kind = (self.created.as_millis() as u64) << 1 | self.kind as u64;
+        let check = checksum([
+            self.tag,
+            location,
+            token,
+            created_and_kind,
+            self.bytes,
+            slot.writer.into(),
+            slot.generation.into(),
+        ]);
+        [self.tag, location, token, created_and_kind, check]
     }
 
     fn read(slot: Slot, bytes: u64, record: Record) -> Option<Listing> {
-        let [tag, place, token, made, _] = record;
+        let [tag, location, token, created_and_kind, _] = record;
         let listing = Listing {
             tag,
-            kind: [EntryKind::Answer, EntryKind::Scan][made as usize & 1],
+            kind: [EntryKind::Query, EntryKind::Scan][created_and_kind as usize & 1],
             bytes,
-            made: Duration::from_millis(made >> 1),
-            address: MemoryAddress { pid: (place >> 32) as u32, descriptor: place as u32, token },
+            created: Duration::from_millis(created_and_kind >> 1),
+            address: MemoryAddress { pid: (location >> 32) as u32, descriptor: location as u32, token },
         };
         (listing.record(slot) == record).then_some(listing)
     }
@@ -83,42 +93,45 @@ fn checksum<const N: usize>(words: [u64; N]) -> u64 {
 pub struct Directory(pub SharedWords);
 
 impl Directory {
-    /// That of any writer that lives.
-    pub fn find(folder: &HostFolder, name: &str) -> io::Result<Directory> {
-        let mut ours = notes(folder)?.filter(|note| note.name == name);
-        let found = ours.find_map(|note| SharedWords::open(note.address, WORDS).ok());
-        found.map(Directory).ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no process that keeps it can be seen"))
+    /// Opens the segment through the marker of any running writer.
+    pub fn find(dir: &HostDirectory, name: &str) -> io::Result<Directory> {
+        let mut matching = markers(dir)?.filter(|marker| marker.name == name);
+        let found = matching.find_map(|marker| SharedWords::open(marker.address, WORDS).ok());
+        found.map(Directory).ok_or_else(|| {
+            io::Error::new(ErrorKind::NotFound, "no running process that holds the host cache is visible")
+        })
     }
 
-    /// The same, or a new one; with the note by which others find it here. Notes of the dead are removed.
-    pub fn join(folder: &HostFolder, name: &str, bytes_max: u64) -> io::Result<(Directory, PathBuf)> {
-        let turn = File::open(folder.path())?;
-        for _ in (0..TURN_TRIES).take_while(|_| turn.try_lock().is_err()) {
-            std::thread::sleep(TURN_PAUSE);
+    /// Opens or creates the segment, and creates this process's marker file. Returns the segment and the marker's path.
+    /// Also removes the markers of exited processes.
+    pub fn join(dir: &HostDirectory, name: &str, bytes_max: u64) -> io::Result<(Directory, PathBuf)> {
+        let lock_file = File::open(dir.path())?;
+        for _ in (0..LOCK_ATTEMPTS).take_while(|_| lock_file.try_lock().is_err()) {
+            std::thread::sleep(LOCK_RETRY_DELAY);
         }
-        for note in notes(folder)? {
-            if SharedWords::open(note.address, WORDS).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-                // One that stays is passed over.
-                let _ = fs::remove_file(note.path);
+        for marker in markers(dir)? {
+            if SharedWords::open(marker.address, WORDS).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                // Ignore errors, because stale markers are skipped.
+                let _ = fs::remove_file(marker.path);
             }
         }
-        let directory = Directory::find(folder, name).or_else(|_| SharedWords::create(WORDS).map(Directory))?;
-        directory.word(BYTES_MAX).store(bytes_max, Relaxed);
+        let directory = Directory::find(dir, name).or_else(|_| SharedWords::create(WORDS).map(Directory))?;
+        directory.word(BYTES_MAX_INDEX).store(bytes_max, Relaxed);
         let MemoryAddress { pid, descriptor, token } = directory.0.address();
-        let note = folder.path().join(format!("{NOTE_PREFIX}{name}.{pid}.{descriptor}.{token}"));
-        File::create(&note)?;
-        Ok((directory, note))
+        let marker = dir.path().join(format!("{MARKER_PREFIX}{name}.{pid}.{descriptor}.{token}"));
+        File::create(&marker)?;
+        Ok((directory, marker))
     }
 
-    fn word(&self, place: usize) -> &AtomicU64 {
-        &self.0.words()[place]
+    fn word(&self, index: usize) -> &AtomicU64 {
+        &self.0.words()[index]
     }
 
     pub fn slots(&self) -> Slots<'_, AtomicU64> {
-        Slots(&self.0.words()[HEAD_WORDS..])
+        Slots(&self.0.words()[HEADER_WORDS..])
     }
 
-    /// All that are ready. What is found damaged on the way is discarded.
+    /// Iterates over the slots that are ready. Corrupt slots are discarded as they are found.
     pub fn listings(&self) -> impl Iterator<Item = (Slot, Listing)> {
         let slots = self.slots();
         (0..SLOTS).filter_map(move |index| {
@@ -126,64 +139,64 @@ impl Directory {
             let (bytes, record) = slots.read(slot)?;
             let listing = Listing::read(slot, bytes, record);
             if listing.is_none() {
-                self.discard_damaged(slot);
+                self.discard_corrupt(slot);
             }
             Some((slot, listing?))
         })
     }
 
-    pub fn discard_damaged(&self, slot: Slot) {
+    pub fn discard_corrupt(&self, slot: Slot) {
         if self.slots().evict(slot) {
-            self.count(Counter::Damaged);
-            tracing::warn!(
-                slot = slot.index,
-                "an entry of the host's cache does not match its checksum, and is dropped"
-            );
+            self.increment(Counter::Corrupt);
+            tracing::warn!(slot = slot.index, "dropped a host cache entry with an invalid checksum");
         }
     }
 
-    /// One more; gives the count before.
-    pub fn count(&self, counter: Counter) -> u64 {
+    /// Increments a counter and returns its previous value.
+    pub fn increment(&self, counter: Counter) -> u64 {
         self.word(counter as usize).fetch_add(1, Relaxed)
     }
 
-    pub fn counted(&self, counter: Counter) -> u64 {
+    pub fn counter_value(&self, counter: Counter) -> u64 {
         self.word(counter as usize).load(Relaxed)
     }
 
-    /// As the writer has it that came last. For people: each writer goes by its own.
+    /// Returns the size limit of the most recently started writer. For display only; each writer enforces its own
+    /// limit.
     pub fn bytes_max(&self) -> u64 {
-        self.word(BYTES_MAX).load(Relaxed)
+        self.word(BYTES_MAX_INDEX).load(Relaxed)
     }
 
     pub fn set_version(&self, version: u128, at: Duration) {
-        let said = [(version >> 64) as u64, version as u64, at.as_micros() as u64];
-        for (place, value) in said.into_iter().chain([checksum(said)]).enumerate() {
-            self.word(VERSION + place).store(value, Relaxed);
+        let words = [(version >> 64) as u64, version as u64, at.as_micros() as u64];
+        for (index, value) in words.into_iter().chain([checksum(words)]).enumerate() {
+            self.word(VERSION_INDEX + index).store(value, Relaxed);
         }
     }
 
-    /// `None` before the first, and while one is half written.
+    /// Returns the data version and the time at which it was confirmed. Returns `None` if it was never set or is being
+    /// written.
     pub fn version(&self) -> Option<(u128, Duration)> {
-        let [high, low, at, check] = std::array::from_fn(|place| self.word(VERSION + place).load(Relaxed));
+        let [high, low, at, check] = std::array::from_fn(|index| self.word(VERSION_INDEX + index).load(Relaxed));
         (checksum([high, low, at]) == check)
             .then(|| (u128::from(high) << 64 | u128::from(low), Duration::from_micros(at)))
     }
 }
 
-struct Note {
+/// A marker file, which advertises where a writer has the segment open.
+struct Marker {
     path: PathBuf,
     name: String,
     address: MemoryAddress,
 }
 
-fn notes(folder: &HostFolder) -> io::Result<impl Iterator<Item = Note>> {
-    Ok(fs::read_dir(folder.path())?.flatten().filter_map(|file| {
+fn markers(dir: &HostDirectory) -> io::Result<impl Iterator<Item = Marker>> {
+    Ok(fs::read_dir(dir.path())?.flatten().filter_map(|file| {
         let file_name = file.file_name();
-        let parts: Vec<&str> = file_name.to_str()?.strip_prefix(NOTE_PREFIX)?.rsplitn(4, '.').collect();
+        let parts: Vec<&str> = file_name.to_str()?.strip_prefix(MARKER_PREFIX)?.rsplitn(4, '.').collect();
         let [token, descriptor, pid, name] = parts[..] else { return None };
         let address =
             MemoryAddress { pid: pid.parse().ok()?, descriptor: descriptor.parse().ok()?, token: token.parse().ok()? };
-        Some(Note { path: file.path(), name: name.to_owned(), address })
+        Some(Marker { path: file.path(), name: name.to_owned(), address })
     }))
 }

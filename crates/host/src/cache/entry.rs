@@ -1,14 +1,14 @@
-//! One entry as it lies in memory. Numbers have eight bytes, the low one first.
+//! The memory layout of a cache entry. Integers are 64-bit little-endian.
 //!
-//! | at | what |
+//! | Offset | Field |
 //! |---|---|
-//! | 0 | magic, of which the last byte is the version |
-//! | 8 | generation of its slot |
-//! | 16 | length of the content |
-//! | 24 | when it expires, in microseconds since the host started |
-//! | 32 | its key |
-//! | 64 | the content |
-//! | last 8 | xxh3 of all before |
+//! | 0 | magic number, whose last byte is the format version |
+//! | 8 | generation of the entry's slot |
+//! | 16 | content length |
+//! | 24 | expiry time, in microseconds since the host booted |
+//! | 32 | key digest |
+//! | 64 | content |
+//! | last 8 bytes | XXH3 checksum of all preceding bytes |
 
 use std::io;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use super::CacheKey;
 use crate::memory::SealedBytes;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"ovcache\x01");
-const HEAD_BYTES: usize = 64;
+const HEADER_BYTES: usize = 64;
 const CHECKSUM_BYTES: usize = 8;
-/// Memory is given in pages; these are the smallest.
+/// The smallest page size. Memory is allocated in whole pages.
 const PAGE_BYTES: usize = 4096;
 
-/// One that was checked, or written here.
+/// An entry that was validated or written by this process.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub digest: [u8; 32],
@@ -34,9 +34,9 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The memory that one with this content takes.
+    /// Returns the memory used by an entry with this content, rounded up to whole pages.
     pub fn bytes_for(content: &[Bytes]) -> u64 {
-        (HEAD_BYTES + length(content) + CHECKSUM_BYTES).next_multiple_of(PAGE_BYTES) as u64
+        (HEADER_BYTES + length(content) + CHECKSUM_BYTES).next_multiple_of(PAGE_BYTES) as u64
     }
 
     pub fn write(
@@ -47,23 +47,23 @@ impl Entry {
     ) -> io::Result<(Entry, SealedBytes)> {
         let numbers =
             [MAGIC, generation.into(), length(content) as u64, expires.as_micros() as u64].map(u64::to_le_bytes);
-        let pieces = [numbers.as_flattened(), &key.digest].into_iter().chain(content.iter().map(|piece| &piece[..]));
+        let parts = [numbers.as_flattened(), &key.digest].into_iter().chain(content.iter().map(|part| &part[..]));
         let mut checksum = Xxh3::new();
-        pieces.clone().for_each(|piece| checksum.update(piece));
-        let sealed = SealedBytes::create(pieces.chain([&checksum.digest().to_le_bytes()[..]]))?;
-        let content = sealed.bytes.slice(HEAD_BYTES..HEAD_BYTES + length(content));
+        parts.clone().for_each(|part| checksum.update(part));
+        let sealed = SealedBytes::create(parts.chain([&checksum.digest().to_le_bytes()[..]]))?;
+        let content = sealed.bytes.slice(HEADER_BYTES..HEADER_BYTES + length(content));
         Ok((Entry { digest: key.digest, expires, content }, sealed))
     }
 
-    /// `None` unless every bit is as it was written for this generation.
+    /// Validates and parses an entry. Returns `None` if it is corrupt or belongs to another generation of the slot.
     pub fn check(bytes: &Bytes, generation: u32) -> Option<Entry> {
         let (covered, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        let (head, content) = covered.split_first_chunk::<HEAD_BYTES>()?;
-        let number = |place: usize| u64::from_le_bytes(head.as_chunks().0[place]);
-        let is_whole = [0, 1, 2].map(number) == [MAGIC, generation.into(), content.len() as u64]
+        let (header, content) = covered.split_first_chunk::<HEADER_BYTES>()?;
+        let number = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
+        let is_valid = [0, 1, 2].map(number) == [MAGIC, generation.into(), content.len() as u64]
             && xxh3_64(covered) == u64::from_le_bytes(*checksum);
-        let (digest, expires) = (*head.last_chunk()?, Duration::from_micros(number(3)));
-        is_whole.then(|| Entry { digest, expires, content: bytes.slice_ref(content) })
+        let (digest, expires) = (*header.last_chunk()?, Duration::from_micros(number(3)));
+        is_valid.then(|| Entry { digest, expires, content: bytes.slice_ref(content) })
     }
 }
 

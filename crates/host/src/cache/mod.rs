@@ -1,10 +1,12 @@
-//! Bytes by a key, once for all processes of a host.
+//! A key-value cache in memory that all processes of a host share.
 //!
-//! An `entry` is sealed memory that its writer keeps open: it ends when that one closes it or dies, and who is reading
-//! it then reads on. The `directory` says where entries are. Nothing in it is believed: an entry has its whole key, its
-//! end of life and a checksum under its seal, so the worst that comes of a damaged directory is a miss.
+//! Each `entry` is a sealed memory file that its writer keeps open. The entry disappears when the writer closes it or
+//! exits, but existing readers keep their mapping.
 //!
-//! A [`CacheReader`] looks up. A [`CacheWriter`] also inserts, and keeps the directory in being.
+//! The `directory` is a shared index that locates entries. It is not trusted: each sealed entry contains its full key,
+//! its expiry time and a checksum, so a corrupt index can cause only a miss.
+//!
+//! A [`CacheReader`] looks up entries. A [`CacheWriter`] also inserts them and keeps the index alive.
 
 mod directory;
 mod entry;
@@ -17,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::HostFolder;
+use crate::HostDirectory;
 use crate::memory::SealedBytes;
 use crate::slots::{Phase, Slot};
 use crate::system::uptime;
@@ -25,14 +27,14 @@ use directory::{Counter, Directory, Listing};
 use entry::Entry;
 pub use writer::{CacheLimits, CacheWriter};
 
-/// What an entry is of.
+/// The type of data in an entry: the result of a query or of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryKind {
-    Answer,
+    Query,
     Scan,
 }
 
-/// What an entry is found by.
+/// The key of a cache entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheKey {
     kind: EntryKind,
@@ -40,8 +42,9 @@ pub struct CacheKey {
 }
 
 impl CacheKey {
-    /// Of everything that the entry depends on. Each part counts with its length, so that no two lists make one key.
-    pub fn of(kind: EntryKind, parts: &[&[u8]]) -> CacheKey {
+    /// Derives a key from all inputs that determine the entry. Each part is hashed with its length, so different lists
+    /// produce different keys.
+    pub fn new(kind: EntryKind, parts: &[&[u8]]) -> CacheKey {
         let mut digest = blake3::Hasher::new();
         digest.update(&[kind as u8]);
         for part in parts {
@@ -50,50 +53,53 @@ impl CacheKey {
         CacheKey { kind, digest: digest.finalize().into() }
     }
 
-    /// The part of it that the directory has.
+    /// Returns the prefix of the digest that is stored in the index.
     fn tag(&self) -> u64 {
         u64::from_le_bytes(self.digest.as_chunks().0[0])
     }
 }
 
-/// How the cache stands. Counts are those of all processes, since the first of them started.
+/// Cache statistics. The counters cover all processes since the cache was created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheReport {
     pub entries: Vec<EntryReport>,
-    /// With those that are being written or let go.
+    /// The memory in use, including entries that are being written or released.
     pub bytes: u64,
     pub bytes_max: u64,
     pub hits: u64,
     pub misses: u64,
     pub evictions: u64,
-    /// Checksums that did not match.
-    pub damaged: u64,
+    /// The number of checksum mismatches.
+    pub corrupt: u64,
 }
 
-/// One entry.
+/// The statistics of one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryReport {
     pub kind: EntryKind,
     pub bytes: u64,
     pub age: Duration,
-    /// Its writer.
+    /// The process id of the entry's writer.
     pub pid: u32,
 }
 
-/// Looks into the cache, without a word to any other process.
+/// Reads the cache without communicating with any other process.
 #[derive(Debug)]
 pub struct CacheReader {
     directory: Directory,
 }
 
 impl CacheReader {
-    /// The cache of this name, which is part of a file's. `NotFound` if none of its writers runs, or if their descriptors
-    /// cannot be seen from here, as from another container.
-    pub fn open(folder: &HostFolder, name: &str) -> io::Result<CacheReader> {
-        Directory::find(folder, name).map(|directory| CacheReader { directory })
+    /// Opens the cache called `name`, which must be valid as part of a file name.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if no writer is running or if the writers' file descriptors are not visible, for example from
+    /// another container.
+    pub fn open(dir: &HostDirectory, name: &str) -> io::Result<CacheReader> {
+        Directory::find(dir, name).map(|directory| CacheReader { directory })
     }
 
-    /// What was inserted under the key, where it lies, aligned to 64 bytes. Whatever goes wrong is a miss.
+    /// Returns the content stored under `key`, without copying and aligned to 64 bytes. Any error counts as a miss.
     pub fn get(&self, key: &CacheKey) -> Option<Bytes> {
         self.get_with(key, |slot, listing| self.map(slot, listing))
     }
@@ -105,47 +111,47 @@ impl CacheReader {
             self.directory.slots().set_referenced(slot, true);
             Some(entry.content)
         });
-        self.directory.count(if found.is_some() { Counter::Hits } else { Counter::Misses });
+        self.directory.increment(if found.is_some() { Counter::Hits } else { Counter::Misses });
         found
     }
 
     fn map(&self, slot: Slot, listing: &Listing) -> Option<Entry> {
-        // Its writer may have let go of it this moment.
+        // Opening fails if the writer has just released the entry.
         let entry = Entry::check(&SealedBytes::open(listing.address).ok()?, slot.generation);
         if entry.is_none() {
-            self.directory.discard_damaged(slot);
+            self.directory.discard_corrupt(slot);
         }
         entry
     }
 
-    /// What [`CacheWriter::confirm_version`] said last, unless that is longer ago.
+    /// Returns the version last set by [`CacheWriter::confirm_version`], unless it is older than `age_max`.
     pub fn confirmed_version(&self, age_max: Duration) -> Option<u128> {
         self.directory.version().filter(|(_, at)| uptime().saturating_sub(*at) <= age_max).map(|(version, _)| version)
     }
 
-    /// No entry is found any more; gives how many there were. Their memory goes with their writers' next sweep.
+    /// Evicts all entries and returns their number. Each writer frees the memory at its next sweep.
     pub fn clear(&self) -> usize {
         let slots = self.directory.slots();
         slots.iter().filter(|slot| slots.evict(*slot)).count()
     }
 
-    /// How it stands.
+    /// Returns the current statistics.
     pub fn report(&self) -> CacheReport {
         let (directory, now) = (&self.directory, uptime());
-        let entry = |(_, Listing { kind, bytes, made, address, .. })| EntryReport {
+        let entry = |(_, Listing { kind, bytes, created, address, .. })| EntryReport {
             kind,
             bytes,
-            age: now.saturating_sub(made),
+            age: now.saturating_sub(created),
             pid: address.pid,
         };
         CacheReport {
             entries: directory.listings().map(entry).collect(),
             bytes: directory.slots().usage(|slot| slot.phase != Phase::Free).1,
             bytes_max: directory.bytes_max(),
-            hits: directory.counted(Counter::Hits),
-            misses: directory.counted(Counter::Misses),
-            evictions: directory.counted(Counter::Evictions),
-            damaged: directory.counted(Counter::Damaged),
+            hits: directory.counter_value(Counter::Hits),
+            misses: directory.counter_value(Counter::Misses),
+            evictions: directory.counter_value(Counter::Evictions),
+            corrupt: directory.counter_value(Counter::Corrupt),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Writers and readers in threads and in processes. What belongs under a key follows from the key, so every hit can be
-//! judged.
+//! Tests writers and readers in multiple threads and processes. The content of an entry is derived from its key, so
+//! every hit can be verified.
 
 use std::fs::{self, File, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -11,24 +11,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use fastrand::Rng;
 use tempfile::tempdir;
 
-use super::directory::HEAD_WORDS;
+use super::directory::HEADER_WORDS;
 use super::*;
 use crate::slots::SLOT_WORDS;
 
 const LIMITS: CacheLimits = CacheLimits { bytes_max: 512 << 10, ttl: Duration::from_secs(3600) };
-/// About three times what there is room for.
+/// The number of distinct keys, about three times as many as fit in the cache.
 const KEYS: u64 = 200;
 
 fn writer(state: &Path, limits: CacheLimits) -> CacheWriter {
-    CacheWriter::join(HostFolder::create(state).unwrap(), "test", limits).unwrap()
+    CacheWriter::join(HostDirectory::create(state).unwrap(), "test", limits).unwrap()
 }
 
 fn reader(state: &Path) -> io::Result<CacheReader> {
-    CacheReader::open(&HostFolder::open(state)?, "test")
+    CacheReader::open(&HostDirectory::open(state)?, "test")
 }
 
 fn key(number: u64) -> CacheKey {
-    CacheKey::of(EntryKind::Scan, &[&number.to_le_bytes()])
+    CacheKey::new(EntryKind::Scan, &[&number.to_le_bytes()])
 }
 
 fn content(number: u64) -> Bytes {
@@ -39,41 +39,42 @@ fn insert(writer: &CacheWriter, number: u64) -> bool {
     writer.insert(&key(number), &[content(number).slice(..3), content(number).slice(3..)]).unwrap()
 }
 
-/// Panics if it is there and wrong.
-fn is_right(found: Option<Bytes>, number: u64) -> bool {
-    found.inspect(|found| assert!(*found == content(number), "another content under key {number}")).is_some()
+/// Returns whether the lookup was a hit. Panics if the content is wrong.
+fn is_valid_hit(found: Option<Bytes>, number: u64) -> bool {
+    found.inspect(|found| assert!(*found == content(number), "wrong content for key {number}")).is_some()
 }
 
 fn has(reader: &CacheReader, number: u64) -> bool {
-    is_right(reader.get(&key(number)), number)
+    is_valid_hit(reader.get(&key(number)), number)
 }
 
-/// As a node would.
-fn use_once(writer: &CacheWriter, random: &mut Rng) {
+/// Looks up a random key and inserts it on a miss, as a node would.
+fn get_or_insert(writer: &CacheWriter, random: &mut Rng) {
     let number = random.u64(..KEYS);
-    if !is_right(writer.get(&key(number)), number) && !insert(writer, number) {
+    if !is_valid_hit(writer.get(&key(number)), number) && !insert(writer, number) {
         writer.sweep();
     }
 }
 
-/// A child of another test holds what this process had open, from its fork to its exec.
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let until = uptime() + Duration::from_secs(30);
-    while !holds() {
-        assert!(uptime() < until, "not in time");
+/// Waits until `condition` is true. Polling is needed because a child process of another test inherits this process's
+/// descriptors between its fork and its exec.
+fn eventually(mut condition: impl FnMut() -> bool) {
+    let deadline = uptime() + Duration::from_secs(30);
+    while !condition() {
+        assert!(uptime() < deadline, "timed out waiting for the condition");
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn parts_of_a_key_are_not_run_together() {
-    let of = |parts: &[&[u8]]| CacheKey::of(EntryKind::Answer, parts);
-    assert_ne!(of(&[b"ab", b"c"]), of(&[b"a", b"bc"]));
-    assert_ne!(of(&[b"a", b""]), of(&[b"a"]));
+fn key_depends_on_part_boundaries() {
+    let key_from = |parts: &[&[u8]]| CacheKey::new(EntryKind::Query, parts);
+    assert_ne!(key_from(&[b"ab", b"c"]), key_from(&[b"a", b"bc"]));
+    assert_ne!(key_from(&[b"a", b""]), key_from(&[b"a"]));
 }
 
 #[test]
-fn the_cache_outlives_its_first_writer_and_ends_with_its_last() {
+fn cache_exists_until_last_writer_exits() {
     let state = tempdir().unwrap();
     let (first, second) = (writer(state.path(), LIMITS), writer(state.path(), LIMITS));
     assert!(insert(&first, 1) && insert(&second, 2));
@@ -82,14 +83,14 @@ fn the_cache_outlives_its_first_writer_and_ends_with_its_last() {
     let late = reader(state.path()).unwrap();
     assert!(!has(&late, 1) && has(&late, 2));
     assert_eq!(being_read.as_ref().unwrap().as_ptr().addr() % 64, 0);
-    assert!(is_right(being_read, 1));
+    assert!(is_valid_hit(being_read, 1));
     drop(second);
     assert_eq!(reader(state.path()).unwrap_err().kind(), io::ErrorKind::NotFound);
     assert_eq!(fs::read_dir(state.path().join("host")).unwrap().count(), 0);
 }
 
 #[test]
-fn a_folder_that_is_open_to_others_is_not_used() {
+fn rejects_directory_accessible_to_other_users() {
     let state = tempdir().unwrap();
     let _writer = writer(state.path(), LIMITS);
     fs::set_permissions(state.path().join("host"), Permissions::from_mode(0o755)).unwrap();
@@ -97,31 +98,31 @@ fn a_folder_that_is_open_to_others_is_not_used() {
 }
 
 #[test]
-fn entries_and_versions_end_with_their_time_however_often_they_are_read() {
+fn entries_and_versions_expire_despite_reads() {
     let (state, ttl) = (tempdir().unwrap(), Duration::from_millis(50));
-    let (writer, begun) = (writer(state.path(), CacheLimits { ttl, ..LIMITS }), uptime());
+    let (writer, started) = (writer(state.path(), CacheLimits { ttl, ..LIMITS }), uptime());
     assert_eq!(writer.reader().confirmed_version(Duration::MAX), None);
     writer.confirm_version(|| Some(7 << 100));
     insert(&writer, 1);
     eventually(|| !has(writer.reader(), 1));
-    assert!(uptime() - begun >= ttl);
+    assert!(uptime() - started >= ttl);
     assert_eq!([ttl / 2, LIMITS.ttl].map(|age| writer.reader().confirmed_version(age)), [None, Some(7 << 100)]);
     writer.sweep();
     assert_eq!(writer.reader().report().bytes, 0);
 }
 
 #[test]
-fn what_is_read_stays_and_the_budget_holds() {
+fn retains_hot_entries_within_size_limit() {
     let state = tempdir().unwrap();
     let writer = writer(state.path(), LIMITS);
     assert!(!writer.insert(&key(0), &[vec![0; 65 << 10].into()]).unwrap(), "too large");
-    let mut lost = 0;
+    let mut misses = 0;
     for number in 1..1_000 {
-        lost += usize::from(!has(writer.reader(), 0) && insert(&writer, 0));
+        misses += usize::from(!has(writer.reader(), 0) && insert(&writer, 0));
         assert!(insert(&writer, number) && writer.reader().report().bytes <= LIMITS.bytes_max);
     }
-    assert_eq!(lost, 1, "it was not there at first");
-    // Another one's entries count until it has let go of them.
+    assert_eq!(misses, 1, "only the first lookup may miss");
+    // Another writer's evicted entries count toward the limit until that writer releases them.
     let other = self::writer(state.path(), LIMITS);
     assert!(other.reader().clear() > 10 && !has(other.reader(), 0));
     assert!(!(0..50).all(|number| insert(&other, number)) && other.reader().report().bytes <= LIMITS.bytes_max);
@@ -130,7 +131,7 @@ fn what_is_read_stays_and_the_budget_holds() {
 }
 
 #[test]
-fn a_hundred_thousand_operations_at_once_find_nothing_wrong() {
+fn concurrent_operations_never_return_wrong_content() {
     let state = tempdir().unwrap();
     let (state, writers) = (state.path(), [(); 6].map(|()| writer(state.path(), LIMITS)));
     std::thread::scope(|scope| {
@@ -138,48 +139,48 @@ fn a_hundred_thousand_operations_at_once_find_nothing_wrong() {
             let (writers, reader, mut random) = (&writers, reader(state).unwrap(), Rng::with_seed(seed));
             scope.spawn(move || {
                 for _ in 0..500 {
-                    use_once(&writers[random.usize(..6)], &mut random);
+                    get_or_insert(&writers[random.usize(..6)], &mut random);
                     (0..9).for_each(|_| _ = has(&reader, random.u64(..KEYS)));
                 }
             });
         }
     });
-    let CacheReport { hits, misses, evictions, damaged, bytes, .. } = writers[0].reader().report();
+    let CacheReport { hits, misses, evictions, corrupt, bytes, .. } = writers[0].reader().report();
     println!("{hits} hits, {misses} misses, {evictions} evictions");
-    assert!(hits + misses == 100_000 && hits > 1_000 && evictions > 100 && damaged == 0 && bytes <= LIMITS.bytes_max);
+    assert!(hits + misses == 100_000 && hits > 1_000 && evictions > 100 && corrupt == 0 && bytes <= LIMITS.bytes_max);
 }
 
 #[test]
-fn every_flipped_bit_of_a_slot_is_a_miss_and_heals() {
+fn flipped_slot_bit_causes_miss_and_recovers() {
     let state = tempdir().unwrap();
     let (writer, reader) = (writer(state.path(), LIMITS), reader(state.path()).unwrap());
-    // The second word is a hint.
+    // Skip the second word, which is only a hint.
     for bit in (0..64).chain(128..SLOT_WORDS * 64) {
         assert!(insert(&writer, 1) && has(&reader, 1));
-        reader.directory.0.words()[HEAD_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
+        reader.directory.0.words()[HEADER_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
         assert!(!has(&reader, 1) && writer.get(&key(1)).is_none(), "bit {bit}");
         writer.sweep();
         assert_eq!(reader.report().bytes, 0, "bit {bit}");
     }
-    // Those of the phase say that there is nothing.
-    assert_eq!(reader.report().damaged, 7 * 64 - 2);
+    // Flipping one of the two phase bits makes the slot appear empty instead of corrupt.
+    assert_eq!(reader.report().corrupt, 7 * 64 - 2);
 }
 
 #[test]
-fn every_flipped_bit_of_an_entry_is_found() {
+fn detects_every_flipped_bit_in_an_entry() {
     let (_, sealed) = Entry::write(&key(1), 5, LIMITS.ttl, &[content(1)]).unwrap();
     assert!(Entry::check(&sealed.bytes, 5).is_some() && Entry::check(&sealed.bytes, 6).is_none());
     for bit in 0..sealed.bytes.len() * 8 {
-        let mut damaged = sealed.bytes.to_vec();
-        damaged[bit / 8] ^= 1 << (bit % 8);
+        let mut corrupt = sealed.bytes.to_vec();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
         assert!(
-            Entry::check(&damaged.into(), 5).is_none() && Entry::check(&sealed.bytes.slice(..bit / 8), 5).is_none()
+            Entry::check(&corrupt.into(), 5).is_none() && Entry::check(&sealed.bytes.slice(..bit / 8), 5).is_none()
         );
     }
 }
 
 #[test]
-fn nothing_can_be_cut_short_under_a_reader() {
+fn sealed_memory_cannot_be_truncated() {
     let state = tempdir().unwrap();
     let writer = writer(state.path(), LIMITS);
     insert(&writer, 1);
@@ -190,17 +191,17 @@ fn nothing_can_be_cut_short_under_a_reader() {
     assert!(has(writer.reader(), 1));
 }
 
-/// The test starts itself as those that are killed.
+/// The test runs its own executable as the child processes that it kills, selecting itself by the prefix of its name.
 #[test]
-fn writers_that_are_killed_lose_their_own_entries_and_leave_nothing() {
+fn writers_that_are_killed_leak_no_entries() {
     const STATE: &str = "OVERLAY_KILLED_WRITER_IN";
     let limits = CacheLimits { bytes_max: 64 << 20, ..LIMITS };
     if let Some(state) = std::env::var_os(STATE) {
-        // Its entries expire at once, so it is always at writing or at letting go.
+        // The child's entries expire almost immediately, so it is constantly writing or releasing them.
         let writer = writer(Path::new(&state), CacheLimits { ttl: Duration::from_millis(3), ..limits });
         let mut random = Rng::new();
         eprintln!("writing");
-        return (0..100_000).for_each(|_| use_once(&writer, &mut random));
+        return (0..100_000).for_each(|_| get_or_insert(&writer, &mut random));
     }
     let (state, mut random) = (tempdir().unwrap(), Rng::with_seed(1));
     let survivor = writer(state.path(), limits);
@@ -213,7 +214,7 @@ fn writers_that_are_killed_lose_their_own_entries_and_leave_nothing() {
         assert_eq!(BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap(), "writing");
         (0..random.usize(..200)).for_each(|_| _ = has(survivor.reader(), random.u64(..KEYS)));
         child.kill().unwrap();
-        assert_eq!(child.wait().unwrap().code(), None, "it found nothing wrong");
+        assert_eq!(child.wait().unwrap().code(), None, "the child must not fail before it is killed");
         left_behind += usize::from(survivor.reader().report().bytes > before);
         survivor.sweep();
         assert_eq!(survivor.reader().report().bytes, before);

@@ -1,7 +1,7 @@
-//! Inserts, evicts by CLOCK, and lets go of what was evicted or has expired.
+//! Inserts cache entries, evicts them with the CLOCK algorithm, and releases evicted and expired entries.
 //!
-//! Memory is freed by its writer alone, which nobody waits for. So room is made ahead: with each insert for one more of
-//! the largest size.
+//! Only an entry's writer can free its memory, and no process waits for another. Each insert therefore evicts in
+//! advance, leaving space for one more entry of the maximum size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -14,37 +14,38 @@ use parking_lot::Mutex;
 use super::directory::{Counter, Directory, Listing, SLOTS};
 use super::entry::Entry;
 use super::{CacheKey, CacheReader};
-use crate::HostFolder;
+use crate::HostDirectory;
 use crate::memory::{SealedBytes, random};
 use crate::slots::{Phase, Slot, WRITERS_END};
-use crate::system::{hold_number, is_number_held, uptime};
+use crate::system::{is_byte_locked, lock_byte, uptime};
 
-/// One in so many bytes of the budget, and of the slots, is kept free; no entry is larger.
-const HEAD_ROOM: u64 = 8;
-/// Each entry takes a descriptor of its writer, and a process may have no more than 1,024.
+/// The reciprocal of the fraction of bytes and slots that is kept free. That fraction is also the maximum entry size.
+const HEADROOM_DIVISOR: u64 = 8;
+/// The maximum number of entries per writer. Each uses a file descriptor, and a process may be limited to 1,024.
 const OWN_ENTRIES_MAX: usize = 128;
 
-/// What a cache may keep.
+/// The size and age limits of a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheLimits {
-    /// Of all writers together.
+    /// The maximum total size of all writers' entries.
     pub bytes_max: u64,
-    /// From when an entry was written, however often it is read.
+    /// The lifetime of an entry from its insertion. Reads do not extend it.
     pub ttl: Duration,
 }
 
-/// One who inserts. Its entries end with it.
+/// A handle that inserts entries. Dropping it removes its entries.
 #[derive(Debug)]
 pub struct CacheWriter {
     reader: CacheReader,
     limits: CacheLimits,
-    /// Held as a lock on the directory, by which others know that it lives.
-    number: u32,
-    /// By slot; `None` while it is written.
+    /// The writer's id. It is held as a lock on the index segment, from which other processes can see that the writer
+    /// is alive.
+    id: u32,
+    /// This writer's entries by slot index. The value is `None` while the entry is being written.
     own: Mutex<BTreeMap<usize, Option<OwnEntry>>>,
-    note: PathBuf,
-    /// The path of the note leads through it.
-    _folder: HostFolder,
+    marker_path: PathBuf,
+    /// Kept open because `marker_path` goes through this directory's descriptor.
+    _dir: HostDirectory,
 }
 
 #[derive(Debug)]
@@ -55,41 +56,37 @@ struct OwnEntry {
 }
 
 impl CacheWriter {
-    /// Takes part in the cache of this name, or begins it. May wait for a second.
-    pub fn join(folder: HostFolder, name: &str, limits: CacheLimits) -> io::Result<CacheWriter> {
-        let (directory, note) = Directory::join(&folder, name, limits.bytes_max)?;
-        let number = random()? as u32 % WRITERS_END;
-        hold_number(&directory.0.file, number)?;
-        Ok(CacheWriter {
-            reader: CacheReader { directory },
-            limits,
-            number,
-            own: Mutex::default(),
-            note,
-            _folder: folder,
-        })
+    /// Joins the cache called `name`, creating it if necessary. May block for up to one second.
+    pub fn join(dir: HostDirectory, name: &str, limits: CacheLimits) -> io::Result<CacheWriter> {
+        let (directory, marker_path) = Directory::join(&dir, name, limits.bytes_max)?;
+        let id = random()? as u32 % WRITERS_END;
+        lock_byte(&directory.0.file, id)?;
+        Ok(CacheWriter { reader: CacheReader { directory }, limits, id, own: Mutex::default(), marker_path, _dir: dir })
     }
 
-    /// The same cache.
+    /// Returns a reader for the same cache.
     pub fn reader(&self) -> &CacheReader {
         &self.reader
     }
 
-    /// What is larger is not inserted.
+    /// Returns the maximum size of an entry. Larger entries are not inserted.
     pub fn entry_bytes_max(&self) -> u64 {
-        self.limits.bytes_max / HEAD_ROOM
+        self.limits.bytes_max / HEADROOM_DIVISOR
     }
 
-    /// Like [`CacheReader::get`]; what this writer has sealed itself is neither mapped nor checked again.
+    /// Looks up `key` like [`CacheReader::get`], but skips mapping and validation for this writer's own entries.
     pub fn get(&self, key: &CacheKey) -> Option<Bytes> {
-        self.reader.get_with(key, |slot, listing| match slot.writer == self.number {
+        self.reader.get_with(key, |slot, listing| match slot.writer == self.id {
             true => self.own.lock().get(&slot.index)?.as_ref().map(|own| own.entry.clone()),
             false => self.reader.map(slot, listing),
         })
     }
 
-    /// Keeps a copy of these pieces as one; about a millisecond for each megabyte. Gives whether it is there now.
-    /// Fails if the system has no memory or no descriptor; nothing is lost by going on without.
+    /// Stores the concatenation of `content` under `key`, which takes about a millisecond per megabyte. Returns whether
+    /// the cache now contains the key.
+    ///
+    /// # Errors
+    /// Fails if the system is out of memory or file descriptors. The caller can safely continue without caching.
     pub fn insert(&self, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
         let bytes = Entry::bytes_for(content);
         if bytes > self.entry_bytes_max() {
@@ -99,28 +96,33 @@ impl CacheWriter {
             return Ok(true);
         }
         let claimed = self.claim(bytes);
-        // Before it can be found, or it might be the one that goes.
-        self.make_room(claimed.map_or(0, |_| bytes));
+        // Evict before publishing, so that the new entry cannot be the victim.
+        self.evict_for_insert(claimed.map_or(0, |_| bytes));
         let inserted = claimed.map_or(Ok(false), |claimed| self.fill(claimed, key, content));
-        self.let_go();
+        self.release_stale();
         inserted
     }
 
     fn claim(&self, bytes: u64) -> Option<Slot> {
         let mut own = self.own.lock();
-        let claimed = self.reader.directory.slots().claim(self.number, bytes, self.limits.bytes_max)?;
+        let claimed = self.reader.directory.slots().claim(self.id, bytes, self.limits.bytes_max)?;
         own.insert(claimed.index, None);
         Some(claimed)
     }
 
     fn fill(&self, claimed: Slot, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
-        let made = uptime();
-        let written = Entry::write(key, claimed.generation, made + self.limits.ttl, content);
+        let created = uptime();
+        let written = Entry::write(key, claimed.generation, created + self.limits.ttl, content);
         let mut own = self.own.lock();
         own.remove(&claimed.index);
         let (entry, memory) = written?;
-        let listing =
-            Listing { tag: key.tag(), kind: key.kind, bytes: Entry::bytes_for(content), made, address: memory.address };
+        let listing = Listing {
+            tag: key.tag(),
+            kind: key.kind,
+            bytes: Entry::bytes_for(content),
+            created,
+            address: memory.address,
+        };
         let Some(slot) = self.reader.directory.slots().publish(claimed, &listing.record(claimed)) else {
             return Ok(false);
         };
@@ -128,47 +130,49 @@ impl CacheWriter {
         Ok(true)
     }
 
-    fn make_room(&self, coming_bytes: u64) {
-        let (count_max, bytes_max) =
-            (SLOTS - SLOTS / HEAD_ROOM as usize, self.limits.bytes_max - self.entry_bytes_max() - coming_bytes);
-        self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| {
-            slot.phase == Phase::Ready && slot.writer == self.number
-        });
+    fn evict_for_insert(&self, incoming_bytes: u64) {
+        let (count_max, bytes_max) = (
+            SLOTS - SLOTS / HEADROOM_DIVISOR as usize,
+            self.limits.bytes_max - self.entry_bytes_max() - incoming_bytes,
+        );
+        self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| slot.phase == Phase::Ready && slot.writer == self.id);
         self.evict_down_to(count_max, bytes_max, |slot| slot.phase == Phase::Ready);
     }
 
-    /// CLOCK: the hand goes round, and takes what was not read since it came by last.
-    fn evict_down_to(&self, count_max: usize, bytes_max: u64, is_meant: impl Fn(&Slot) -> bool) {
+    /// Evicts with the CLOCK algorithm: the hand cycles through the slots and evicts entries that have not been read
+    /// since its previous pass.
+    fn evict_down_to(&self, count_max: usize, bytes_max: u64, is_candidate: impl Fn(&Slot) -> bool) {
         let (directory, slots) = (&self.reader.directory, self.reader.directory.slots());
         let mut hand =
-            (0..2 * SLOTS).map(|_| slots.at(directory.count(Counter::Hand) as usize % SLOTS)).filter(&is_meant);
-        while matches!(slots.usage(&is_meant), (count, bytes) if count > count_max || bytes > bytes_max) {
+            (0..2 * SLOTS).map(|_| slots.at(directory.increment(Counter::Hand) as usize % SLOTS)).filter(&is_candidate);
+        while matches!(slots.usage(&is_candidate), (count, bytes) if count > count_max || bytes > bytes_max) {
             let Some(slot) = hand.next() else { return };
             if slots.is_referenced(slot) {
                 slots.set_referenced(slot, false);
             } else if slots.evict(slot) {
-                directory.count(Counter::Evictions);
+                directory.increment(Counter::Evictions);
             }
         }
     }
 
-    /// Closes what was evicted or has expired, and then frees every slot that bears this writer's number for nothing.
-    fn let_go(&self) {
+    /// Closes this writer's evicted and expired entries, then frees its slots that no longer have an entry.
+    fn release_stale(&self) {
         let (slots, now) = (self.reader.directory.slots(), uptime());
         let mut own = self.own.lock();
         own.retain(|index, own| own.as_ref().is_none_or(|own| slots.at(*index) == own.slot && now < own.entry.expires));
-        let is_for_nothing =
-            |slot: &Slot| slot.phase != Phase::Free && slot.writer == self.number && !own.contains_key(&slot.index);
-        slots.iter().filter(is_for_nothing).for_each(|slot| slots.free(slot));
+        let is_orphaned =
+            |slot: &Slot| slot.phase != Phase::Free && slot.writer == self.id && !own.contains_key(&slot.index);
+        slots.iter().filter(is_orphaned).for_each(|slot| slots.free(slot));
     }
 
-    /// Frees what was evicted, has expired, or was a dead writer's. To be called a few times a second.
+    /// Frees entries that were evicted, have expired, or belong to an exited writer. Call this several times per
+    /// second.
     pub fn sweep(&self) {
-        self.let_go();
+        self.release_stale();
         let (directory, slots) = (&self.reader.directory, self.reader.directory.slots());
-        let mut alive = BTreeSet::from([self.number]);
+        let mut alive = BTreeSet::from([self.id]);
         for slot in slots.iter().filter(|slot| slot.phase != Phase::Free) {
-            if alive.contains(&slot.writer) || is_number_held(&directory.0.file, slot.writer) {
+            if alive.contains(&slot.writer) || is_byte_locked(&directory.0.file, slot.writer) {
                 alive.insert(slot.writer);
             } else {
                 slots.free(slot);
@@ -176,8 +180,8 @@ impl CacheWriter {
         }
     }
 
-    /// Tells readers which version of the data is the current one, if `current` knows it. It counts from before that was
-    /// asked.
+    /// Publishes the current data version to readers, if `current` returns one. The timestamp is taken before `current`
+    /// is called, so the age is never underestimated.
     pub fn confirm_version(&self, current: impl FnOnce() -> Option<u128>) {
         let at = uptime();
         if let Some(version) = current() {
@@ -185,10 +189,10 @@ impl CacheWriter {
         }
     }
 
-    /// Takes back the note by which others find the cache here: the process is about to end.
+    /// Removes this writer's marker file. Call this before the process exits.
     pub fn withdraw(&self) {
-        // Else the next writer that starts does it.
-        let _ = fs::remove_file(&self.note);
+        // If this fails, the next writer that starts removes the marker.
+        let _ = fs::remove_file(&self.marker_path);
     }
 }
 

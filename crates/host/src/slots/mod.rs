@@ -1,33 +1,37 @@
-//! A table of records in shared words, without a lock. Each record stands for some bytes of a budget.
+//! A lock-free table of records in shared memory. Each record accounts for part of a memory budget.
 //!
-//! A slot goes free → claimed → ready → evicted → free. Phase, writer and a generation that counts the claims are one
-//! word, which changes by compare-and-swap alone; so whenever a writer dies, all that it had bears its number.
+//! A slot moves through the phases free → claimed → ready → evicted → free. The phase, the writer ID and a generation
+//! (the number of claims) share one state word, which changes only by compare-and-swap. If a writer dies at any point,
+//! every slot it owned therefore carries its ID.
 //!
-//! *Readers* copy a record out between two looks at that word (a sequence lock). It is written only while claimed, and
-//! each claim is another generation: if both looks saw the same ready word, the copy is what was published.
+//! *Readers* use a sequence lock: they copy the record between two loads of the state word. A record is written only
+//! while its slot is claimed, and each claim increments the generation. If both loads return the same ready state, the
+//! copy equals the published record.
 //!
-//! *The budget* has no counter that a death could leave wrong: it is the sum over the slots that are not free. A writer
-//! notes its bytes, then adds up; of two that do so at once, at least one sees the other (Dekker). An evicted slot
-//! counts until its writer has let go of the memory.
+//! *Budget usage* is the sum over all slots that are not free, so there is no counter that a crash could leave
+//! inconsistent. A writer stores its size and then computes the sum. Of two concurrent writers, at least one sees the
+//! other (as in Dekker's algorithm). An evicted slot counts until its writer has released the memory.
+//!
+//! The `model` submodule checks this protocol with loom.
 
 #[cfg(all(test, feature = "loom"))]
 mod model;
 
 use std::sync::atomic::Ordering::{self, AcqRel, Acquire, Relaxed, Release, SeqCst};
 
-/// One line of a processor's cache: the state, whether it was read lately, the bytes, the record.
+/// Words per slot, filling one CPU cache line: the state, the reference bit, the size in bytes and the record.
 pub const SLOT_WORDS: usize = 8;
 const STATE: usize = 0;
 const REFERENCED: usize = 1;
 const BYTES: usize = 2;
 const RECORD: usize = 3;
 
-/// What a writer publishes.
+/// The payload that a writer publishes in a slot.
 pub type Record = [u64; SLOT_WORDS - RECORD];
-/// Numbers of writers are below this.
+/// Exclusive upper bound on writer IDs.
 pub const WRITERS_END: u32 = 1 << 30;
 
-/// An atomic word: the processor's, or that of a model.
+/// An atomic 64-bit word, implemented for both the standard library's and loom's `AtomicU64`.
 pub trait Word {
     fn get(&self, order: Ordering) -> u64;
     fn set(&self, value: u64, order: Ordering);
@@ -68,7 +72,7 @@ pub enum Phase {
     Evicted,
 }
 
-/// A slot as it was seen. Whatever is done with it fails if it has changed since.
+/// A snapshot of a slot's state. Phase changes and reads based on it fail if the slot has changed since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot {
     pub index: usize,
@@ -78,7 +82,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    fn of(index: usize, state: u64) -> Slot {
+    fn from_state(index: usize, state: u64) -> Slot {
         let phase = [Phase::Free, Phase::Claimed, Phase::Ready, Phase::Evicted][state as usize & 3];
         Slot { index, phase, writer: state as u32 >> 2, generation: (state >> 32) as u32 }
     }
@@ -88,7 +92,7 @@ impl Slot {
     }
 }
 
-/// [`SLOT_WORDS`] words for each slot; all 0 is all free.
+/// The slot table, with [`SLOT_WORDS`] words per slot. Zeroed memory is a table of free slots.
 pub struct Slots<'a, W>(pub &'a [W]);
 
 impl<W: Word> Slots<'_, W> {
@@ -97,27 +101,28 @@ impl<W: Word> Slots<'_, W> {
     }
 
     pub fn at(&self, index: usize) -> Slot {
-        Slot::of(index, self.word(index, STATE).get(Acquire))
+        Slot::from_state(index, self.word(index, STATE).get(Acquire))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
         (0..self.0.len() / SLOT_WORDS).map(|index| self.at(index))
     }
 
-    fn change(&self, from: Slot, to: Slot) -> Option<Slot> {
+    fn transition(&self, from: Slot, to: Slot) -> Option<Slot> {
         self.word(from.index, STATE).swap_if(from.state(), to.state()).then_some(to)
     }
 
-    /// A slot, and so many bytes of the budget; `None` if there is no room for either.
+    /// Claims a free slot and reserves `bytes` of the budget. Returns `None` if no slot is free or usage would exceed
+    /// `bytes_max`.
     pub fn claim(&self, writer: u32, bytes: u64, bytes_max: u64) -> Option<Slot> {
-        let take = |free: Slot| {
-            self.change(
+        let try_claim = |free: Slot| {
+            self.transition(
                 free,
                 Slot { phase: Phase::Claimed, writer, generation: free.generation.wrapping_add(1), ..free },
             )
         };
-        let claimed = self.iter().filter(|slot| slot.phase == Phase::Free).find_map(take)?;
-        // Who reads anything that is written from here on finds the claim at its second look.
+        let claimed = self.iter().filter(|slot| slot.phase == Phase::Free).find_map(try_claim)?;
+        // A reader that observes any later write also observes the claim when it reloads the state word.
         W::fence(Release);
         self.word(claimed.index, BYTES).set(bytes, Relaxed);
         W::fence(SeqCst);
@@ -128,43 +133,43 @@ impl<W: Word> Slots<'_, W> {
         Some(claimed)
     }
 
-    /// By who claimed it.
+    /// Writes the record and marks the slot ready. Only the writer that claimed the slot may call this.
     pub fn publish(&self, claimed: Slot, record: &Record) -> Option<Slot> {
-        for (place, value) in record.iter().enumerate() {
-            self.word(claimed.index, RECORD + place).set(*value, Relaxed);
+        for (offset, value) in record.iter().enumerate() {
+            self.word(claimed.index, RECORD + offset).set(*value, Relaxed);
         }
         self.set_referenced(claimed, false);
-        self.change(claimed, Slot { phase: Phase::Ready, ..claimed })
+        self.transition(claimed, Slot { phase: Phase::Ready, ..claimed })
     }
 
-    /// The bytes and the record of a slot that is ready, and still is.
+    /// Returns the size in bytes and the record, or `None` if the slot is not ready or has changed since the snapshot.
     pub fn read(&self, slot: Slot) -> Option<(u64, Record)> {
         if slot.phase != Phase::Ready {
             return None;
         }
         let copy = |word| self.word(slot.index, word).get(Relaxed);
-        let copied = (copy(BYTES), std::array::from_fn(|place| copy(RECORD + place)));
+        let copied = (copy(BYTES), std::array::from_fn(|offset| copy(RECORD + offset)));
         W::fence(Acquire);
         (copy(STATE) == slot.state()).then_some(copied)
     }
 
-    /// By anybody: nobody finds it any more.
+    /// Hides a ready slot from readers and returns whether it succeeded. Any process may call this.
     pub fn evict(&self, slot: Slot) -> bool {
-        slot.phase == Phase::Ready && self.change(slot, Slot { phase: Phase::Evicted, ..slot }).is_some()
+        slot.phase == Phase::Ready && self.transition(slot, Slot { phase: Phase::Evicted, ..slot }).is_some()
     }
 
-    /// By its writer, once the memory is let go; by anybody, once the writer is dead.
+    /// Frees the slot. Its writer calls this after releasing the memory; any process may call it if the writer is dead.
     pub fn free(&self, slot: Slot) {
-        self.change(slot, Slot { phase: Phase::Free, ..slot });
+        self.transition(slot, Slot { phase: Phase::Free, ..slot });
     }
 
-    /// How many of the slots are meant, and their bytes.
-    pub fn usage(&self, is_meant: impl Fn(&Slot) -> bool) -> (usize, u64) {
-        let bytes = self.iter().filter(is_meant).map(|slot| self.word(slot.index, BYTES).get(Relaxed));
+    /// Returns the number and total bytes of the slots that match `predicate`.
+    pub fn usage(&self, predicate: impl Fn(&Slot) -> bool) -> (usize, u64) {
+        let bytes = self.iter().filter(predicate).map(|slot| self.word(slot.index, BYTES).get(Relaxed));
         bytes.fold((0, 0), |(count, sum), bytes| (count + 1, bytes.saturating_add(sum)))
     }
 
-    /// A hint for eviction: nothing is wrong if it gets lost.
+    /// Sets the reference bit. It is only a hint for eviction, so a lost update is harmless.
     pub fn set_referenced(&self, slot: Slot, is_referenced: bool) {
         self.word(slot.index, REFERENCED).set(is_referenced.into(), Relaxed);
     }

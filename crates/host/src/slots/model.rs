@@ -1,4 +1,4 @@
-//! The protocol under loom, which tries the schedules and the reorderings that the memory model allows.
+//! Model-checks the slot protocol with loom, which explores the schedules and reorderings that the memory model allows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,16 +21,16 @@ fn check(what: &str, slots: usize, scenario: fn(Words)) {
     println!("{what}: {schedules:?} schedules");
 }
 
-/// Every word of a writer's record is its number.
+/// Inserts a record in which every word equals the writer's ID.
 fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
     let (slots, number) = (Slots(words), u64::from(writer));
     slots.publish(slots.claim(writer, number, bytes_max)?, &[number; 5])
 }
 
 #[test]
-fn nobody_reads_half_of_one_record_and_half_of_the_next() {
-    check("a reader, a writer that lets go, and the next one", 1, |words| {
-        let first = insert(&words, 1, 9).expect("there is room");
+fn reader_never_sees_torn_record() {
+    check("one reader while the slot is freed and reused", 1, |words| {
+        let first = insert(&words, 1, 9).expect("the table is empty");
         let (one, other) = (Arc::clone(&words), Arc::clone(&words));
         let reading = spawn(move || {
             let slot = Slots(&one).at(0);
@@ -46,8 +46,8 @@ fn nobody_reads_half_of_one_record_and_half_of_the_next() {
 }
 
 #[test]
-fn writers_at_the_same_time_share_no_slot_and_keep_the_budget() {
-    check("three writers, room for two", 3, |words| {
+fn concurrent_writers_get_distinct_slots_within_budget() {
+    check("three writers, budget for two", 3, |words| {
         let writers = [2, 3, 4].map(|writer| {
             let words = Arc::clone(&words);
             spawn(move || Slots(&words).claim(writer, writer.into(), 6))

@@ -1,4 +1,5 @@
-//! In the place of `linux.rs`: no folder can be had, so the rest is never reached.
+//! Stubs of `linux.rs` for other platforms. Opening the private directory fails, so the other functions are never
+//! reached.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -10,14 +11,14 @@ pub type Socket = tokio::net::TcpStream;
 pub type Listener = tokio::net::TcpListener;
 
 fn unsupported<T>() -> io::Result<T> {
-    Err(io::Error::new(ErrorKind::Unsupported, "this is for Linux only"))
+    Err(io::Error::new(ErrorKind::Unsupported, "this feature is only supported on Linux"))
 }
 
-pub fn create_private_folder(_: &Path) -> io::Result<()> {
+pub fn create_private_dir(_: &Path) -> io::Result<()> {
     unsupported()
 }
 
-pub fn open_private_folder(_: &Path) -> io::Result<File> {
+pub fn open_private_dir(_: &Path) -> io::Result<File> {
     unsupported()
 }
 
@@ -37,7 +38,7 @@ pub async fn connect(_: &Path) -> io::Result<Socket> {
     unsupported()
 }
 
-pub fn is_of_this_user(_: &Socket) -> bool {
+pub fn is_same_user(_: &Socket) -> bool {
     false
 }
 
@@ -53,11 +54,11 @@ pub fn open_memory(_: u32, _: u32, _: &str, _: bool) -> io::Result<File> {
     unsupported()
 }
 
-pub fn hold_number(_: &File, _: u32) -> io::Result<()> {
+pub fn lock_byte(_: &File, _: u32) -> io::Result<()> {
     unsupported()
 }
 
-pub fn is_number_held(_: &File, _: u32) -> bool {
+pub fn is_byte_locked(_: &File, _: u32) -> bool {
     true
 }
 

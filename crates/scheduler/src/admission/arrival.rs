@@ -1,48 +1,53 @@
-//! What becomes of a query that arrives: it starts, waits, takes another's place, or is refused.
+//! Decides whether an arriving query starts, waits, displaces a queued query, or is rejected.
 //!
-//! Decides by what the strategy says and by how long the wait is likely to be; leaves carrying it out to the caller.
+//! The decision depends on the fairness strategy and on the expected wait. The caller applies it.
 
 use std::time::Duration;
 
 use overlay_core::moment::Moment;
 
-use super::rejection::until_it_fits;
-use super::{Admission, Refusal};
+use super::rejection::deadline_retry_delay;
+use super::{Admission, AdmissionRejection};
 use crate::fairness::Share;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     Start,
     Wait,
-    /// Waits, in the place of the one at this position.
+    /// The query waits, and the query at index `position` is evicted from the queue.
     Displace {
-        at: usize,
-        why: Refusal,
+        position: usize,
+        rejection: AdmissionRejection,
     },
 }
 
 impl Admission {
-    /// Refused, started or made to wait. Nothing is changed but what is hinted at.
-    pub(super) fn decide(&mut self, share: &Share, deadline: Moment, now: Moment) -> Result<Decision, Refusal> {
+    /// Decides how to handle an arriving query. Modifies no state other than the retry hints.
+    pub(super) fn decide(
+        &mut self,
+        share: &Share,
+        deadline: Moment,
+        now: Moment,
+    ) -> Result<Decision, AdmissionRejection> {
         let left = deadline.since(now);
         if left.is_zero() {
-            let retry_after = until_it_fits(Duration::ZERO, left);
-            return Err(Refusal::DeadlineCannotBeMet { needed: Duration::ZERO, left, retry_after });
+            let retry_after = deadline_retry_delay(Duration::ZERO, left);
+            return Err(AdmissionRejection::DeadlineCannotBeMet { needed: Duration::ZERO, left, retry_after });
         }
         let limits = self.fairness_limits();
         if self.strategy.may_start(&share.flow, share.client, &self.account, &limits) {
             return Ok(Decision::Start);
         }
-        // One that would begin with less could only hope, and come before nobody who has more. The wait is a guess:
-        // whom it would just let in may wait a little longer and then be sent away after all, late and in vain.
-        let most = self.most_service(share, left);
-        let needed = self.expected_wait(share).map(|wait| wait.saturating_add(wait / 4).saturating_add(most));
+        // Require enough time for a slow query, since a query with less would be picked only after all others. Add 25%
+        // to the estimated wait, because a query that barely fits may wait slightly longer and be evicted after all.
+        let service = self.pessimistic_service(share, left);
+        let needed = self.expected_wait(share).map(|wait| wait.saturating_add(wait / 4).saturating_add(service));
         let too_late = needed.filter(|needed| *needed > left);
         if self.queue.len() < self.limits.queue_capacity {
             return match too_late {
                 Some(needed) => {
-                    let retry_after = until_it_fits(needed, left);
-                    Err(Refusal::DeadlineCannotBeMet { needed, left, retry_after })
+                    let retry_after = deadline_retry_delay(needed, left);
+                    Err(AdmissionRejection::DeadlineCannotBeMet { needed, left, retry_after })
                 }
                 None => Ok(Decision::Wait),
             };
@@ -50,42 +55,48 @@ impl Admission {
         let (queued, active) = (self.queue.len(), self.running.len());
         let retry_after = self.hints.next(self.services.average(), active, now);
         if too_late.is_some() {
-            // It would take a place in vain.
-            return Err(Refusal::QueueFull { queued, active, retry_after });
+            // Do not displace another query for one that would miss its deadline.
+            return Err(AdmissionRejection::QueueFull { queued, active, retry_after });
         }
         match self.victim(share) {
-            Some(at) => Ok(Decision::Displace { at, why: Refusal::Displaced { queued, active, retry_after } }),
-            None => Err(Refusal::QueueFull { queued, active, retry_after }),
+            Some(position) => Ok(Decision::Displace {
+                position,
+                rejection: AdmissionRejection::Displaced { queued, active, retry_after },
+            }),
+            None => Err(AdmissionRejection::QueueFull { queued, active, retry_after }),
         }
     }
 
-    /// The place in the queue that is given up for one that arrives, if one is.
+    /// Returns the queue position of the query to evict in favor of an arriving one, if any.
     fn victim(&self, share: &Share) -> Option<usize> {
         let own = self.flows.get(&share.flow);
         let queued = own.map_or(0, |own| own.counters.queued);
-        let of_other_flow = self.with_places(share, queued, |places| self.strategy.displaces(share, places));
-        let flow = of_other_flow.as_ref().unwrap_or(&share.flow);
-        let (client, most) = self.flows.get(flow)?.client_with_most()?;
-        let of_client = own.and_then(|own| own.queued_of.get(&share.client)).copied().unwrap_or(0);
-        let gives_up = of_other_flow.is_some() || self.strategy.displaces_client(of_client, most);
-        gives_up.then(|| self.queue.newest_of(flow, client)).flatten()
+        let victim_flow = self.with_occupancy(share, queued, |occupancy| self.strategy.displaces(share, occupancy));
+        let flow = victim_flow.as_ref().unwrap_or(&share.flow);
+        let (client, victim_queued) = self.flows.get(flow)?.busiest_client()?;
+        let client_queued = own.and_then(|own| own.queued_by_client.get(&share.client)).copied().unwrap_or(0);
+        let should_evict = victim_flow.is_some() || self.strategy.displaces_client(client_queued, victim_queued);
+        should_evict.then(|| self.queue.newest_of(flow, client)).flatten()
     }
 
-    /// What a query takes at least once it runs, as far as its flow's recent ones tell: three in four took longer. The
-    /// mean would be that of giants, and refuse what is small. Nothing for a flow of which none has ended; and never
-    /// more than half of the time that its client gave it: who gives little does not send a giant.
-    pub(super) fn least_service(&self, share: &Share, given: Duration) -> Duration {
-        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.least_service.min(given / 2))
+    /// Returns an optimistic estimate of a query's service time: the 25th percentile of its flow's recent queries.
+    ///
+    /// The mean would be dominated by long queries and cause short ones to be rejected. The estimate is zero until one
+    /// of the flow's queries has finished. It is capped at half the timeout, because a short timeout indicates a short
+    /// query.
+    pub(super) fn optimistic_service(&self, share: &Share, timeout: Duration) -> Duration {
+        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.service_p25.min(timeout / 2))
     }
 
-    /// What it takes at most, but for two of a hundred; with the same bound.
-    pub(super) fn most_service(&self, share: &Share, given: Duration) -> Duration {
-        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.most_service.min(given / 2))
+    /// Returns a pessimistic estimate of a query's service time: the 98th percentile, capped at half the timeout.
+    pub(super) fn pessimistic_service(&self, share: &Share, timeout: Duration) -> Duration {
+        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.service_p98.min(timeout / 2))
     }
 
-    /// How long a query that arrives now would wait: so many must end first, and on average one of n ends every n-th
-    /// part of a service time. None as long as no query has ended. Where a flow's own limit and that of all may both be
-    /// what it waits for, the shorter.
+    /// Estimates how long a query that arrives now would wait. Returns `None` until a query has finished.
+    ///
+    /// With n running queries, one finishes every 1/n of a mean service time, and one must finish for each query ahead.
+    /// If the query could be waiting for either its flow's limit or the global limit, the shorter estimate is used.
     fn expected_wait(&self, share: &Share) -> Option<Duration> {
         let wait = |service: Duration, ahead: usize, active: usize| {
             (active > 0).then(|| service.mul_f64((ahead + 1) as f64 / active as f64))
@@ -94,19 +105,19 @@ impl Admission {
         let own = self.flows.get(&share.flow);
         let own_service = own.and_then(|own| own.services.average()).unwrap_or(service);
         let own_ahead = own.map_or(0, |own| {
-            let of_client = own.queued_of.get(&share.client).copied().unwrap_or(0);
-            let others = own.queued_of.iter().filter(|(client, _)| **client != share.client);
-            self.strategy.ahead_in_flow(of_client, &mut others.map(|(_, count)| *count))
+            let client_queued = own.queued_by_client.get(&share.client).copied().unwrap_or(0);
+            let others = own.queued_by_client.iter().filter(|(client, _)| **client != share.client);
+            self.strategy.ahead_in_flow(client_queued, &mut others.map(|(_, count)| *count))
         });
-        let ahead = self.with_places(share, own_ahead, |places| self.strategy.ahead(share, places));
-        let for_any = wait(service, ahead, self.account.total());
-        let for_own = match own.and_then(|own| own.spacing()) {
-            Some(spacing) => Some(spacing.saturating_mul(u32::try_from(own_ahead + 1).unwrap_or(u32::MAX))),
-            None => wait(own_service, own_ahead, self.account.of(&share.flow)),
+        let ahead = self.with_occupancy(share, own_ahead, |occupancy| self.strategy.ahead(share, occupancy));
+        let global_wait = wait(service, ahead, self.account.total_running());
+        let flow_wait = match own.and_then(|own| own.completion_interval()) {
+            Some(interval) => Some(interval.saturating_mul(u32::try_from(own_ahead + 1).unwrap_or(u32::MAX))),
+            None => wait(own_service, own_ahead, self.account.running_in(&share.flow)),
         };
-        if self.account.total() < self.limits.concurrent_max {
-            return for_own.or(for_any);
+        if self.account.total_running() < self.limits.concurrent_max {
+            return flow_wait.or(global_wait);
         }
-        for_own.into_iter().chain(for_any).min()
+        flow_wait.into_iter().chain(global_wait).min()
     }
 }

@@ -1,61 +1,62 @@
-//! What admission tells about itself.
+//! Admission control statistics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::fairness::Flow;
 
-/// How it stands with one flow.
+/// The admission statistics of one flow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlowCounters {
-    /// Running now.
+    /// The number of running queries.
     pub active: usize,
-    /// The most that ever ran at once.
+    /// The peak number of running queries.
     pub active_peak: usize,
-    /// Waiting now.
+    /// The number of queued queries.
     pub queued: usize,
-    /// The most that ever waited at once.
+    /// The peak number of queued queries.
     pub queued_peak: usize,
-    /// Ever started.
+    /// The total number of queries started.
     pub admitted: u64,
-    /// Ever refused.
-    pub refused: u64,
-    /// Ever sent away from the queue: for another flow or client, or because too little time was left to end.
+    /// The total number of queries rejected.
+    pub rejected: u64,
+    /// The total number of queries evicted from the queue, either for another flow or client, or because they could no
+    /// longer meet their deadline.
     pub displaced: u64,
-    /// Waits of the last 200 that started.
-    pub waits: Waits,
-    /// Ever charged, in time of a core.
+    /// The queue times of the last 200 started queries.
+    pub waits: WaitStats,
+    /// The total CPU time charged.
     pub charged: Duration,
 }
 
-/// How long the recent queries waited before they started. None before the first has started.
+/// The queue times of recent queries. All values are `None` until a query has started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Waits {
+pub struct WaitStats {
     /// The mean.
     pub average: Option<Duration>,
-    /// Half of them waited no longer.
+    /// The median.
     pub p50: Option<Duration>,
-    /// All but one in a hundred waited no longer.
+    /// The 99th percentile.
     pub p99: Option<Duration>,
 }
 
-/// How it stands with all.
+/// The admission statistics of all flows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionCounters {
-    /// The name of the strategy that decides now.
+    /// The name of the current fairness strategy.
     pub strategy: &'static str,
-    /// Running now.
+    /// The number of running queries.
     pub active: usize,
-    /// The most that ever ran at once.
+    /// The peak number of running queries.
     pub active_peak: usize,
-    /// Waiting now.
+    /// The number of queued queries.
     pub queued: usize,
-    /// The most that ever waited at once.
+    /// The peak number of queued queries.
     pub queued_peak: usize,
-    /// Each flow that was ever offered a query of.
+    /// The statistics of each flow that has submitted a query.
     pub flows: BTreeMap<Flow, FlowCounters>,
-    /// Waits of the last 200 that started.
-    pub waits: Waits,
-    /// Mean time from start to end of the last 200 that ended. None before the first has ended.
+    /// The queue times of the last 200 started queries.
+    pub waits: WaitStats,
+    /// The mean run time of the last 200 finished queries, or `None` until a query has finished.
     pub service_average: Option<Duration>,
 }

@@ -1,4 +1,4 @@
-//! What admission keeps of one flow: counts, and the last waits and service times.
+//! The per-flow state of admission control: counters, and recent queue times and service times.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,85 +7,87 @@ use std::time::Duration;
 use overlay_core::moment::Moment;
 
 use super::counters::FlowCounters;
-use super::recent_durations::Recent;
+use super::recent_durations::RecentDurations;
 use crate::fairness::Share;
 
-/// Over so many ends: a second or two of a busy node. Over fewer it would go up and down with them, and whoever arrives
-/// while it is low would be let in; of less than the least nothing is told.
-const SPACINGS: RangeInclusive<usize> = 16..=100;
+/// The minimum and maximum number of samples for the mean completion interval. The maximum covers a second or two on a
+/// busy node. With fewer samples the mean would fluctuate, and too many queries would be admitted while it is low.
+const INTERVAL_SAMPLES: RangeInclusive<usize> = 16..=100;
 
 #[derive(Default)]
 pub(super) struct FlowState {
-    /// Without what is computed when somebody asks.
+    /// The counters, except for the fields that are computed on demand.
     pub counters: FlowCounters,
-    pub waits: Recent,
-    pub services: Recent,
-    /// Times from one end to the next while others of the flow waited.
-    pub spacings: Recent,
-    /// When a query ended last, if others waited then.
+    pub waits: RecentDurations,
+    pub services: RecentDurations,
+    /// The intervals between consecutive completions while other queries of the flow were queued.
+    pub completion_intervals: RecentDurations,
+    /// The time of the last completion, if other queries were queued at that time.
     last_end: Option<Moment>,
-    /// What one in four of the last services did not exceed, and what 98 of 100 did not; kept, because every arrival
-    /// and every pick asks for them.
-    pub least_service: Duration,
-    pub most_service: Duration,
-    /// That of the query that began to wait last.
+    /// The 25th and 98th percentiles of recent service times. They are cached because every arrival and every pick uses
+    /// them.
+    pub service_p25: Duration,
+    pub service_p98: Duration,
+    /// The weight of the most recently queued query.
     pub weight: u32,
-    /// How many of each client wait; none that has none.
-    pub queued_of: BTreeMap<u64, usize>,
+    /// The number of queued queries per client. Clients without queued queries have no entry.
+    pub queued_by_client: BTreeMap<u64, usize>,
 }
 
 impl FlowState {
-    /// A query begins to wait.
-    pub fn queues(&mut self, share: &Share) {
+    /// Records that a query entered the queue.
+    pub fn on_enqueue(&mut self, share: &Share) {
         self.weight = share.weight;
-        *self.queued_of.entry(share.client).or_default() += 1;
+        *self.queued_by_client.entry(share.client).or_default() += 1;
         self.counters.queued += 1;
         self.counters.queued_peak = self.counters.queued_peak.max(self.counters.queued);
     }
 
-    /// A query does not wait any more.
-    pub fn leaves_queue(&mut self, client: u64) {
+    /// Records that a query left the queue.
+    pub fn on_dequeue(&mut self, client: u64) {
         self.counters.queued -= 1;
         if (self.counters.queued, self.counters.active) == (0, 0) {
-            // What comes next does not wait for what ended last.
+            // The flow is idle, and idle time must not count as a completion interval.
             self.last_end = None;
         }
-        if let Some(count) = self.queued_of.get_mut(&client) {
+        if let Some(count) = self.queued_by_client.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
-                self.queued_of.remove(&client);
+                self.queued_by_client.remove(&client);
             }
         }
     }
 
-    /// How often a query ends while others wait, if others wait now and it is known. What queries take and how many run
-    /// would tell the same, but both go up and down, together and not, most of all when the strategy is changed.
-    pub fn spacing(&self) -> Option<Duration> {
-        (self.counters.queued > 0).then(|| self.spacings.average_of(SPACINGS)).flatten()
+    /// Returns the mean interval between completions, if queries are queued and there are enough samples.
+    ///
+    /// The interval is measured instead of derived from service time and concurrency, because those two fluctuate
+    /// independently, especially after a change of strategy.
+    pub fn completion_interval(&self) -> Option<Duration> {
+        (self.counters.queued > 0).then(|| self.completion_intervals.average_of_last(INTERVAL_SAMPLES)).flatten()
     }
 
-    /// The client that has the most queries waiting, and how many; none if nothing waits.
-    pub fn client_with_most(&self) -> Option<(u64, usize)> {
-        self.queued_of.iter().max_by_key(|(_, count)| **count).map(|(client, count)| (*client, *count))
+    /// Returns the client with the most queued queries and their number, or `None` if no query is queued.
+    pub fn busiest_client(&self) -> Option<(u64, usize)> {
+        self.queued_by_client.iter().max_by_key(|(_, count)| **count).map(|(client, count)| (*client, *count))
     }
 
-    /// A query starts.
-    pub fn starts(&mut self, waited: Duration) {
+    /// Records that a query started after being queued for `waited`.
+    pub fn on_start(&mut self, waited: Duration) {
         self.waits.add(waited);
         self.counters.admitted += 1;
         self.counters.active += 1;
         self.counters.active_peak = self.counters.active_peak.max(self.counters.active);
     }
 
-    /// A query has ended that ran for so long.
-    pub fn ends(&mut self, service: Duration, now: Moment) {
+    /// Records that a query finished after running for `service`.
+    pub fn on_finish(&mut self, service: Duration, now: Moment) {
         self.services.add(service);
-        let is_waited_for = self.counters.queued > 0;
-        if let Some(last) = self.last_end.filter(|_| is_waited_for) {
-            self.spacings.add(now.since(last));
+        let has_backlog = self.counters.queued > 0;
+        if let Some(last) = self.last_end.filter(|_| has_backlog) {
+            self.completion_intervals.add(now.since(last));
         }
-        self.last_end = is_waited_for.then_some(now);
-        self.least_service = self.services.percentile(25).unwrap_or_default();
-        self.most_service = self.services.percentile(98).unwrap_or_default();
+        self.last_end = has_backlog.then_some(now);
+        self.service_p25 = self.services.percentile(25).unwrap_or_default();
+        self.service_p98 = self.services.percentile(98).unwrap_or_default();
     }
 }

@@ -1,22 +1,33 @@
-//! The bounded queue in front of everything.
+//! Admission control: a bounded queue that decides whether each query starts, waits or is rejected before any work is
+//! spent on it.
 //!
-//! Decides which query starts, which waits, and which is refused before any work is spent on it. Leaves who is next,
-//! and who gives up a place in a full queue, to the [`Fairness`] strategy, and running, telling and cancelling to the
-//! caller. It keeps the [`Account`] that all strategies share: whoever arrives, starts, costs and ends is booked here.
+//! The [`Fairness`] strategy chooses which query starts next and which is evicted from a full queue. The caller
+//! executes and cancels queries and notifies clients. Admission records every arrival, start, cost and completion in
+//! the [`Account`] that all strategies share.
 //!
-//! A query starts, and takes its permit, inside [`Admission::offer`] or [`Admission::start_next`]; the latter also hands
-//! out what the former started. So a full queue never refuses what could run at once, and the queue never needs a place
-//! more than it has. A caller that drives it: at an offer, a finish, a withdrawal and every second or so, call
-//! [`Admission::expired`], then [`Admission::start_next`] until it has nothing more.
+//! # Usage
 //!
-//! Deadlines come before the strategy: of those that may start, first come those that will most likely end in time, and
-//! of these the one that the strategy says. How long a query takes is guessed from what its flow's last ones took, and
-//! from the time that its client gave it; a query that cannot end in time is sent away.
+//! A query takes its permit inside [`Admission::offer`] or [`Admission::start_next`], and the latter also returns the
+//! queries that the former started. A full queue therefore never rejects a query that could start immediately, and the
+//! queue needs no spare slot. After each offer, finish or withdrawal, and about once a second, call
+//! [`Admission::remove_expired`] and then call [`Admission::start_next`] until it returns `None`.
 //!
-//! A refusal does not look at the queue, only at the flows and the clients that wait, and keeps nothing but counts.
+//! # Deadlines
 //!
-//! Invariants: running ≤ `concurrent_max`; queued ≤ `queue_capacity`; a query is at one place only; after all are gone
-//! every count is back at zero.
+//! Deadlines take priority over the strategy. Among the queries that may start, the strategy first chooses from those
+//! that are very likely to finish in time. The run time is estimated from the flow's recent queries and from the
+//! query's timeout. A query that cannot finish in time is rejected.
+//!
+//! # Invariants
+//!
+//! - At most `concurrent_max` queries run and at most `queue_capacity` are queued.
+//! - A query is never both queued and running, and all counts return to zero when no queries remain.
+//! - A rejection examines only the waiting flows and clients, not the whole queue, and retains nothing but counters.
+//!
+//! # Submodules
+//!
+//! `arrival` decides on new queries, `rejection` defines the errors and retry hints, and `queue` stores waiting
+//! queries. `flow`, `counters` and `recent_durations` collect statistics.
 
 mod arrival;
 mod counters;
@@ -31,54 +42,55 @@ use std::time::Duration;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::moment::Moment;
 
-use crate::fairness::{Account, Bill, Cost, Fairness, FairnessLimits, Flow, QueueOccupancy, Share, TurnOrder};
+use crate::fairness::{Account, Bill, Cost, CpuOrder, Fairness, FairnessLimits, Flow, QueueOccupancy, Share};
 use arrival::Decision;
-pub use counters::{AdmissionCounters, FlowCounters, Waits};
+pub use counters::{AdmissionCounters, FlowCounters, WaitStats};
 use flow::FlowState;
 use queue::{Queue, QueuedQuery};
-use recent_durations::Recent;
-use rejection::Hints;
-pub use rejection::Refusal;
+use recent_durations::RecentDurations;
+pub use rejection::AdmissionRejection;
+use rejection::RetryHints;
 
-/// Limits of admission; each at least 1, except that a queue of 0 refuses whatever cannot start at once.
+/// The limits of admission control. Each is at least 1, except that `queue_capacity` may be 0, which rejects every
+/// query that cannot start immediately.
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionLimits {
-    /// `queue_capacity`: queries that wait.
+    /// The maximum number of queued queries.
     pub queue_capacity: usize,
-    /// `concurrent_max`: queries that run.
+    /// The maximum number of running queries.
     pub concurrent_max: usize,
-    /// `team_concurrent_max`: queries of one flow that run, as far as the strategy holds to it.
+    /// The maximum number of running queries per flow. Not every strategy enforces it.
     pub team_concurrent_max: usize,
-    /// Cores that compute for queries, until more is told.
+    /// The number of cores available to queries, until [`Admission::update_cores`] changes it.
     pub cores: usize,
 }
 
-/// Where a query is.
+/// The state of an admitted query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueuePosition {
-    /// Waiting, with this many that arrived before it.
+    /// Queued behind this many earlier arrivals.
     Queued(usize),
-    /// It has a permit.
+    /// Running with a permit.
     Running,
 }
 
-/// How long a query may run before it counts as a long one, whatever it cost as far as was told. A good deal more than
-/// queries take that wait for the cores of a busy node.
-const RUNS_LONG: Duration = Duration::from_secs(10);
+/// The run time after which a query counts as long regardless of its reported cost. It is well above the time that
+/// queries spend waiting for cores on a busy node.
+const LONG_QUERY_AGE: Duration = Duration::from_secs(10);
 
-/// A query that had to give its place in the queue to another; it is gone, and its client is to be told.
+/// A query that was evicted from the queue in favor of another. The caller must notify its client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DisplacedQuery {
     pub id: QueryId,
-    pub why: Refusal,
+    pub rejection: AdmissionRejection,
 }
 
-/// A query that waited in vain; it is gone, and its client is to be told.
+/// A query that was removed from the queue because of its deadline. The caller must notify its client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpiredQuery {
     pub id: QueryId,
-    /// None if its deadline has come; else it was sent away before, because it could not have ended in time.
-    pub why: Option<Refusal>,
+    /// `None` if the deadline has passed. Otherwise the query was rejected early because it could not finish in time.
+    pub rejection: Option<AdmissionRejection>,
 }
 
 struct RunningQuery {
@@ -86,26 +98,26 @@ struct RunningQuery {
     started: Moment,
 }
 
-/// The queue and the permits.
+/// The admission controller, which owns the queue and the permits.
 pub struct Admission {
     limits: AdmissionLimits,
     strategy: Box<dyn Fairness>,
     queue: Queue,
     running: BTreeMap<QueryId, RunningQuery>,
     account: Account,
-    /// Started, but not yet handed out by `start_next`. All of them are running.
+    /// Running queries that `start_next` has not returned yet.
     started: VecDeque<QueryId>,
     flows: BTreeMap<Flow, FlowState>,
     is_core_idle: bool,
     active_peak: usize,
     queued_peak: usize,
-    waits: Recent,
-    services: Recent,
-    hints: Hints,
+    waits: RecentDurations,
+    services: RecentDurations,
+    hints: RetryHints,
 }
 
 impl Admission {
-    /// An empty queue and all permits free.
+    /// Creates a controller with an empty queue and all permits available.
     pub fn new(limits: AdmissionLimits, strategy: Box<dyn Fairness>) -> Admission {
         Admission {
             limits,
@@ -118,176 +130,181 @@ impl Admission {
             is_core_idle: true,
             active_peak: 0,
             queued_peak: 0,
-            waits: Recent::default(),
-            services: Recent::default(),
-            hints: Hints::default(),
+            waits: RecentDurations::default(),
+            services: RecentDurations::default(),
+            hints: RetryHints::default(),
         }
     }
 
-    /// Another strategy decides from now on. Queue, permits and account stay: no query is dropped, and what every flow
-    /// got so far still counts.
+    /// Switches the fairness strategy. The queue, permits and account are preserved, so no query is dropped and past
+    /// usage still counts.
     pub fn set_strategy(&mut self, strategy: Box<dyn Fairness>) {
         self.strategy = strategy;
     }
 
-    /// The strategy that decides, and in which order the work of running queries is to be done.
-    pub fn strategy(&self) -> (&'static str, TurnOrder) {
-        (self.strategy.name(), self.strategy.turns())
+    /// Returns the name of the current strategy and the order in which it schedules CPU work.
+    pub fn strategy(&self) -> (&'static str, CpuOrder) {
+        (self.strategy.name(), self.strategy.cpu_order())
     }
 
-    /// How many cores compute for queries, at least 1, and whether one has nothing to do, as far as the caller knows
-    /// now. The next query that starts takes it: until told again, no core is idle.
-    pub fn tell_cores(&mut self, cores: usize, is_one_idle: bool) {
+    /// Sets the number of cores available to queries (at least 1) and whether any of them is idle. The next query to
+    /// start is assumed to occupy the idle core until this is called again.
+    pub fn update_cores(&mut self, cores: usize, is_core_idle: bool) {
         self.limits.cores = cores.max(1);
-        self.is_core_idle = is_one_idle;
+        self.is_core_idle = is_core_idle;
     }
 
-    /// A query arrives. It either starts at once, to be collected by [`Self::start_next`], or waits; if it took the
-    /// place of another, that one is given. The deadline is a point in time on the clock of `now`. The flow is one of
-    /// the configured teams or `none`: the caller has checked that, since each flow is counted for ever. The id must be
-    /// new; that of the share does not count here.
+    /// Submits a query, which either starts immediately or is queued. Returns the query that it displaced, if any.
     ///
-    /// Errors: as [`Refusal`] says; nothing is kept of the query then.
+    /// Collect started queries with [`Self::start_next`]. `deadline` is on the same clock as `now`. `id` must be new,
+    /// and the query id in `share` is ignored. The caller must check that the flow is a configured team or `none`,
+    /// because per-flow counters are never removed.
+    ///
+    /// # Errors
+    /// Returns an [`AdmissionRejection`] if the query is not admitted. No state is retained for a rejected query.
     pub fn offer(
         &mut self,
         id: QueryId,
         share: Share,
         deadline: Moment,
         now: Moment,
-    ) -> Result<Option<DisplacedQuery>, Refusal> {
-        assert!(self.place(id).is_none(), "query {id} is offered twice");
-        // Whoever came before and may start does so first.
-        self.start_all_that_may(now);
+    ) -> Result<Option<DisplacedQuery>, AdmissionRejection> {
+        assert!(self.position(id).is_none(), "query {id} was offered twice");
+        // Earlier arrivals that are allowed to start go first.
+        self.start_eligible(now);
         let decision = self.decide(&share, deadline, now);
-        let Ok(decision) = decision.inspect_err(|_| self.flow_of(&share.flow).counters.refused += 1) else {
+        let Ok(decision) = decision.inspect_err(|_| self.flow_state(&share.flow).counters.rejected += 1) else {
             return decision.map(|_| None);
         };
         let mut displaced = None;
-        if let Decision::Displace { at, why } = decision {
-            displaced = self.leave_queue(at).map(|gone| {
-                self.account.leaves(&gone.share);
-                self.flow_of(&gone.share.flow).counters.displaced += 1;
-                DisplacedQuery { id: gone.id, why }
+        if let Decision::Displace { position, rejection } = decision {
+            displaced = self.leave_queue(position).map(|evicted| {
+                self.account.on_departure(&evicted.share);
+                self.flow_state(&evicted.share.flow).counters.displaced += 1;
+                DisplacedQuery { id: evicted.id, rejection }
             });
         }
-        self.account.arrives(&share);
+        self.account.on_arrival(&share);
         let query = QueuedQuery { id, share, offered: now, deadline };
         if decision == Decision::Start {
             self.start(query, now);
         } else {
-            self.flow_of(&query.share.flow).queues(&query.share);
+            self.flow_state(&query.share.flow).on_enqueue(&query.share);
             self.queue.push(query);
             self.queued_peak = self.queued_peak.max(self.queue.len());
         }
-        self.check();
+        self.check_invariants();
         Ok(displaced)
     }
 
-    /// The next query that runs from now on; it holds a permit until [`Self::finish`]. None if none may start.
+    /// Returns the next query to execute, or `None` if none may start. The query holds a permit until [`Self::finish`].
     pub fn start_next(&mut self, now: Moment) -> Option<QueryId> {
-        self.start_all_that_may(now);
+        self.start_eligible(now);
         self.started.pop_front()
     }
 
-    /// A running query was planned: so many rows of its partitions could not be pruned.
-    pub fn planned(&mut self, id: QueryId, rows: u64) {
+    /// Updates the cost estimate of a running query after planning. `rows` is the number of rows in its unpruned
+    /// partitions.
+    pub fn record_plan(&mut self, id: QueryId, rows: u64) {
         if let Some(running) = self.running.get_mut(&id) {
-            self.account.plans(&mut running.bill, rows);
+            self.account.on_planned(&mut running.bill, rows);
         }
     }
 
-    /// A query cost so much more than was told before, by scanning so many rows: at once, so that a giant is billed
-    /// while it runs. What comes up after its end is charged to the share.
+    /// Charges a query for additional cost and scanned rows. Charges apply immediately, so a long query is billed while
+    /// it runs. Cost reported after the query has finished is charged to `share`.
     pub fn charge(&mut self, id: QueryId, share: &Share, cost: Cost, rows_scanned: u64) {
         match self.running.get_mut(&id) {
             Some(running) => self.account.charge(&mut running.bill, cost, rows_scanned),
-            None => self.account.charge_afterwards(share, cost),
+            None => self.account.charge_after_finish(share, cost),
         }
     }
 
-    /// Something else than its queries took the node so much for a flow, such as a refusal.
-    pub fn charge_beside(&mut self, share: &Share, cost: Cost) {
+    /// Charges a flow for work that belongs to none of its queries, such as handling a rejected request.
+    pub fn charge_overhead(&mut self, share: &Share, cost: Cost) {
         self.account.charge_flow(share, cost);
     }
 
-    /// Work on an answer waits for a core or has one, until [`Self::work_done`]. Most of that comes after its query has
-    /// ended; its flow has a backlog all the same.
-    pub fn work_waits(&mut self, share: &Share) {
-        self.account.work_waits(share);
+    /// Records that work on a result is waiting for a core or running, until [`Self::end_result_work`]. Most such work
+    /// happens after the query has finished, but it still counts as a backlog of the flow.
+    pub fn begin_result_work(&mut self, share: &Share) {
+        self.account.begin_result_work(share);
     }
 
-    /// Once for each [`Self::work_waits`], with the same share. With `lingers_from`, which is now, it stays a backlog for a
-    /// moment.
-    pub fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
-        self.account.work_done(share, lingers_from);
+    /// Ends one [`Self::begin_result_work`] with the same share. If `lingers_from` is set to the current time, the work
+    /// continues to count as a backlog for a short grace period.
+    pub fn end_result_work(&mut self, share: &Share, lingers_from: Option<Moment>) {
+        self.account.end_result_work(share, lingers_from);
     }
 
-    /// A query that ran has ended, however it ended: gives its permit back. False, and nothing happens, if it does not
-    /// run (any more).
+    /// Releases the permit of a query that has ended for any reason. Returns false and does nothing if the query is not
+    /// running.
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {
         let Some(started) = self.running.get(&id).map(|running| running.started) else { return false };
         let service = now.since(started);
         if let Some(flow) = self.stop(id) {
-            self.flow_of(&flow).ends(service, now);
+            self.flow_state(&flow).on_finish(service, now);
             self.services.add(service);
         }
-        self.check();
+        self.check_invariants();
         true
     }
 
-    /// A query that waits, or that nobody has collected yet, is not wanted any more. False, and nothing happens, if it
-    /// is not there; one that was collected is ended by [`Self::finish`].
+    /// Removes a query that is queued, or that has started but was not yet returned by [`Self::start_next`]. Returns
+    /// false and does nothing otherwise. Use [`Self::finish`] for a query that was already returned.
     pub fn withdraw(&mut self, id: QueryId) -> bool {
-        if let Some(at) = self.queue.position(id) {
-            self.give_up(at);
+        if let Some(position) = self.queue.position(id) {
+            self.discard(position);
         } else if self.started.contains(&id) {
             self.stop(id);
         } else {
             return false;
         }
-        self.check();
+        self.check_invariants();
         true
     }
 
-    /// Takes out the queries that waited until their deadline, or so long that they could not end before it any more,
-    /// in order of arrival. They never start; until they are taken out they hold their places. Notes as well which of
-    /// those that run have become long.
-    pub fn expired(&mut self, now: Moment) -> Vec<ExpiredQuery> {
+    /// Removes and returns, in arrival order, the queued queries that can no longer meet their deadline. Such queries
+    /// never start, but they occupy queue slots until they are removed.
+    ///
+    /// Also marks queries that have been running for a long time as long.
+    pub fn remove_expired(&mut self, now: Moment) -> Vec<ExpiredQuery> {
         for running in self.running.values_mut() {
-            if now.since(running.started) > RUNS_LONG {
-                self.account.becomes_long(&mut running.bill);
+            if now.since(running.started) > LONG_QUERY_AGE {
+                self.account.mark_long(&mut running.bill);
             }
         }
         let mut expired = Vec::new();
-        while let Some(at) = self.queue.position_of(|query| !self.is_in_time(query, now)) {
-            let Some(query) = self.give_up(at) else { break };
+        while let Some(position) = self.queue.find_position(|query| !self.can_meet_deadline(query, now)) {
+            let Some(query) = self.discard(position) else { break };
             let left = query.deadline.since(now);
-            let why = (!left.is_zero()).then(|| {
-                self.flow_of(&query.share.flow).counters.displaced += 1;
-                let least = self.least_service(&query.share, query.given());
+            let rejection = (!left.is_zero()).then(|| {
+                self.flow_state(&query.share.flow).counters.displaced += 1;
+                let least = self.optimistic_service(&query.share, query.timeout());
                 let retry_after = self.hints.next(self.services.average(), self.running.len(), now);
-                Refusal::TooLate { left, least, retry_after }
+                AdmissionRejection::TooLate { left, least, retry_after }
             });
-            expired.push(ExpiredQuery { id: query.id, why });
+            expired.push(ExpiredQuery { id: query.id, rejection });
         }
-        self.check();
+        self.check_invariants();
         expired
     }
 
-    /// Where a query is; none if it is not here.
-    pub fn place(&self, id: QueryId) -> Option<QueuePosition> {
+    /// Returns the state of a query, or `None` if it is neither queued nor running.
+    pub fn position(&self, id: QueryId) -> Option<QueuePosition> {
         if self.running.contains_key(&id) {
             return Some(QueuePosition::Running);
         }
         self.queue.position(id).map(QueuePosition::Queued)
     }
 
-    /// How many run, and how many wait.
+    /// Returns the numbers of running and queued queries.
     pub fn load(&self) -> (usize, usize) {
         (self.running.len(), self.queue.len())
     }
 
-    /// What happened and how it stands. Sorts the waits of every flow: for those who look, not for every query.
+    /// Returns the current statistics. This sorts the queue times of every flow, so call it for monitoring and not for
+    /// every query.
     pub fn counters(&self) -> AdmissionCounters {
         let flow = |(flow, state): (&Flow, &FlowState)| {
             let charged = self.account.charged(flow);
@@ -314,54 +331,59 @@ impl Admission {
         }
     }
 
-    /// Every start changes the account, and so perhaps who may start: the strategy is asked anew each time.
-    fn start_all_that_may(&mut self, now: Moment) {
+    /// Starts queued queries until none may start. Each start changes the account, so the strategy is consulted again
+    /// every time.
+    fn start_eligible(&mut self, now: Moment) {
         self.account.expire(now);
-        while let Some(query) = self.pick(now).and_then(|at| self.leave_queue(at)) {
+        while let Some(query) = self.pick(now).and_then(|position| self.leave_queue(position)) {
             self.start(query, now);
         }
-        self.check();
+        self.check_invariants();
     }
 
     fn pick(&self, now: Moment) -> Option<usize> {
         if self.running.len() >= self.limits.concurrent_max {
             return None;
         }
-        // Asked of the clients first: under overload nobody may, whenever one of thousands a second arrives.
+        // Check the clients before scanning the queue. Under overload, thousands of queries arrive per second and
+        // usually none may start.
         let limits = self.fairness_limits();
-        let may_any = |(flow, state): (&Flow, &FlowState)| {
-            !state.queued_of.is_empty()
+        let has_eligible_client = |(flow, state): (&Flow, &FlowState)| {
+            !state.queued_by_client.is_empty()
                 && self.strategy.may_any_start(flow, &self.account, &limits)
-                && state.queued_of.keys().any(|client| self.strategy.may_start(flow, *client, &self.account, &limits))
+                && state
+                    .queued_by_client
+                    .keys()
+                    .any(|client| self.strategy.may_start(flow, *client, &self.account, &limits))
         };
-        if !self.flows.iter().any(may_any) {
+        if !self.flows.iter().any(has_eligible_client) {
             return None;
         }
-        // Under overload all have waited for nearly all of their time, and those that start too late to end take cores
-        // from those that would. So who will end comes first, then who may.
-        let first = |is_it: &dyn Fn(&QueuedQuery) -> bool| {
-            self.strategy.pick(&mut self.queue.waiting(is_it), &self.account, &limits)
+        // Under overload, every query has waited for most of its timeout, and one that starts too late takes cores from
+        // those that could finish. So prefer queries that are likely to finish in time over those that only might.
+        let pick_among = |predicate: &dyn Fn(&QueuedQuery) -> bool| {
+            self.strategy.pick(&mut self.queue.waiting(predicate), &self.account, &limits)
         };
-        first(&|query| self.has_left(query, self.most_service(&query.share, query.given()), now))
-            .or_else(|| first(&|query| self.is_in_time(query, now)))
+        pick_among(&|query| self.has_time_left(query, self.pessimistic_service(&query.share, query.timeout()), now))
+            .or_else(|| pick_among(&|query| self.can_meet_deadline(query, now)))
     }
 
-    /// Whether a query that waits may still end before its deadline.
-    fn is_in_time(&self, query: &QueuedQuery, now: Moment) -> bool {
-        self.has_left(query, self.least_service(&query.share, query.given()), now)
+    /// Returns whether a queued query could still finish before its deadline.
+    fn can_meet_deadline(&self, query: &QueuedQuery, now: Moment) -> bool {
+        self.has_time_left(query, self.optimistic_service(&query.share, query.timeout()), now)
     }
 
-    fn has_left(&self, query: &QueuedQuery, time: Duration, now: Moment) -> bool {
-        let left = query.deadline.since(now);
-        !left.is_zero() && time <= left
+    fn has_time_left(&self, query: &QueuedQuery, time: Duration, now: Moment) -> bool {
+        let time_left = query.deadline.since(now);
+        !time_left.is_zero() && time <= time_left
     }
 
     fn start(&mut self, query: QueuedQuery, now: Moment) {
         let QueuedQuery { id, share, offered, .. } = query;
         let waited = now.since(offered);
         self.waits.add(waited);
-        self.flow_of(&share.flow).starts(waited);
-        self.running.insert(id, RunningQuery { bill: self.account.starts(&share), started: now });
+        self.flow_state(&share.flow).on_start(waited);
+        self.running.insert(id, RunningQuery { bill: self.account.on_start(&share), started: now });
         self.active_peak = self.active_peak.max(self.running.len());
         self.started.push_back(id);
         self.is_core_idle = false;
@@ -371,42 +393,51 @@ impl Admission {
         let RunningQuery { bill, .. } = self.running.remove(&id)?;
         self.started.retain(|started| *started != id);
         let flow = bill.share().flow.clone();
-        self.account.ends(bill);
-        self.flow_of(&flow).counters.active -= 1;
+        self.account.on_finish(bill);
+        self.flow_state(&flow).counters.active -= 1;
         Some(flow)
     }
 
-    fn give_up(&mut self, at: usize) -> Option<QueuedQuery> {
-        let query = self.leave_queue(at)?;
-        self.account.leaves(&query.share);
+    fn discard(&mut self, position: usize) -> Option<QueuedQuery> {
+        let query = self.leave_queue(position)?;
+        self.account.on_departure(&query.share);
         Some(query)
     }
 
-    fn leave_queue(&mut self, at: usize) -> Option<QueuedQuery> {
-        let query = self.queue.remove(at)?;
-        self.flow_of(&query.share.flow).leaves_queue(query.share.client);
+    fn leave_queue(&mut self, position: usize) -> Option<QueuedQuery> {
+        let query = self.queue.remove(position)?;
+        self.flow_state(&query.share.flow).on_dequeue(query.share.client);
         Some(query)
     }
 
-    /// Asks something about who has how many places, with the one that arrives among them, whose flow has `own`.
-    fn with_places<R>(&self, arriving: &Share, own: usize, ask: impl FnOnce(&QueueOccupancy<'_>) -> R) -> R {
+    /// Calls `inspect` with the queue occupancy of each flow. The arriving query's flow is always included, with `own`
+    /// slots.
+    fn with_occupancy<R>(&self, arriving: &Share, own: usize, inspect: impl FnOnce(&QueueOccupancy<'_>) -> R) -> R {
         let others = self.flows.iter().filter(|(flow, state)| **flow != arriving.flow && state.counters.queued > 0);
         let others = others.map(|(flow, state)| (flow, state.weight.max(1), state.counters.queued));
         let flows: Vec<_> = [(&arriving.flow, arriving.weight.max(1), own)].into_iter().chain(others).collect();
-        ask(&QueueOccupancy { capacity: self.limits.queue_capacity, flows: &flows })
+        inspect(&QueueOccupancy { capacity: self.limits.queue_capacity, flows: &flows })
     }
 
-    fn flow_of(&mut self, flow: &Flow) -> &mut FlowState {
+    fn flow_state(&mut self, flow: &Flow) -> &mut FlowState {
         if !self.flows.contains_key(flow) {
             self.flows.insert(flow.clone(), FlowState::default());
         }
-        self.flows.get_mut(flow).expect("it was put there")
+        self.flows.get_mut(flow).expect("the flow was just inserted")
     }
 
-    fn check(&self) {
-        assert!(self.running.len() <= self.limits.concurrent_max, "{} queries run", self.running.len());
-        assert!(self.queue.len() <= self.limits.queue_capacity, "{} queries wait", self.queue.len());
-        assert_eq!(self.running.len(), self.account.total(), "running queries and their account");
+    fn check_invariants(&self) {
+        assert!(
+            self.running.len() <= self.limits.concurrent_max,
+            "{} running queries exceed concurrent_max",
+            self.running.len()
+        );
+        assert!(
+            self.queue.len() <= self.limits.queue_capacity,
+            "{} queued queries exceed queue_capacity",
+            self.queue.len()
+        );
+        assert_eq!(self.running.len(), self.account.total_running(), "the account must track every running query");
     }
 }
 

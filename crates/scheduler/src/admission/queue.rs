@@ -1,4 +1,4 @@
-//! The queries that wait, in order of arrival.
+//! The queue of waiting queries, in arrival order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,13 +16,13 @@ pub(super) struct QueuedQuery {
 }
 
 impl QueuedQuery {
-    /// The time that its client gave it.
-    pub fn given(&self) -> Duration {
+    /// Returns the time from the query's arrival to its deadline.
+    pub fn timeout(&self) -> Duration {
         self.deadline.since(self.offered)
     }
 }
 
-/// As long as the caller lets it grow.
+/// The waiting queries. The caller enforces the capacity.
 #[derive(Default)]
 pub(super) struct Queue(VecDeque<QueuedQuery>);
 
@@ -35,26 +35,26 @@ impl Queue {
         self.0.push_back(query);
     }
 
-    pub fn remove(&mut self, at: usize) -> Option<QueuedQuery> {
-        self.0.remove(at)
+    pub fn remove(&mut self, position: usize) -> Option<QueuedQuery> {
+        self.0.remove(position)
     }
 
     pub fn position(&self, id: QueryId) -> Option<usize> {
         self.0.iter().position(|query| query.id == id)
     }
 
-    /// The first of which this is so.
-    pub fn position_of(&self, is_it: impl Fn(&QueuedQuery) -> bool) -> Option<usize> {
-        self.0.iter().position(is_it)
+    /// Returns the position of the first query that satisfies `predicate`.
+    pub fn find_position(&self, predicate: impl Fn(&QueuedQuery) -> bool) -> Option<usize> {
+        self.0.iter().position(predicate)
     }
 
     pub fn newest_of(&self, flow: &Flow, client: u64) -> Option<usize> {
         self.0.iter().rposition(|query| query.share.client == client && query.share.flow == *flow)
     }
 
-    /// Those of which this is so, in order of arrival.
-    pub fn waiting(&self, is_it: impl Fn(&QueuedQuery) -> bool) -> impl Iterator<Item = Waiting<'_>> {
-        self.0.iter().enumerate().filter(move |(_, query)| is_it(query)).map(|(position, query)| Waiting {
+    /// Iterates over the queries that satisfy `predicate`, in arrival order.
+    pub fn waiting(&self, predicate: impl Fn(&QueuedQuery) -> bool) -> impl Iterator<Item = Waiting<'_>> {
+        self.0.iter().enumerate().filter(move |(_, query)| predicate(query)).map(|(position, query)| Waiting {
             position,
             share: &query.share,
             offered: query.offered,

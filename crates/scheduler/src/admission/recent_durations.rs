@@ -1,55 +1,55 @@
-//! The last times of something.
+//! A sliding window of duration samples.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
-use super::counters::Waits;
+use super::counters::WaitStats;
 
-/// As many as the earlier systems averaged over, so that their figures compare.
-const TIMES_MAX: usize = 200;
+/// The window size. Overlay's predecessors averaged over the same number of samples, so the metrics are comparable.
+const SAMPLES_MAX: usize = 200;
 
-/// A ring of the last [`TIMES_MAX`] times.
+/// A ring buffer of the last [`SAMPLES_MAX`] durations.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
-    times: VecDeque<Duration>,
-    /// Of all of them: every refusal asks for the mean.
+pub(super) struct RecentDurations {
+    samples: VecDeque<Duration>,
+    /// The running sum of the samples, because every rejection needs the mean.
     sum: Duration,
 }
 
-impl Recent {
+impl RecentDurations {
     pub fn add(&mut self, time: Duration) {
-        if self.times.len() == TIMES_MAX
-            && let Some(oldest) = self.times.pop_front()
+        if self.samples.len() == SAMPLES_MAX
+            && let Some(oldest) = self.samples.pop_front()
         {
             self.sum -= oldest;
         }
-        self.times.push_back(time);
+        self.samples.push_back(time);
         self.sum += time;
     }
 
-    /// The mean; none of nothing.
+    /// Returns the mean, or `None` if there are no samples.
     pub fn average(&self) -> Option<Duration> {
-        (!self.times.is_empty()).then(|| self.sum / in_32_bits(self.times.len()))
+        (!self.samples.is_empty()).then(|| self.sum / to_u32(self.samples.len()))
     }
 
-    /// The mean of the last ones, at the most and at the least so many of them; none if there are not as many.
-    pub fn average_of(&self, counts: RangeInclusive<usize>) -> Option<Duration> {
-        let count = self.times.len().min(*counts.end());
-        let sum: Duration = self.times.range(self.times.len() - count..).sum();
-        (count > 0 && count >= *counts.start()).then(|| sum / in_32_bits(count))
+    /// Returns the mean of the last `counts.end()` samples, or `None` if there are fewer than `counts.start()`.
+    pub fn average_of_last(&self, counts: RangeInclusive<usize>) -> Option<Duration> {
+        let count = self.samples.len().min(*counts.end());
+        let sum: Duration = self.samples.range(self.samples.len() - count..).sum();
+        (count > 0 && count >= *counts.start()).then(|| sum / to_u32(count))
     }
 
-    /// The three figures that are told.
-    pub fn summary(&self) -> Waits {
-        Waits { average: self.average(), p50: self.percentile(50), p99: self.percentile(99) }
+    /// Returns the mean, the median and the 99th percentile.
+    pub fn summary(&self) -> WaitStats {
+        WaitStats { average: self.average(), p50: self.percentile(50), p99: self.percentile(99) }
     }
 
-    /// The shortest time that so many percent do not exceed; none of nothing.
+    /// Returns the nearest-rank percentile, or `None` if there are no samples.
     pub fn percentile(&self, percent: usize) -> Option<Duration> {
-        let mut sorted: Vec<Duration> = self.times.iter().copied().collect();
+        let mut sorted: Vec<Duration> = self.samples.iter().copied().collect();
         sorted.sort_unstable();
         let rank = (sorted.len() * percent).div_ceil(100);
         sorted.get(rank.saturating_sub(1)).copied()
@@ -61,9 +61,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_200_count() {
+    fn keeps_only_the_last_200_samples() {
         let ms = Duration::from_millis;
-        let mut recent = Recent::default();
+        let mut recent = RecentDurations::default();
         assert_eq!((recent.average(), recent.percentile(99)), (None, None));
         recent.add(ms(7));
         assert_eq!(
@@ -73,7 +73,7 @@ mod tests {
         (1..=1_000).for_each(|i| recent.add(ms(i)));
         assert_eq!(recent.average(), Some(Duration::from_micros(900_500)));
         assert_eq!((recent.percentile(50), recent.percentile(99)), (Some(ms(900)), Some(ms(998))));
-        assert_eq!((recent.average_of(1..=3), recent.average_of(1..=900)), (Some(ms(999)), recent.average()));
-        assert_eq!((recent.average_of(0..=0), recent.average_of(201..=900)), (None, None));
+        assert_eq!((recent.average_of_last(1..=3), recent.average_of_last(1..=900)), (Some(ms(999)), recent.average()));
+        assert_eq!((recent.average_of_last(0..=0), recent.average_of_last(201..=900)), (None, None));
     }
 }

@@ -1,115 +1,116 @@
-//! Refusals, and when it is worth coming back.
+//! The reasons for rejecting a query, and the retry delays suggested to clients.
 
 use std::time::Duration;
 
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_core::plural::{agree, plural};
 
-/// How long to stay away when nothing is known yet about how long queries take.
+/// The retry delay used until service times are known.
 const RETRY_AFTER_UNKNOWN: Duration = Duration::from_secs(1);
-/// Sooner would only be refused again; later would leave the node idle.
+/// The range of retry delays. An earlier retry would be rejected again, and a later one would leave the node idle.
 const RETRY_AFTER: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(30);
 
-/// Why a query is not even queued, or not any more. `RESOURCE_EXHAUSTED`.
+/// The reason why a query was rejected or evicted from the queue. Maps to `RESOURCE_EXHAUSTED`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// It cannot start now and there is no place to wait.
+pub enum AdmissionRejection {
+    /// The query cannot start and the queue is full.
     #[error(
-        "{} {} waiting and {active} running; try again in {} ms",
+        "the queue is full: {} {} waiting and {active} running; try again in {} ms",
         plural(queued, "query"), agree(queued, "is", "are"), retry_after.as_millis()
     )]
     QueueFull {
-        /// Queries waiting: all places.
+        /// The number of queued queries, which equals the queue capacity.
         queued: usize,
-        /// Queries running.
+        /// The number of running queries.
         active: usize,
-        /// When a place is likely to be free.
+        /// The estimated time until a queue slot is free.
         retry_after: Duration,
     },
-    /// It waited, but its team or client has more than its share of a full queue, and a query of another needed the
-    /// place.
+    /// The query was evicted because its team or client had more than its share of a full queue, and another query
+    /// needed the slot.
     #[error(
-        "{} {} waiting and {active} running, and others have fewer of them; try again in {} ms",
+        "evicted from the full queue in favor of a team or client with fewer queued queries ({} {} waiting and \
+             {active} running); try again in {} ms",
         plural(queued, "query"), agree(queued, "is", "are"), retry_after.as_millis())]
     Displaced {
-        /// Queries waiting: all places.
+        /// The number of queued queries, which equals the queue capacity.
         queued: usize,
-        /// Queries running.
+        /// The number of running queries.
         active: usize,
-        /// When a place is likely to be free.
+        /// The estimated time until a queue slot is free.
         retry_after: Duration,
     },
-    /// It would still be waiting at its deadline, or so late before it that it could not end. More time may help, and
-    /// so may waiting a while.
+    /// The query would start too late to finish before its deadline. A longer timeout or a later retry may succeed.
     #[error(
-        "it may take {} ms until it ends, but {} ms are left until the deadline",
+        "the query may need {} ms to wait and run, but its deadline is in {} ms",
         needed.as_millis(), left.as_millis()
     )]
     DeadlineCannotBeMet {
-        /// The wait to be expected, with a margin, and what it then takes.
+        /// The expected wait with a margin, plus the estimated run time.
         needed: Duration,
-        /// The time that is left; zero if the deadline has passed.
+        /// The time until the deadline, or zero if it has passed.
         left: Duration,
-        /// When a query with as much time is likely to find a shorter wait.
+        /// The estimated time until a query with the same timeout would be admitted.
         retry_after: Duration,
     },
-    /// It waited, and before its turn came so little of its time was left that it would not have ended.
-    #[error("{} ms are left until the deadline, and queries of this team take {} ms at least", left.as_millis(), least.as_millis())]
+    /// The query was queued for so long that it could no longer finish before its deadline.
+    #[error("the query's deadline is in {} ms, but this team's queries usually take at least {} ms; increase the timeout \
+         or retry later", left.as_millis(), least.as_millis())]
     TooLate {
-        /// The time that was left.
+        /// The time that remained until the deadline.
         left: Duration,
-        /// What it was taken to need.
+        /// The optimistic estimate of the run time.
         least: Duration,
-        /// When a place is likely to be free.
+        /// The estimated time until a queue slot is free.
         retry_after: Duration,
     },
 }
 
-impl Refusal {
-    /// When it is worth asking again. Clients add jitter of their own.
+impl AdmissionRejection {
+    /// Returns the suggested retry delay. Clients add their own jitter.
     pub fn retry_after(&self) -> Duration {
         match self {
-            Refusal::QueueFull { retry_after, .. }
-            | Refusal::Displaced { retry_after, .. }
-            | Refusal::TooLate { retry_after, .. }
-            | Refusal::DeadlineCannotBeMet { retry_after, .. } => *retry_after,
+            AdmissionRejection::QueueFull { retry_after, .. }
+            | AdmissionRejection::Displaced { retry_after, .. }
+            | AdmissionRejection::TooLate { retry_after, .. }
+            | AdmissionRejection::DeadlineCannotBeMet { retry_after, .. } => *retry_after,
         }
     }
 }
 
-/// When a query with so little time left is likely to fit: once the wait is shorter by so much.
-pub(super) fn until_it_fits(needed: Duration, left: Duration) -> Duration {
-    clamped(needed.saturating_sub(left))
+/// Returns the retry delay for a query that would miss its deadline: the amount by which the wait must shrink.
+pub(super) fn deadline_retry_delay(needed: Duration, time_left: Duration) -> Duration {
+    clamped(needed.saturating_sub(time_left))
 }
 
-/// Spreads those that are sent away over the time in which places become free, one after the other, so that they do not
-/// all come back at once. Nothing is reserved for them.
+/// Staggers the retry delays of rejected queries to match the rate at which slots become free, which avoids a
+/// thundering herd. No slot is reserved for a retry.
 #[derive(Default)]
-pub(super) struct Hints {
-    /// Up to when places have been hinted at.
-    hinted: Moment,
-    /// How often the hints went beyond what is worth hinting at.
-    beyond: u32,
+pub(super) struct RetryHints {
+    /// The latest retry time suggested so far.
+    latest_retry: Moment,
+    /// The position in the low-discrepancy sequence that is used when the maximum delay is exceeded.
+    overflow_sequence: u32,
 }
 
-impl Hints {
-    /// When a place is likely to be free that nobody was told of yet: of n running queries one ends every n-th part of
-    /// a service time.
+impl RetryHints {
+    /// Returns the delay until the next free slot that has not been suggested to another client. With n running
+    /// queries, one finishes every 1/n of a mean service time.
     pub fn next(&mut self, service_average: Option<Duration>, active: usize, now: Moment) -> Duration {
-        let next_end = service_average.map_or(RETRY_AFTER_UNKNOWN, |service| service / in_32_bits(active.max(1)));
-        self.hinted = self.hinted.max(now) + next_end;
-        let (first, last) = (*RETRY_AFTER.start(), *RETRY_AFTER.end());
-        let hint = self.hinted.since(now).max(next_end);
-        if hint <= last || next_end > last {
+        let next_end = service_average.map_or(RETRY_AFTER_UNKNOWN, |service| service / to_u32(active.max(1)));
+        self.latest_retry = self.latest_retry.max(now) + next_end;
+        let (shortest, longest) = (*RETRY_AFTER.start(), *RETRY_AFTER.end());
+        let hint = self.latest_retry.since(now).max(next_end);
+        if hint <= longest || next_end > longest {
             return clamped(hint);
         }
-        // More are away than places become free in that time. The later half is dealt out in steps of the golden ratio,
-        // which fill any span evenly however many there are.
-        self.hinted = now + last;
-        self.beyond = self.beyond.wrapping_add(2_654_435_769);
-        let part = f64::from(self.beyond) / f64::from(u32::MAX);
-        ((first + last) / 2 + (last - first).mul_f64(part / 2.0)).min(last)
+        // More clients are waiting than slots become free within the maximum delay. Spread them over the upper half of
+        // the range in steps of the golden ratio, which covers an interval evenly for any number of steps.
+        self.latest_retry = now + longest;
+        self.overflow_sequence = self.overflow_sequence.wrapping_add(2_654_435_769);
+        let fraction = f64::from(self.overflow_sequence) / f64::from(u32::MAX);
+        ((shortest + longest) / 2 + (longest - shortest).mul_f64(fraction / 2.0)).min(longest)
     }
 }
 
@@ -124,28 +125,28 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn those_sent_away_come_back_one_after_the_other() {
-        let mut hints = Hints::default();
+    fn staggers_retry_delays() {
+        let mut hints = RetryHints::default();
         let service = Some(Duration::from_secs(2));
         for n in 1..=10 {
             assert_eq!(hints.next(service, 4, Moment::START), n * 500 * MS);
         }
-        // Five seconds later those places have come.
+        // Five seconds later, all suggested retry times have passed.
         assert_eq!(hints.next(service, 4, Moment::after(Duration::from_secs(5))), 500 * MS);
-        assert_eq!(Hints::default().next(None, 4, Moment::START), 1000 * MS);
-        assert_eq!(Hints::default().next(Some(Duration::ZERO), 4, Moment::START), 100 * MS);
-        assert_eq!(Hints::default().next(Some(Duration::from_secs(9999)), 4, Moment::START), 30_000 * MS);
+        assert_eq!(RetryHints::default().next(None, 4, Moment::START), 1000 * MS);
+        assert_eq!(RetryHints::default().next(Some(Duration::ZERO), 4, Moment::START), 100 * MS);
+        assert_eq!(RetryHints::default().next(Some(Duration::from_secs(9999)), 4, Moment::START), 30_000 * MS);
     }
 
     #[test]
-    fn a_crowd_is_spread_evenly() {
-        let mut hints = Hints::default();
-        let mut tenths = [0_u32; 31];
+    fn spreads_excess_retries_evenly() {
+        let mut hints = RetryHints::default();
+        let mut per_second = [0_u32; 31];
         for _ in 0..16_000 {
             let hint = hints.next(Some(Duration::from_secs(100)), 100, Moment::START);
             assert!(RETRY_AFTER.contains(&hint), "{hint:?}");
-            tenths[hint.as_secs() as usize] += 1;
+            per_second[hint.as_secs() as usize] += 1;
         }
-        assert!(tenths[16..30].iter().all(|count| (900..1300).contains(count)), "{tenths:?}");
+        assert!(per_second[16..30].iter().all(|count| (900..1300).contains(count)), "{per_second:?}");
     }
 }

@@ -1,18 +1,20 @@
-//! `adaptive`: small chunks for small results, so that the first is there at once; large results start at 1000 rows and
-//! grow with their reader.
+//! The `adaptive` strategy. Small results use small chunks, so that the first chunk arrives quickly. Large results
+//! start at 1000 rows per chunk and grow with the client's read speed.
 //!
-//! A chunk should keep its reader busy for about [`READING_TIME_S`]: shorter, and the fixed cost of a call shows;
-//! longer, and a cancel or a slow neighbour waits for it. A reader's speed is a guess from a few chunks, so a chunk is
-//! at most twice the one before; a reader that slows down gets smaller chunks at once, but never less than 1000 rows.
-//! Large chunks end where a batch of the result ends, the last that fits, if that gives at least 1000 rows.
+//! A chunk should take the client about [`READING_TIME_S`] to read. With smaller chunks, the fixed cost of each call
+//! becomes significant; larger chunks delay cancellation and other streams.
+//!
+//! The read speed is estimated from a few chunks, so a chunk is at most twice as large as the previous one. If the
+//! client slows down, chunks shrink immediately, but never below 1000 rows. A large chunk ends at the last batch
+//! boundary that fits, provided that it then has at least 1000 rows.
 
 use super::{Chunking, ChunkingInput};
 
-/// The upper end of the 5 to 10 ms that a chunk may cost.
+/// The target time to read one chunk, in seconds. This is the upper end of the acceptable range of 5 to 10 ms.
 const READING_TIME_S: f64 = 0.010;
 
-/// Where large results start, and the most that a medium one gets.
-const LARGE: usize = 1_000;
+/// The initial chunk size of large results and the maximum for medium results, in rows.
+const LARGE_CHUNK_ROWS: usize = 1_000;
 
 pub(super) struct Adaptive;
 
@@ -25,39 +27,40 @@ impl Chunking for Adaptive {
         let rows = match input.estimate {
             ..=100 => 50,
             101..=500 => input.base,
-            501..=2_000 => input.base.saturating_mul(2).min(LARGE),
-            _ => large(input),
+            501..=2_000 => input.base.saturating_mul(2).min(LARGE_CHUNK_ROWS),
+            _ => rows_for_large_result(input),
         };
         input.within_bounds(rows)
     }
 
-    fn rows_to_end_with_a_batch(&self, input: &ChunkingInput) -> Option<usize> {
-        (input.estimate > 2_000).then_some(LARGE)
+    fn batch_aligned_rows_min(&self, input: &ChunkingInput) -> Option<usize> {
+        (input.estimate > 2_000).then_some(LARGE_CHUNK_ROWS)
     }
 }
 
-fn large(input: &ChunkingInput) -> usize {
-    // A float cast saturates, and turns NaN into 0: any measured speed is safe here.
+fn rows_for_large_result(input: &ChunkingInput) -> usize {
+    // The cast saturates and converts NaN to 0, so any measured speed is safe.
     let readable = input.reader_rows_per_s.map_or(0, |speed| (speed * READING_TIME_S) as usize);
-    let growth_max = input.previous_rows.map_or(LARGE, |previous| previous.saturating_mul(2)).max(LARGE);
-    readable.clamp(LARGE, growth_max)
+    let growth_max =
+        input.previous_rows.map_or(LARGE_CHUNK_ROWS, |previous| previous.saturating_mul(2)).max(LARGE_CHUNK_ROWS);
+    readable.clamp(LARGE_CHUNK_ROWS, growth_max)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::estimate_of;
+    use super::super::tests::input_with_estimate;
     use super::*;
 
     #[test]
-    fn the_estimate_chooses_the_step() {
+    fn chunk_size_depends_on_estimate() {
         for (estimate, rows) in [(0, 50), (100, 50), (101, 200), (500, 200), (501, 400), (2_000, 400), (2_001, 1_000)] {
-            assert_eq!(Adaptive.next_rows(&estimate_of(estimate)), rows, "estimate {estimate}");
+            assert_eq!(Adaptive.next_rows(&input_with_estimate(estimate)), rows, "estimate {estimate}");
         }
-        assert_eq!(Adaptive.next_rows(&ChunkingInput { base: 800, ..estimate_of(2_000) }), 1_000);
+        assert_eq!(Adaptive.next_rows(&ChunkingInput { base: 800, ..input_with_estimate(2_000) }), 1_000);
     }
 
     #[test]
-    fn a_large_result_grows_with_its_reader() {
+    fn chunks_grow_with_read_speed() {
         for (previous, speed, rows) in [
             (None, None, 1_000),
             (None, Some(1e9), 1_000),
@@ -68,7 +71,8 @@ mod tests {
             (Some(32_000), Some(10.0), 1_000),
             (Some(50), Some(1e9), 1_000),
         ] {
-            let input = ChunkingInput { previous_rows: previous, reader_rows_per_s: speed, ..estimate_of(1_000_000) };
+            let input =
+                ChunkingInput { previous_rows: previous, reader_rows_per_s: speed, ..input_with_estimate(1_000_000) };
             assert_eq!(Adaptive.next_rows(&input), rows, "after {previous:?} at {speed:?} rows/s");
         }
     }

@@ -1,4 +1,5 @@
-//! `fixed`: every chunk but the last has exactly `chunk_size` rows, if they fit into a message.
+//! The `fixed` strategy. Every chunk except the last has exactly `chunk_size` rows, provided that they fit in a
+//! message.
 
 use super::{Chunking, ChunkingInput};
 
@@ -16,14 +17,14 @@ impl Chunking for FixedChunking {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::estimate_of;
+    use super::super::tests::input_with_estimate;
     use super::*;
 
     #[test]
-    fn nothing_but_the_setting_counts() {
+    fn chunk_size_depends_only_on_configuration() {
         for estimate in [0, 100, 1_000_000] {
-            assert_eq!(FixedChunking.next_rows(&estimate_of(estimate)), 200);
+            assert_eq!(FixedChunking.next_rows(&input_with_estimate(estimate)), 200);
         }
-        assert_eq!(FixedChunking.next_rows(&ChunkingInput { chunk_rows_max: 150, ..estimate_of(1) }), 150);
+        assert_eq!(FixedChunking.next_rows(&ChunkingInput { chunk_rows_max: 150, ..input_with_estimate(1) }), 150);
     }
 }

@@ -1,32 +1,36 @@
-//! How many rows the next chunk of a result has.
+//! Chunking strategies, which choose the number of rows in the next chunk of a result: `fixed`, `adaptive` and
+//! `query_based`.
 //!
-//! A strategy sees what is known of the result so far and says a number; where a boundary then lies, and that it never
-//! moves, is [`overlay::delivery::result`]'s business. To add a strategy, write its file and its line in [`STRATEGIES`]: config
-//! check, `--help`, contract test and benches walk that table.
+//! A strategy only returns a row count. The node's result store places the chunk boundaries and ensures that they never
+//! move.
+//!
+//! To add a strategy, create a submodule and register it in [`STRATEGIES`]. Configuration validation, `--help`, the
+//! contract tests and the benchmarks all use that table.
 
 mod adaptive;
 mod fixed;
 mod query_based;
 
-/// What is known when a boundary is fixed.
+/// The information available when a chunk boundary is chosen.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ChunkingInput {
-    /// Rows the result may have: those of the unpruned partitions cut at the limit, or the exact total once known.
+    /// The estimated size of the result: the rows in unpruned partitions capped at the limit, or the exact total once
+    /// it is known.
     pub estimate: u64,
-    /// The limit of the query, if it has one.
+    /// The query's row limit, if any.
     pub limit: Option<u64>,
-    /// `chunk_size` of the configuration, in rows, at least 1.
+    /// The configured `chunk_size`, in rows. At least 1.
     pub base: usize,
-    /// `chunk_rows_max` of the configuration: no chunk has more rows, whatever the strategy would like.
+    /// The configured `chunk_rows_max`, which no strategy may exceed.
     pub chunk_rows_max: usize,
-    /// Rows of the chunk before this one; none for the first.
+    /// The number of rows in the previous chunk, or `None` for the first chunk.
     pub previous_rows: Option<usize>,
-    /// How fast this result's reader took its recent chunks, in rows per second; none before it has read any.
+    /// The speed at which the client read recent chunks, in rows per second, or `None` if it has read none.
     pub reader_rows_per_s: Option<f64>,
 }
 
 impl ChunkingInput {
-    /// `rows`, moved into the range every strategy must keep to.
+    /// Clamps `rows` to `1..=chunk_rows_max`.
     fn within_bounds(&self, rows: usize) -> usize {
         rows.clamp(1, self.chunk_rows_max.max(1))
     }
@@ -34,51 +38,51 @@ impl ChunkingInput {
 
 /// A chunking strategy.
 ///
-/// Contract: the same input gives the same answer; the answer is within `1..=chunk_rows_max`; no state is kept.
+/// Implementations must be stateless and deterministic, and must return a row count in `1..=chunk_rows_max`.
 pub trait Chunking: Send + Sync {
-    /// The name in the configuration.
+    /// Returns the name used in the configuration.
     fn name(&self) -> &'static str;
 
-    /// Rows of the next chunk. The last chunk of a result may have fewer.
+    /// Returns the number of rows in the next chunk. The last chunk of a result may have fewer.
     fn next_rows(&self, input: &ChunkingInput) -> usize;
 
-    /// The least rows of a chunk that would rather end where a batch ends than have all the rows of
-    /// [`Chunking::next_rows`]: nothing has to be put together then. `None`: the number counts, wherever batches end.
-    fn rows_to_end_with_a_batch(&self, _: &ChunkingInput) -> Option<usize> {
+    /// Returns the minimum size to which a chunk may be shortened so that it ends at a batch boundary, which avoids
+    /// concatenating batches. `None` means that the count from [`Chunking::next_rows`] is used exactly.
+    fn batch_aligned_rows_min(&self, _: &ChunkingInput) -> Option<usize> {
         None
     }
 }
 
-/// One line of the table of strategies.
+/// The registration of a chunking strategy.
 pub struct ChunkingStrategy {
-    /// The name in the configuration.
+    /// The name used in the configuration.
     pub name: &'static str,
-    /// Makes the strategy.
+    /// Creates the strategy.
     pub make: fn() -> Box<dyn Chunking>,
-    /// One line for `--help`.
+    /// A one-line description for `--help`.
     pub help: &'static str,
 }
 
-/// Every chunking strategy there is.
+/// All chunking strategies.
 pub const STRATEGIES: &[ChunkingStrategy] = &[
     ChunkingStrategy {
         name: "fixed",
         make: || Box::new(fixed::FixedChunking),
-        help: "every chunk but the last has exactly chunk_size rows, if they fit into a message",
+        help: "every chunk except the last has chunk_size rows, if they fit in a message",
     },
     ChunkingStrategy {
         name: "adaptive",
         make: || Box::new(adaptive::Adaptive),
-        help: "small chunks for small results; large ones grow with the reader's speed",
+        help: "small chunks for small results; chunks of large results grow with the client's read speed",
     },
     ChunkingStrategy {
         name: "query_based",
         make: || Box::new(query_based::QueryBasedChunking),
-        help: "a tenth of the limit (or of the estimate), from chunk_size to 500 rows",
+        help: "a tenth of the query's limit or estimated size, between chunk_size and 500 rows",
     },
 ];
 
-/// The strategy of that name; none if there is no such strategy.
+/// Creates the strategy with this name, if there is one.
 pub fn by_name(name: &str) -> Option<Box<dyn Chunking>> {
     STRATEGIES.iter().find(|strategy| strategy.name == name).map(|strategy| (strategy.make)())
 }
@@ -87,8 +91,8 @@ pub fn by_name(name: &str) -> Option<Box<dyn Chunking>> {
 pub(crate) mod tests {
     use super::*;
 
-    /// An input without limit, previous chunk or reader, over the defaults of the configuration.
-    pub(crate) fn estimate_of(estimate: u64) -> ChunkingInput {
+    /// Returns an input with the default configuration and no limit, previous chunk or read speed.
+    pub(crate) fn input_with_estimate(estimate: u64) -> ChunkingInput {
         ChunkingInput {
             estimate,
             limit: None,
@@ -107,14 +111,14 @@ pub(crate) mod tests {
                 {
                     for previous_rows in [None, Some(1), Some(1_000), Some(usize::MAX)] {
                         for reader_rows_per_s in [None, Some(0.0), Some(1e6), Some(f64::INFINITY), Some(f64::NAN)] {
-                            let some = estimate_of(estimate);
+                            let defaults = input_with_estimate(estimate);
                             inputs.push(ChunkingInput {
                                 limit,
                                 base,
                                 chunk_rows_max,
                                 previous_rows,
                                 reader_rows_per_s,
-                                ..some
+                                ..defaults
                             });
                         }
                     }
@@ -125,34 +129,34 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_strategy_keeps_to_the_bounds_and_to_its_word() {
-        for line in STRATEGIES {
-            let strategy = (line.make)();
-            assert_eq!(strategy.name(), line.name);
-            assert!(!line.help.is_empty());
+    fn every_strategy_is_bounded_and_deterministic() {
+        for entry in STRATEGIES {
+            let strategy = (entry.make)();
+            assert_eq!(strategy.name(), entry.name);
+            assert!(!entry.help.is_empty());
             for input in inputs() {
                 let rows = strategy.next_rows(&input);
-                assert!((1..=input.chunk_rows_max).contains(&rows), "{}: {rows} for {input:?}", line.name);
-                assert_eq!(rows, (line.make)().next_rows(&input), "{} is not deterministic", line.name);
+                assert!((1..=input.chunk_rows_max).contains(&rows), "{}: {rows} for {input:?}", entry.name);
+                assert_eq!(rows, (entry.make)().next_rows(&input), "{} is not deterministic", entry.name);
             }
         }
     }
 
     #[test]
-    fn every_two_strategies_differ_somewhere() {
-        for (i, one) in STRATEGIES.iter().enumerate() {
-            for other in &STRATEGIES[i + 1..] {
-                let (a, b) = ((one.make)(), (other.make)());
+    fn any_two_strategies_differ() {
+        for (i, first) in STRATEGIES.iter().enumerate() {
+            for second in &STRATEGIES[i + 1..] {
+                let (a, b) = ((first.make)(), (second.make)());
                 let differ = inputs().iter().any(|input| a.next_rows(input) != b.next_rows(input));
-                assert!(differ, "{} and {} never differ", one.name, other.name);
+                assert!(differ, "{} and {} never differ", first.name, second.name);
             }
         }
     }
 
     #[test]
     fn strategies_are_found_by_name() {
-        for line in STRATEGIES {
-            assert_eq!(by_name(line.name).map(|strategy| strategy.name()), Some(line.name));
+        for entry in STRATEGIES {
+            assert_eq!(by_name(entry.name).map(|strategy| strategy.name()), Some(entry.name));
         }
         assert!(by_name("Fixed").is_none());
         assert!(by_name("").is_none());

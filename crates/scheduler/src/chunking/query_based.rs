@@ -1,8 +1,9 @@
-//! `query_based`: a tenth of what was asked for, so that any answer takes about ten chunks, within limits.
+//! The `query_based` strategy. A chunk is a tenth of the query's limit or estimated size, within bounds, so that a
+//! result has about ten chunks.
 
 use super::{Chunking, ChunkingInput};
 
-/// The most rows of a chunk, unless `chunk_size` itself is more.
+/// The maximum number of rows per chunk, unless `chunk_size` is larger.
 const ROWS_MAX: usize = 500;
 
 pub(super) struct QueryBasedChunking;
@@ -21,11 +22,11 @@ impl Chunking for QueryBasedChunking {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::estimate_of;
+    use super::super::tests::input_with_estimate;
     use super::*;
 
     #[test]
-    fn a_tenth_of_the_limit_or_of_the_estimate() {
+    fn uses_a_tenth_of_the_limit_or_estimate() {
         for (limit, estimate, base, rows) in [
             (Some(3_000), 1_000_000, 200, 300),
             (Some(10), 1_000_000, 200, 200),
@@ -34,7 +35,7 @@ mod tests {
             (None, 0, 200, 200),
             (None, 1_000_000, 800, 800),
         ] {
-            let input = ChunkingInput { limit, base, ..estimate_of(estimate) };
+            let input = ChunkingInput { limit, base, ..input_with_estimate(estimate) };
             assert_eq!(QueryBasedChunking.next_rows(&input), rows, "limit {limit:?}, estimate {estimate}, base {base}");
         }
     }

@@ -1,42 +1,46 @@
-//! One level of shares: members side by side, each with a weight and a virtual time, which is what it was served
-//! divided by its weight. Whoever is behind comes first.
+//! One level of the scheduling hierarchy, implementing start-time fair queueing.
 //!
-//! This is start-time fair queueing. The level's own time is that of the member served last, when its service began. A
-//! member that comes back from idling starts there: it gets no credit for the time in which it wanted nothing. A member
-//! that was served beyond it keeps that debt. While two members both want service, what they get divided by their
-//! weights never differs by more than one service of each, times the number of servers: only the one behind is served,
-//! so it can pull ahead by no more than what it was just given.
+//! Each member has a weight and a *virtual time*, which is the service it has received divided by its weight. The ready
+//! member with the lowest virtual time is served next.
 //!
-//! A level may grant a small *credit*: who comes back starts that far behind the level's time at most, but never behind
-//! where it stood itself. So it can take up at once what it left to others just before, which makes bursts of a modest
-//! member quick, and over any time it gets at most its share and once the credit. Not to be granted where anybody can
-//! make a new member.
+//! The level's own virtual time is the start time of the most recently served member. A member that returns from idling
+//! starts at that time, so it earns no credit while idle. A member that was served beyond that time keeps its *debt*.
 //!
-//! Bounded: idle members without debt are forgotten at once, of those with debt the newest [`DEBTORS_MAX`] or so are
-//! kept, the least debts going first; when nobody wants anything all start level again.
+//! While two members are backlogged, their weighted service differs by at most one job of each, times the number of
+//! servers. This holds because only the member that is behind is served, so it can get ahead by at most the jobs just
+//! dispatched.
+//!
+//! A level may grant a small *credit*. A returning member then starts up to that far behind the level's time, but never
+//! before its own previous time. It can thus reclaim service that it recently left unused, which speeds up the bursts
+//! of a light user. Over any interval, it receives at most its share plus the credit. Do not grant credit on a level
+//! where clients can create members freely.
+//!
+//! Memory is bounded. Idle members without debt are removed immediately. At most [`DEBTORS_MAX`] idle members with debt
+//! are retained, and the smallest debts are dropped first. When all members are idle, all debts are cleared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Idle members with a debt that are remembered.
+/// The maximum number of idle members whose debt is retained.
 pub const DEBTORS_MAX: usize = 1024;
 
-/// Service divided by weight, in picoseconds of a core at the highest weight, 1000. 128 bits never run over.
+/// Service divided by weight. One unit is a picosecond of CPU time at weight 1, or a nanosecond at the maximum weight
+/// of 1000. 128 bits cannot overflow in practice.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VirtualTime(u128);
 
 impl VirtualTime {
-    /// So much service later, for a member of this weight.
+    /// Advances the time by `cost` of service to a member of this weight.
     pub fn plus(self, cost: Duration, weight: u32) -> VirtualTime {
         VirtualTime(self.0.saturating_add(virtual_cost(cost, weight)))
     }
 
-    /// So much service earlier.
+    /// Moves the time back by `cost` of service to a member of this weight.
     pub fn minus(self, cost: Duration, weight: u32) -> VirtualTime {
         VirtualTime(self.0.saturating_sub(virtual_cost(cost, weight)))
     }
 
-    /// How far it is ahead of another time, as service of a member of weight 1.
+    /// Returns how far this time is ahead of `other`, as service at weight 1.
     pub fn ahead_of(self, other: VirtualTime) -> Duration {
         Duration::from_nanos(u64::try_from(self.0.saturating_sub(other.0) / 1000).unwrap_or(u64::MAX))
     }
@@ -49,18 +53,18 @@ fn virtual_cost(cost: Duration, weight: u32) -> u128 {
 struct Member<C> {
     time: VirtualTime,
     weight: u32,
-    /// What waits or is being served. At 0 the member is idle.
-    users: usize,
+    /// The number of queued or running jobs. The member is idle at 0.
+    jobs: usize,
     is_ready: bool,
     inner: C,
 }
 
-/// Members of one level; each carries something of the caller's, `C`.
+/// A set of members that share service by weight. Each member stores a value of type `C` for the caller.
 pub struct Level<K, C = ()> {
     members: BTreeMap<K, Member<C>>,
-    /// Those with something to serve, the next first.
+    /// The members with queued work, in scheduling order.
     ready: BTreeSet<(VirtualTime, K)>,
-    /// Those that are idle and ahead, the least first.
+    /// The idle members with debt, smallest debt first.
     debtors: BTreeSet<(VirtualTime, K)>,
     now: VirtualTime,
     credit: Duration,
@@ -74,7 +78,7 @@ impl<K, C> Default for Level<K, C> {
 }
 
 impl<K, C> Level<K, C> {
-    /// A level that grants a credit, told as service of a member of weight 1.
+    /// Creates a level that grants `credit`, expressed as service at weight 1.
     pub fn with_credit(credit: Duration) -> Level<K, C> {
         let (members, ready, debtors) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         Level { members, ready, debtors, now: VirtualTime::default(), credit, active: 0 }
@@ -82,49 +86,49 @@ impl<K, C> Level<K, C> {
 }
 
 impl<K: Ord + Clone, C: Default> Level<K, C> {
-    /// One more thing of this member's waits. Its newest weight counts.
+    /// Registers one job of a member, updates the member's weight, and returns its stored value.
     pub fn join(&mut self, key: &K, weight: u32) -> &mut C {
         let start = self.start();
         let member = self.members.entry(key.clone()).or_insert_with(|| Member {
             time: start,
             weight,
-            users: 0,
+            jobs: 0,
             is_ready: false,
             inner: C::default(),
         });
-        if member.users == 0 {
+        if member.jobs == 0 {
             self.debtors.remove(&(member.time, key.clone()));
             member.time = member.time.max(start);
             self.active += 1;
         }
-        member.users += 1;
+        member.jobs += 1;
         member.weight = weight;
         &mut member.inner
     }
 
-    /// One thing that had joined is done, or not wanted any more.
+    /// Unregisters one job that has finished or was cancelled.
     pub fn leave(&mut self, key: &K) {
-        let member = self.members.get_mut(key).expect("who leaves has joined");
-        member.users -= 1;
-        if member.users > 0 {
+        let member = self.members.get_mut(key).expect("a member must join before it leaves");
+        member.jobs -= 1;
+        if member.jobs > 0 {
             return;
         }
         self.active -= 1;
         let time = member.time;
         if self.active > 0 {
             self.debtors.insert((time, key.clone()));
-            self.forget();
+            self.prune_debtors();
             return;
         }
-        // Nobody is left to whom a debt would matter.
+        // All members are idle, so debts no longer matter.
         self.now = self.members.values().map(|member| member.time).max().unwrap_or(self.now).max(self.now);
         self.members.clear();
         self.debtors.clear();
     }
 
-    /// Whether the member has something to serve.
+    /// Sets whether the member has queued work.
     pub fn set_ready(&mut self, key: &K, ready: bool) {
-        let member = self.members.get_mut(key).expect("who is ready has joined");
+        let member = self.members.get_mut(key).expect("a member must join before it becomes ready");
         if ready && !member.is_ready {
             self.ready.insert((member.time, key.clone()));
         } else if !ready && member.is_ready {
@@ -133,95 +137,96 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
         member.is_ready = ready;
     }
 
-    /// Who comes next of those that are ready.
+    /// Returns the ready member with the lowest virtual time.
     pub fn first(&self) -> Option<&K> {
         self.ready.first().map(|(_, key)| key)
     }
 
-    /// The member's service begins: the level's time comes up to it.
+    /// Starts serving a member, which advances the level's virtual time to the member's.
     pub fn begin(&mut self, key: &K) {
         self.now = self.now.max(self.time(key));
-        self.forget();
+        self.prune_debtors();
     }
 
-    /// The member is no further behind the level's time than this from now on, as service of a member of weight 1.
-    pub fn bring_within(&mut self, key: &K, lag: Duration) {
-        let least = self.now.minus(lag, 1);
-        self.set_time(key, |time, _| time.max(least));
+    /// Advances the member's time so that it trails the level's time by at most `lag`, expressed as service at weight
+    /// 1.
+    pub fn limit_lag(&mut self, key: &K, lag: Duration) {
+        let earliest = self.now.minus(lag, 1);
+        self.set_time(key, |time, _| time.max(earliest));
     }
 
-    /// The member was served so much. One that is idle is charged as well, as long as there are others.
+    /// Charges a member for `cost` of service. An idle member is charged too, provided that another member is active.
     pub fn charge(&mut self, key: &K, cost: Duration, weight: u32) {
         if !self.members.contains_key(key) {
             if self.active == 0 || cost.is_zero() {
                 return;
             }
-            let member = Member { time: self.start(), weight, users: 0, is_ready: false, inner: C::default() };
+            let member = Member { time: self.start(), weight, jobs: 0, is_ready: false, inner: C::default() };
             self.members.insert(key.clone(), member);
         }
         self.set_time(key, |time, weight| time.plus(cost, weight));
     }
 
-    /// The member was charged so much too much. It was charged before and is not idle, so it comes back to where it
-    /// would be without that charge, and gains nothing by it.
+    /// Refunds an overcharge to an active member. Its time returns to the value it would have had without that charge,
+    /// so a refund never creates credit.
     pub fn refund(&mut self, key: &K, cost: Duration) {
         if self.members.contains_key(key) {
             self.set_time(key, |time, weight| time.minus(cost, weight));
         }
     }
 
-    /// The member's virtual time; if it is idle, that at which it would start.
+    /// Returns the member's virtual time or, if it is idle, the time at which it would start.
     pub fn time(&self, key: &K) -> VirtualTime {
         match self.members.get(key) {
-            Some(member) if member.users > 0 => member.time,
+            Some(member) if member.jobs > 0 => member.time,
             Some(member) => member.time.max(self.start()),
             None => self.start(),
         }
     }
 
-    /// How far a member is behind the level's time, as service of a member of weight 1.
-    pub fn behind(&self, key: &K) -> Duration {
+    /// Returns how far a member trails the level's time, as service at weight 1.
+    pub fn lag(&self, key: &K) -> Duration {
         self.now.ahead_of(self.time(key))
     }
 
-    /// What the member carries.
+    /// Returns the value stored for a member.
     pub fn get(&self, key: &K) -> Option<&C> {
         self.members.get(key).map(|member| &member.inner)
     }
 
-    /// What the member carries.
+    /// Returns the value stored for a member, mutably.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut C> {
         self.members.get_mut(key).map(|member| &mut member.inner)
     }
 
-    /// Members that are remembered.
-    pub fn remembered(&self) -> usize {
+    /// Returns the number of tracked members, including idle debtors.
+    pub fn member_count(&self) -> usize {
         self.members.len()
     }
 
-    /// Where a member starts that has no debt.
+    /// Returns the start time of a member without debt.
     fn start(&self) -> VirtualTime {
         self.now.minus(self.credit, 1)
     }
 
-    fn set_time(&mut self, key: &K, new: impl FnOnce(VirtualTime, u32) -> VirtualTime) {
+    fn set_time(&mut self, key: &K, update: impl FnOnce(VirtualTime, u32) -> VirtualTime) {
         let Some(member) = self.members.get_mut(key) else { return };
         let before = member.time;
-        member.time = new(before, member.weight);
+        member.time = update(before, member.weight);
         let after = member.time;
         if member.is_ready {
             self.ready.remove(&(before, key.clone()));
             self.ready.insert((after, key.clone()));
         }
-        if member.users == 0 {
+        if member.jobs == 0 {
             self.debtors.remove(&(before, key.clone()));
             self.debtors.insert((after, key.clone()));
-            self.forget();
+            self.prune_debtors();
         }
     }
 
-    /// Takes out who is idle and would start at the level's time anyway, and the least debts beyond the bound.
-    fn forget(&mut self) {
+    /// Removes idle members whose debt has been paid off, and the smallest debtors beyond [`DEBTORS_MAX`].
+    fn prune_debtors(&mut self) {
         let start = self.start();
         while let Some((time, key)) = self.debtors.first()
             && (*time <= start || self.debtors.len() > DEBTORS_MAX)

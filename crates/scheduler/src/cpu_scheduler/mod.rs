@@ -1,18 +1,22 @@
-//! Whose work a node does next: zones to scan, plans to make and to compute, chunks to encode.
+//! Hierarchical start-time fair queueing of a node's CPU work: zone scans, planning, plan execution and chunk encoding.
 //!
-//! Decides the order; leaves running and measuring to [`crate::cpu_pool`]. Turns are shared by flows, in a flow by its
-//! clients, for a client by its queries, each level as [`level::Level`] says. What a turn costs is known when it is
-//! done, so each is charged what the query's last one cost, and put right afterwards: that way a flow with many threads
-//! at work does not look as if it had nothing yet. A query that has just come in has been served least of its client's
-//! queries, so it takes every second turn beside a giant of the same client, and finishes within twice its own turns.
-//! Flows, which nobody can make up, are granted a small credit.
+//! This module chooses the order of jobs, and [`crate::cpu_pool`] runs and times them. CPU time is divided among flows,
+//! within a flow among its clients, and within a client among its queries. Each tier is a [`level::Level`].
 //!
-//! Work without a share (weight 0) is done in the order of its arrival, as one lane among the flows.
+//! The cost of a job is known only when it completes. At dispatch, a job is therefore charged the cost of its query's
+//! previous job, and the charge is corrected afterwards. Otherwise a flow with many running jobs would appear to have
+//! received no service.
 //!
-//! A turn costs O(log n) of what waits. Bounded by its users: a scan queues a few jobs for each of the node's
-//! threads, and each running query and each reader waits for one turn at a time.
+//! A new query has received the least service among its client's queries. It therefore alternates with a long query of
+//! the same client and finishes within twice its own number of jobs. Flows receive a small burst credit, which is safe
+//! because clients cannot create flows. Work with weight 0 runs in arrival order and competes as a single lane
+//! alongside the flows.
 //!
-//! Invariant: what was pushed comes out once; when all is done nothing is remembered but the time.
+//! Dispatching takes O(log n) time in the amount of waiting work. Callers bound the queue: a scan queues a few jobs per
+//! thread, and each running query and each result stream waits for one time slice at a time.
+//!
+//! Invariants: every pushed job is dispatched exactly once, and only the virtual time is retained when all work is
+//! complete.
 
 pub mod level;
 
@@ -24,42 +28,44 @@ use overlay_core::api::query_id::QueryId;
 use crate::share::{Flow, Share};
 use level::Level;
 
-/// What a query's first turn is taken to cost: about a zone.
-const TURN_UNKNOWN: Duration = Duration::from_micros(500);
+/// The cost assumed for a query's first job: about one zone scan.
+const INITIAL_JOB_COST: Duration = Duration::from_micros(500);
 
-/// What a turn costs at least: about what giving it takes. So no work is free, however coarse the clock.
-const TURN_MIN: Duration = Duration::from_micros(1);
+/// The minimum cost of a job, roughly the dispatch overhead. It ensures that no work is free, even with a coarse clock.
+const JOB_COST_MIN: Duration = Duration::from_micros(1);
 
-/// How much of what a flow left to others just before it may take up at once. A modest team's queries come in bursts:
-/// without this each burst would be served at the team's share, half a node beside one other, however little the team
-/// asked for in the last second. Higher makes bursts quicker and lets one delay the others for longer; it bounds by how
-/// much a second's service can be off the share.
+/// The amount of recently unused service that a flow may reclaim in a burst.
+///
+/// A light team's queries arrive in bursts. Without credit, each burst would be limited to the team's share (half the
+/// node against one competitor), however little the team used in the last second. A higher value speeds up bursts but
+/// lets them delay other flows for longer. It also bounds how far one second of service can deviate from the fair
+/// share.
 const CREDIT: Duration = Duration::from_millis(40);
 
-/// What takes turns with the others: a flow, or all the work that has no share.
+/// A member of the top level: a flow, or all work with weight 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Arrival,
     Flow(Flow),
 }
 
-/// Work of one query that waits.
+/// The queued jobs of one query.
 struct Jobs<T> {
     waiting: VecDeque<T>,
-    /// What its last turn cost.
-    typical: Duration,
+    /// The cost of the query's last job, used as the estimate for the next.
+    last_cost: Duration,
 }
 
 impl<T> Default for Jobs<T> {
     fn default() -> Jobs<T> {
-        Jobs { waiting: VecDeque::new(), typical: TURN_UNKNOWN }
+        Jobs { waiting: VecDeque::new(), last_cost: INITIAL_JOB_COST }
     }
 }
 
-/// At which end of its query's queue a job is put.
+/// The end of its query's queue at which a job is inserted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueEnd {
-    /// The rest of one that was begun.
+    /// Used for the continuation of a job that has yielded.
     Front,
     Back,
 }
@@ -67,13 +73,13 @@ pub enum QueueEnd {
 type QueryLevel<T> = Level<QueryId, Jobs<T>>;
 type ClientLevel<T> = Level<u64, QueryLevel<T>>;
 
-/// All work that waits for a turn.
+/// A fair queue of jobs of type `T`.
 pub struct CpuScheduler<T> {
     lanes: Level<Lane, ClientLevel<T>>,
     waiting: usize,
 }
 
-/// A turn that was given, to be handed back to [`CpuScheduler::done`].
+/// Identifies a dispatched job. It must be passed to [`CpuScheduler::complete`].
 #[derive(Debug)]
 pub struct Ticket {
     lane: Lane,
@@ -88,17 +94,17 @@ impl<T> Default for CpuScheduler<T> {
     }
 }
 
-const OWED: &str = "what waits or is served has joined at every level";
+const HAS_JOINED: &str = "a queued or running job is registered at every level";
 
 impl<T> CpuScheduler<T> {
-    /// Work arrives.
+    /// Adds a job at the back of its query's queue.
     pub fn push(&mut self, share: &Share, job: T) {
         self.push_at(QueueEnd::Back, share, job);
     }
 
-    /// The same, at either end of its query's queue.
+    /// Adds a job at the given end of its query's queue.
     pub fn push_at(&mut self, end: QueueEnd, share: &Share, job: T) {
-        let (lane, client, query) = members(share);
+        let (lane, client, query) = level_keys(share);
         let clients = self.lanes.join(&lane, share.weight.max(1));
         let queries = clients.join(&client, 1);
         let waiting = &mut queries.join(&query, 1).waiting;
@@ -112,16 +118,16 @@ impl<T> CpuScheduler<T> {
         self.waiting += 1;
     }
 
-    /// The work whose turn it is. It is being served until [`CpuScheduler::done`].
-    pub fn give(&mut self) -> Option<(Ticket, T)> {
+    /// Dequeues the next job in fair-queueing order. Call [`CpuScheduler::complete`] when it finishes.
+    pub fn dispatch(&mut self) -> Option<(Ticket, T)> {
         let lane = self.lanes.first()?.clone();
-        let clients = self.lanes.get_mut(&lane).expect(OWED);
+        let clients = self.lanes.get_mut(&lane).expect(HAS_JOINED);
         let client = *clients.first().expect("a ready lane has a ready client");
-        let queries = clients.get_mut(&client).expect(OWED);
+        let queries = clients.get_mut(&client).expect(HAS_JOINED);
         let query = *queries.first().expect("a ready client has a ready query");
-        let jobs = queries.get_mut(&query).expect(OWED);
+        let jobs = queries.get_mut(&query).expect(HAS_JOINED);
         let job = jobs.waiting.pop_front().expect("a ready query has work");
-        let (charged, has_more) = (jobs.typical, !jobs.waiting.is_empty());
+        let (charged, has_more) = (jobs.last_cost, !jobs.waiting.is_empty());
 
         queries.begin(&query);
         queries.charge(&query, charged, 1);
@@ -138,20 +144,20 @@ impl<T> CpuScheduler<T> {
         Some((Ticket { lane, client, query, charged }, job))
     }
 
-    /// The same, but only to work of which this is so, and of a flow that has been served at least so much less than
-    /// those that are served now, by its weight.
-    pub fn give_if_behind(&mut self, by: Duration, is_it: impl Fn(&T) -> bool) -> Option<(Ticket, T)> {
+    /// Dispatches the next job only if it satisfies `predicate` and its flow trails the flows being served by at least
+    /// `lag_min` of weighted service.
+    pub fn dispatch_if_lagging(&mut self, lag_min: Duration, predicate: impl Fn(&T) -> bool) -> Option<(Ticket, T)> {
         let lane = self.lanes.first()?;
         let clients = self.lanes.get(lane)?;
         let queries = clients.get(clients.first()?)?;
         let next = queries.get(queries.first()?)?.waiting.front()?;
-        let is_behind = self.lanes.behind(lane) >= by;
-        (is_behind && is_it(next)).then(|| self.give()).flatten()
+        let is_behind = self.lanes.lag(lane) >= lag_min;
+        (is_behind && predicate(next)).then(|| self.dispatch()).flatten()
     }
 
-    /// Whether the next turn goes to another query than the share's.
-    pub fn is_for_another(&self, share: &Share) -> bool {
-        let (own, client, query) = members(share);
+    /// Returns whether the next job belongs to a query other than that of `share`.
+    pub fn is_other_query_next(&self, share: &Share) -> bool {
+        let (own, client, query) = level_keys(share);
         let Some(lane) = self.lanes.first() else { return false };
         let clients = self.lanes.get(lane);
         let queries = clients.and_then(|clients| clients.get(clients.first()?));
@@ -160,54 +166,55 @@ impl<T> CpuScheduler<T> {
             || queries.and_then(Level::first) != Some(&query)
     }
 
-    /// Whether the next turn goes to another flow than the share's.
-    pub fn is_for_another_flow(&self, share: &Share) -> bool {
-        self.lanes.first().is_some_and(|lane| *lane != members(share).0)
+    /// Returns whether the next job belongs to a flow other than that of `share`.
+    pub fn is_other_flow_next(&self, share: &Share) -> bool {
+        self.lanes.first().is_some_and(|lane| *lane != level_keys(share).0)
     }
 
-    /// A turn has ended, and took so long.
-    pub fn done(&mut self, ticket: Ticket, took: Duration) {
+    /// Completes a dispatched job and corrects its charge to the measured time.
+    pub fn complete(&mut self, ticket: Ticket, elapsed: Duration) {
         let Ticket { lane, client, query, charged } = ticket;
-        let took = took.max(TURN_MIN);
-        let clients = self.lanes.get_mut(&lane).expect(OWED);
-        let queries = clients.get_mut(&client).expect(OWED);
-        queries.get_mut(&query).expect(OWED).typical = took;
-        settle(queries, &query, charged, took);
-        settle(clients, &client, charged, took);
-        settle(&mut self.lanes, &lane, charged, took);
+        let elapsed = elapsed.max(JOB_COST_MIN);
+        let clients = self.lanes.get_mut(&lane).expect(HAS_JOINED);
+        let queries = clients.get_mut(&client).expect(HAS_JOINED);
+        queries.get_mut(&query).expect(HAS_JOINED).last_cost = elapsed;
+        settle(queries, &query, charged, elapsed);
+        settle(clients, &client, charged, elapsed);
+        settle(&mut self.lanes, &lane, charged, elapsed);
     }
 
-    /// The share's flow has cost so much beside its turns.
+    /// Charges the share's flow for CPU time used outside scheduled jobs.
     pub fn charge(&mut self, share: &Share, cost: Duration) {
         if share.weight > 0 {
             self.lanes.charge(&Lane::Flow(share.flow.clone()), cost, share.weight);
         }
     }
 
-    /// Work that waits.
+    /// Returns the number of queued jobs.
     pub fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Flows, or lanes, that are remembered.
-    pub fn remembered(&self) -> usize {
-        self.lanes.remembered()
+    /// Returns the number of tracked lanes.
+    pub fn lane_count(&self) -> usize {
+        self.lanes.member_count()
     }
 }
 
-/// The member of each level that a share belongs to.
-fn members(share: &Share) -> (Lane, u64, QueryId) {
+/// Returns the share's key at each level.
+fn level_keys(share: &Share) -> (Lane, u64, QueryId) {
     match share.weight {
         0 => (Lane::Arrival, 0, QueryId(0)),
         _ => (Lane::Flow(share.flow.clone()), share.client, share.query),
     }
 }
 
-fn settle<K: Ord + Clone, C: Default>(level: &mut Level<K, C>, key: &K, charged: Duration, took: Duration) {
-    if took >= charged {
-        level.charge(key, took - charged, 1);
+/// Replaces the estimated charge with the measured time, and unregisters the job.
+fn settle<K: Ord + Clone, C: Default>(level: &mut Level<K, C>, key: &K, charged: Duration, elapsed: Duration) {
+    if elapsed >= charged {
+        level.charge(key, elapsed - charged, 1);
     } else {
-        level.refund(key, charged - took);
+        level.refund(key, charged - elapsed);
     }
     level.leave(key);
 }

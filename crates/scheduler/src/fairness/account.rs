@@ -1,11 +1,13 @@
-//! What every flow and every client got: one account for all strategies, kept when the strategy is switched.
+//! Tracks the service that each flow and client has received. All strategies share one account, which persists when the
+//! strategy changes.
 //!
-//! Charged is cost, never a count of requests. A query is charged an estimate when it starts, more as soon as it is
-//! measured to cost more, and gets back at its end what was charged too much. Only its own charges are given back, so
-//! an estimate never turns into credit. Virtual times are those of [`Level`]: what was charged divided by the weight,
-//! without credit for idling.
+//! Queries are charged by cost and never by request count. A query is charged an estimate when it starts, and more as
+//! soon as its measured cost exceeds the estimate. Any excess is refunded when it finishes. A query's refund never
+//! exceeds its own charges, so an estimate cannot turn into credit. Virtual times follow [`Level`]: the charges divided
+//! by the weight, with no credit for idle time.
 //!
-//! Bounded: flows are those of the configuration, and of each the clients with queries and some with debts.
+//! Memory is bounded: the flows come from the configuration, and each tracks only its active clients and a limited
+//! number of debtors.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,64 +18,65 @@ use super::cost::Cost;
 use crate::cpu_scheduler::level::{Level, VirtualTime};
 use crate::share::{Flow, Share};
 
-/// What the first query of a flow is taken to cost.
-const QUERY_UNKNOWN: Duration = Duration::from_millis(1);
-/// How much of an average the newest value makes up.
-const NEWEST: f64 = 0.125;
-/// A query that cost more is a *long* one: several times what a scan of a million rows takes. Less, and queries of
-/// usual length all run at the same time under load and end together, late. More, and what is small waits longer for a
-/// flow's first giants.
-const LONG: Duration = Duration::from_millis(250);
-/// For how long work on an answer counts as a backlog once it is done: several times what its bytes take to be sent on a busy
-/// host. Less: a flow whose answers are written piece by piece wants nothing in between, and loses what it was behind. More:
-/// others are held for longer by a reader that has stopped.
-const LINGERS: Duration = Duration::from_millis(50);
-/// How far a flow falls behind while none of its queries waits: it takes no more than its readers or holders let it, so what
-/// others get meanwhile is not at its cost. Several times the lead at which those are held. Without a bound a reader who
-/// trickles for an hour would have the next hour to himself.
+/// The cost assumed for the first query of a flow.
+const INITIAL_QUERY_COST: Duration = Duration::from_millis(1);
+/// The weight of the newest sample in an exponential moving average.
+const SMOOTHING: f64 = 0.125;
+/// The cost above which a query is *long*: several times the cost of scanning a million rows. With a lower value,
+/// ordinary queries would all run concurrently under load and all finish late. With a higher value, short queries would
+/// wait longer behind a flow's first long queries.
+const LONG_QUERY_COST: Duration = Duration::from_millis(250);
+/// The time for which finished work on a result still counts as a backlog: several times the time to send its bytes on
+/// a busy host. With a lower value, a flow that streams results would appear idle between chunks and lose its claim to
+/// service. With a higher value, a stalled client would throttle other flows for longer.
+const LINGER_TIME: Duration = Duration::from_millis(50);
+/// The maximum lag that a flow can accumulate while it has no queued queries. Such a flow is limited by its clients or
+/// replica nodes, so the service that other flows receive is not at its expense. The value is several times the lead at
+/// which other flows are throttled. Without a bound, a client that read slowly for an hour would monopolize the next
+/// hour.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
-/// What runs now, and what it cost so far.
+/// The running queries and accumulated cost of all flows.
 #[derive(Default)]
 pub struct Account {
-    flows: BTreeMap<Flow, Standing>,
+    flows: BTreeMap<Flow, FlowAccount>,
     shares: Level<Flow, Level<u64>>,
     running: usize,
 }
 
-/// How it stands with one flow.
+/// The account of one flow.
 #[derive(Debug, Default)]
-struct Standing {
-    /// Queries, and work on answers.
+struct FlowAccount {
+    /// The number of queued queries plus pending work items on results.
     waiting: usize,
-    /// How many of those are work on answers, what lingers included.
-    working: usize,
-    /// Whose work was the last to be done, and until when it counts as if it still waited.
+    /// The part of `waiting` that is work on results, including lingering work.
+    result_work: usize,
+    /// The share whose result work finished last, and the time until which it still counts as waiting.
     lingering: Option<(Share, Moment)>,
     running: usize,
-    /// Those of them that are not long, and by client; none that has none.
-    brief: usize,
-    brief_of: BTreeMap<u64, usize>,
+    /// The number of running queries that are not long, in total and per client. Clients with none have no entry.
+    short: usize,
+    short_by_client: BTreeMap<u64, usize>,
     weight: u32,
     charged: Duration,
-    /// Averages over its queries; none before the first has ended.
+    /// Moving averages of the cost per query and per row, in nanoseconds. `None` until a query has finished.
     per_query: Option<f64>,
     per_row: Option<f64>,
 }
 
-impl Standing {
-    fn one_brief_less(&mut self, client: u64) {
-        self.brief -= 1;
-        if let Some(count) = self.brief_of.get_mut(&client) {
+impl FlowAccount {
+    fn remove_short(&mut self, client: u64) {
+        self.short -= 1;
+        if let Some(count) = self.short_by_client.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
-                self.brief_of.remove(&client);
+                self.short_by_client.remove(&client);
             }
         }
     }
 }
 
-/// What one query was charged, from its start to its end.
+/// The charges of one running query.
 #[derive(Debug)]
 pub struct Bill {
     share: Share,
@@ -85,134 +88,135 @@ pub struct Bill {
 }
 
 impl Bill {
-    /// Whom it is for.
+    /// Returns the share that is charged.
     pub fn share(&self) -> &Share {
         &self.share
     }
 }
 
-const WAITS: &str = "what starts, leaves or ends has arrived";
+const HAS_ARRIVED: &str = "the flow was registered when its query arrived";
 
 impl Account {
-    /// Running queries of all flows.
-    pub fn total(&self) -> usize {
+    /// Returns the number of running queries of all flows.
+    pub fn total_running(&self) -> usize {
         self.running
     }
 
-    /// Running queries of one flow.
-    pub fn of(&self, flow: &Flow) -> usize {
-        self.flows.get(flow).map_or(0, |standing| standing.running)
+    /// Returns the number of running queries of `flow`.
+    pub fn running_in(&self, flow: &Flow) -> usize {
+        self.flows.get(flow).map_or(0, |account| account.running)
     }
 
-    /// Running queries of one flow that are not long, as far as is known.
-    pub fn brief(&self, flow: &Flow) -> usize {
-        self.flows.get(flow).map_or(0, |standing| standing.brief)
+    /// Returns the number of running queries of `flow` that are not known to be long.
+    pub fn short_queries(&self, flow: &Flow) -> usize {
+        self.flows.get(flow).map_or(0, |account| account.short)
     }
 
-    /// Whether a long query of any flow runs.
-    pub fn has_giant(&self) -> bool {
-        self.flows.values().any(|standing| standing.running > standing.brief)
+    /// Returns whether any flow is running a long query.
+    pub fn has_long_query(&self) -> bool {
+        self.flows.values().any(|account| account.running > account.short)
     }
 
-    /// Brief queries of one flow that are of this client.
-    pub fn brief_of_client(&self, flow: &Flow, client: u64) -> usize {
-        self.flows.get(flow).and_then(|standing| standing.brief_of.get(&client)).copied().unwrap_or(0)
+    /// Returns the number of running queries of one client that are not known to be long.
+    pub fn short_queries_of_client(&self, flow: &Flow, client: u64) -> usize {
+        self.flows.get(flow).and_then(|account| account.short_by_client.get(&client)).copied().unwrap_or(0)
     }
 
-    /// Its weight relative to other flows, at least 1.
+    /// Returns the flow's weight, which is at least 1.
     pub fn weight(&self, flow: &Flow) -> u32 {
-        self.flows.get(flow).map_or(1, |standing| standing.weight)
+        self.flows.get(flow).map_or(1, |account| account.weight)
     }
 
-    /// All that the flow was ever charged, in time of a core.
+    /// Returns the total CPU time charged to the flow.
     pub fn charged(&self, flow: &Flow) -> Duration {
-        self.flows.get(flow).map_or(Duration::ZERO, |standing| standing.charged)
+        self.flows.get(flow).map_or(Duration::ZERO, |account| account.charged)
     }
 
-    /// How far the flow is, and within it the client; whoever is least far comes next.
+    /// Returns the virtual times of the flow and of the client within it. Lower times are served first.
     pub fn virtual_times(&self, share: &Share) -> (VirtualTime, VirtualTime) {
         let clients = self.shares.get(&share.flow);
         (self.shares.time(&share.flow), clients.map_or_else(VirtualTime::default, |level| level.time(&share.client)))
     }
 
-    /// How far a flow of which something waits is ahead of the one that is least far among such, as service of a flow of
-    /// weight 1. Nothing for a flow of which nothing waits: what lingers speaks for its flow, and never against it.
+    /// Returns how far `flow` is ahead of the least served backlogged flow, as service at weight 1.
+    ///
+    /// Returns zero if `flow` has no waiting work. Lingering work can throttle other flows, but never its own.
     pub fn lead(&self, flow: &Flow) -> Duration {
-        let backlogged = || self.flows.iter().filter(|(_, standing)| standing.waiting > 0).map(|(flow, _)| flow);
-        let least = backlogged().map(|flow| self.shares.time(flow)).min();
-        let waits = |standing: &Standing| standing.waiting > usize::from(standing.lingering.is_some());
-        let least = least.filter(|_| self.flows.get(flow).is_some_and(waits));
-        least.map_or(Duration::ZERO, |least| self.shares.time(flow).ahead_of(least))
+        let backlogged = || self.flows.iter().filter(|(_, account)| account.waiting > 0).map(|(flow, _)| flow);
+        let min_time = backlogged().map(|flow| self.shares.time(flow)).min();
+        let has_backlog = |account: &FlowAccount| account.waiting > usize::from(account.lingering.is_some());
+        let min_time = min_time.filter(|_| self.flows.get(flow).is_some_and(has_backlog));
+        min_time.map_or(Duration::ZERO, |min_time| self.shares.time(flow).ahead_of(min_time))
     }
 
-    /// Clients of a flow that are remembered.
+    /// Returns the number of tracked clients of `flow`.
     pub fn clients(&self, flow: &Flow) -> usize {
-        self.shares.get(flow).map_or(0, Level::remembered)
+        self.shares.get(flow).map_or(0, Level::member_count)
     }
 
-    /// A query begins to wait. Its flow's newest weight counts.
-    pub(crate) fn arrives(&mut self, share: &Share) {
+    /// Records the arrival of a query and updates the weight of its flow.
+    pub(crate) fn on_arrival(&mut self, share: &Share) {
         let weight = share.weight.max(1);
-        let standing = self.flows.entry(share.flow.clone()).or_default();
-        standing.weight = weight;
-        standing.waiting += 1;
+        let account = self.flows.entry(share.flow.clone()).or_default();
+        account.weight = weight;
+        account.waiting += 1;
         self.shares.join(&share.flow, weight).join(&share.client, 1);
     }
 
-    /// What waited does so no longer, and is no query that starts.
-    pub(crate) fn leaves(&mut self, share: &Share) {
-        self.flows.get_mut(&share.flow).expect(WAITS).waiting -= 1;
+    /// Records that a query or work item stopped waiting without starting.
+    pub(crate) fn on_departure(&mut self, share: &Share) {
+        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).waiting -= 1;
         self.leave_levels(share);
     }
 
-    /// Work on an answer waits for a core or has one.
-    pub(crate) fn work_waits(&mut self, share: &Share) {
-        self.arrives(share);
-        self.flows.get_mut(&share.flow).expect(WAITS).working += 1;
+    /// Records that work on a result is waiting for a core or running.
+    pub(crate) fn begin_result_work(&mut self, share: &Share) {
+        self.on_arrival(share);
+        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).result_work += 1;
     }
 
-    /// It is done. From `lingers_from` on it counts for [`LINGERS`] more: its bytes are on their way, and the next work
-    /// follows them.
-    pub(crate) fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
-        let Some(now) = lingers_from else { return self.work_leaves(share) };
-        let standing = self.flows.get_mut(&share.flow).expect(WAITS);
-        if let Some((before, _)) = standing.lingering.replace((share.clone(), now + LINGERS)) {
-            self.work_leaves(&before);
+    /// Records that work on a result has finished. If `lingers_from` is set, the work counts as a backlog for another
+    /// [`LINGER_TIME`], because its bytes are still being sent and more work will follow.
+    pub(crate) fn end_result_work(&mut self, share: &Share, lingers_from: Option<Moment>) {
+        let Some(now) = lingers_from else { return self.remove_result_work(share) };
+        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        if let Some((previous, _)) = account.lingering.replace((share.clone(), now + LINGER_TIME)) {
+            self.remove_result_work(&previous);
         }
     }
 
-    /// What has lingered for its time does so no longer.
+    /// Removes lingering work whose grace period has ended.
     pub(crate) fn expire(&mut self, now: Moment) {
-        let over = |standing: &mut Standing| standing.lingering.take_if(|(_, until)| *until <= now);
-        while let Some((share, _)) = self.flows.values_mut().find_map(over) {
-            self.work_leaves(&share);
+        let take_expired = |account: &mut FlowAccount| account.lingering.take_if(|(_, until)| *until <= now);
+        while let Some((share, _)) = self.flows.values_mut().find_map(take_expired) {
+            self.remove_result_work(&share);
         }
     }
 
-    fn work_leaves(&mut self, share: &Share) {
-        self.flows.get_mut(&share.flow).expect(WAITS).working -= 1;
-        self.leaves(share);
+    fn remove_result_work(&mut self, share: &Share) {
+        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).result_work -= 1;
+        self.on_departure(share);
     }
 
     fn leave_levels(&mut self, share: &Share) {
-        self.shares.get_mut(&share.flow).expect(WAITS).leave(&share.client);
+        self.shares.get_mut(&share.flow).expect(HAS_ARRIVED).leave(&share.client);
         self.shares.leave(&share.flow);
     }
 
-    /// A query that waited starts, and is charged what the flow's queries usually cost.
-    pub(crate) fn starts(&mut self, share: &Share) -> Bill {
-        let standing = self.flows.get_mut(&share.flow).expect(WAITS);
-        standing.waiting -= 1;
-        standing.running += 1;
-        standing.brief += 1;
-        *standing.brief_of.entry(share.client).or_default() += 1;
+    /// Records the start of a query and charges it the average cost of its flow's queries.
+    pub(crate) fn on_start(&mut self, share: &Share) -> Bill {
+        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        account.waiting -= 1;
+        account.running += 1;
+        account.short += 1;
+        *account.short_by_client.entry(share.client).or_default() += 1;
         self.running += 1;
-        let estimate = standing.per_query.map_or(QUERY_UNKNOWN, nanos);
-        let clients = self.shares.get_mut(&share.flow).expect(WAITS);
+        let estimate = account.per_query.map_or(INITIAL_QUERY_COST, nanos);
+        let clients = self.shares.get_mut(&share.flow).expect(HAS_ARRIVED);
         clients.begin(&share.client);
         self.shares.begin(&share.flow);
-        for (flow, _) in self.flows.iter().filter(|(_, standing)| standing.waiting == standing.working) {
-            self.shares.bring_within(flow, LAG_MAX);
+        for (flow, _) in self.flows.iter().filter(|(_, account)| account.waiting == account.result_work) {
+            self.shares.limit_lag(flow, LAG_MAX);
         }
         let mut bill = Bill {
             share: share.clone(),
@@ -226,17 +230,17 @@ impl Account {
         bill
     }
 
-    /// The query was planned: so many rows of partitions could not be pruned. Replaces the first estimate by a better
-    /// one if the flow's cost a row is known.
-    pub(crate) fn plans(&mut self, bill: &mut Bill, rows: u64) {
-        let per_row = self.flows.get(&bill.share.flow).and_then(|standing| standing.per_row);
+    /// Refines the estimate of a query after planning, if its flow's cost per row is known. `rows` is the number of
+    /// rows in the unpruned partitions.
+    pub(crate) fn on_planned(&mut self, bill: &mut Bill, rows: u64) {
+        let per_row = self.flows.get(&bill.share.flow).and_then(|account| account.per_row);
         if let Some(per_row) = per_row {
             let estimate = nanos(per_row * rows as f64).max(bill.measured);
             self.set_charged(bill, estimate);
         }
     }
 
-    /// The running query cost so much more, by scanning so many rows.
+    /// Adds measured cost and scanned rows to a running query.
     pub(crate) fn charge(&mut self, bill: &mut Bill, cost: Cost, rows_scanned: u64) {
         bill.measured = bill.measured.saturating_add(cost.core_time());
         bill.cpu = bill.cpu.saturating_add(cost.cpu);
@@ -244,48 +248,49 @@ impl Account {
         if bill.measured > bill.charged {
             self.set_charged(bill, bill.measured);
         }
-        if bill.measured > LONG {
-            self.becomes_long(bill);
+        if bill.measured > LONG_QUERY_COST {
+            self.mark_long(bill);
         }
     }
 
-    /// The running query is a long one from now on, whatever was measured: an operator that does not pause tells
-    /// nothing.
-    pub(crate) fn becomes_long(&mut self, bill: &mut Bill) {
+    /// Marks a running query as long regardless of its measured cost, because an operator that never yields reports
+    /// none.
+    pub(crate) fn mark_long(&mut self, bill: &mut Bill) {
         if !std::mem::replace(&mut bill.is_long, true) {
-            self.flows.get_mut(&bill.share.flow).expect(WAITS).one_brief_less(bill.share.client);
+            self.flows.get_mut(&bill.share.flow).expect(HAS_ARRIVED).remove_short(bill.share.client);
         }
     }
 
-    /// The query has ended: what was measured is charged in the end, and learnt from.
-    pub(crate) fn ends(&mut self, mut bill: Bill) {
+    /// Records the end of a query. Its charge is corrected to the measured cost, which also updates the flow's
+    /// averages.
+    pub(crate) fn on_finish(&mut self, mut bill: Bill) {
         let measured = bill.measured;
         self.set_charged(&mut bill, measured);
         let Bill { share, cpu, rows_scanned, is_long, .. } = bill;
-        let standing = self.flows.get_mut(&share.flow).expect(WAITS);
-        standing.running -= 1;
+        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        account.running -= 1;
         if !is_long {
-            standing.one_brief_less(share.client);
+            account.remove_short(share.client);
         }
         self.running -= 1;
-        learn(&mut standing.per_query, measured.as_nanos() as f64);
+        update_average(&mut account.per_query, measured.as_nanos() as f64);
         if rows_scanned > 0 {
-            learn(&mut standing.per_row, cpu.as_nanos() as f64 / rows_scanned as f64);
+            update_average(&mut account.per_row, cpu.as_nanos() as f64 / rows_scanned as f64);
         }
         self.leave_levels(&share);
     }
 
-    /// Cost of a flow that is no query's. Nothing is kept of its client.
+    /// Charges a flow for cost that belongs to no query. No state is retained for the client.
     pub(crate) fn charge_flow(&mut self, share: &Share, cost: Cost) {
         let cost = cost.core_time();
-        if let Some(standing) = self.flows.get_mut(&share.flow) {
-            standing.charged += cost;
+        if let Some(account) = self.flows.get_mut(&share.flow) {
+            account.charged += cost;
         }
         self.shares.charge(&share.flow, cost, share.weight.max(1));
     }
 
-    /// Cost that comes up after the query's end: its result is held and sent.
-    pub(crate) fn charge_afterwards(&mut self, share: &Share, cost: Cost) {
+    /// Charges cost that arises after a query has finished, from storing and sending its result.
+    pub(crate) fn charge_after_finish(&mut self, share: &Share, cost: Cost) {
         self.charge_flow(share, cost);
         if let Some(clients) = self.shares.get_mut(&share.flow) {
             clients.charge(&share.client, cost.core_time(), 1);
@@ -294,18 +299,18 @@ impl Account {
 
     fn set_charged(&mut self, bill: &mut Bill, charged: Duration) {
         let share = &bill.share;
-        let standing = self.flows.get_mut(&share.flow).expect(WAITS);
-        let clients = self.shares.get_mut(&share.flow).expect(WAITS);
+        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        let clients = self.shares.get_mut(&share.flow).expect(HAS_ARRIVED);
         if charged >= bill.charged {
-            let more = charged - bill.charged;
-            standing.charged += more;
-            clients.charge(&share.client, more, 1);
-            self.shares.charge(&share.flow, more, standing.weight);
+            let increase = charged - bill.charged;
+            account.charged += increase;
+            clients.charge(&share.client, increase, 1);
+            self.shares.charge(&share.flow, increase, account.weight);
         } else {
-            let less = bill.charged - charged;
-            standing.charged = standing.charged.saturating_sub(less);
-            clients.refund(&share.client, less);
-            self.shares.refund(&share.flow, less);
+            let refund = bill.charged - charged;
+            account.charged = account.charged.saturating_sub(refund);
+            clients.refund(&share.client, refund);
+            self.shares.refund(&share.flow, refund);
         }
         bill.charged = charged;
     }
@@ -315,8 +320,8 @@ fn nanos(nanos: f64) -> Duration {
     Duration::from_nanos(nanos as u64)
 }
 
-fn learn(average: &mut Option<f64>, newest: f64) {
-    *average = Some(average.map_or(newest, |average| average + NEWEST * (newest - average)));
+fn update_average(average: &mut Option<f64>, sample: f64) {
+    *average = Some(average.map_or(sample, |average| average + SMOOTHING * (sample - average)));
 }
 
 #[cfg(test)]

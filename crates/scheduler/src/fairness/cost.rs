@@ -1,43 +1,43 @@
-//! What a query costs, in one currency: time of a core.
+//! The cost of a query, expressed in a single unit: CPU time.
 //!
-//! Requests are never counted: a thousand small queries may cost less than one giant. What a query uses of anything but
-//! cores is turned into core time at a fixed rate, so that hogging memory or the network is no way around a share.
+//! Requests are not counted, because a thousand short queries may cost less than one long query. Memory and network use
+//! are converted to CPU time at fixed rates, so a team cannot exceed its share by using those resources instead.
 
 use std::ops::AddAssign;
 use std::time::Duration;
 
-/// A byte sent costs a nanosecond: about what encoding, checksum and loopback take for it together, and what a link of
-/// 1 GB/s takes. A rate that is too low makes results cheap beside scans; too high, and a team that reads much waits
-/// while cores idle.
+/// The cost of sending one byte, in nanoseconds. This is about the combined cost of encoding, checksumming and loopback
+/// transfer, and also the transfer time at 1 GB/s. A lower rate would make results too cheap relative to scans; a
+/// higher rate would throttle a team that reads large results while cores are idle.
 pub const NANOS_PER_BYTE_SENT: u64 = 1;
 
-/// So many bytes held for a second cost a second of a core: the default of `result_bytes_max`. Who fills all the memory
-/// for results is charged like one who keeps one core busy.
+/// The amount of result memory that costs as much as one busy core. It equals the default `result_bytes_max`, so
+/// filling the result memory is charged like using one core.
 pub const BYTES_HELD_PER_CORE: u64 = 512 << 20;
 
-/// What was used.
+/// The resources used by a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Cost {
-    /// Time on cores, of all nodes together.
+    /// CPU time, summed over all nodes.
     pub cpu: Duration,
     /// Bytes sent over links and to the client.
     pub bytes_sent: u64,
-    /// Bytes of results held, each times the seconds that it was held. Not negative.
+    /// The size of retained results multiplied by their retention time, in byte-seconds. Not negative.
     pub byte_seconds_held: f64,
 }
 
 impl Cost {
-    /// Core time alone.
+    /// Creates a cost that consists only of CPU time.
     pub fn cpu(cpu: Duration) -> Cost {
         Cost { cpu, ..Cost::default() }
     }
 
-    /// Bytes sent alone.
+    /// Creates a cost that consists only of sent bytes.
     pub fn sent(bytes_sent: u64) -> Cost {
         Cost { bytes_sent, ..Cost::default() }
     }
 
-    /// The whole cost as time of a core.
+    /// Returns the total cost, converted to CPU time.
     pub fn core_time(&self) -> Duration {
         let sent = Duration::from_nanos(self.bytes_sent.saturating_mul(NANOS_PER_BYTE_SENT));
         let held = self.byte_seconds_held.max(0.0) * 1e9 / BYTES_HELD_PER_CORE as f64;
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_core_time() {
+    fn converts_all_resources_to_cpu_time() {
         let second = Duration::from_secs(1);
         for (cost, expected) in [
             (Cost::default(), Duration::ZERO),

@@ -1,5 +1,7 @@
-//! `fifo`: first come, first served, up to the common limit. Unfair on purpose: whoever asks most gets most. It is here
-//! to be compared with, and its name in a benchmark says what the others are better than.
+//! The `fifo` strategy: first come, first served, up to the global limit.
+//!
+//! It is deliberately unfair, since the team that submits the most queries receives the most service. It serves as the
+//! baseline in benchmarks.
 
 use super::{Account, Fairness, FairnessLimits, Flow};
 
@@ -11,7 +13,7 @@ impl Fairness for Fifo {
     }
 
     fn may_start(&self, _: &Flow, _: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        account.total() < limits.concurrent_max
+        account.total_running() < limits.concurrent_max
     }
 }
 
@@ -21,7 +23,7 @@ mod tests {
     use crate::fairness::tests::{check_starts, limits};
 
     #[test]
-    fn one_flow_takes_everything() {
+    fn one_flow_can_take_all_permits() {
         check_starts(&Fifo, limits(100, 60), &[(60, 0, true), (99, 0, true), (60, 39, true), (60, 40, false)]);
     }
 }

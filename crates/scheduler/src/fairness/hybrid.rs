@@ -1,10 +1,10 @@
-//! `hybrid`: generous like `weighted` on a node that has room, `strict` from 80 % of `concurrent_max` on.
+//! The `hybrid` strategy: behaves like `weighted` below 80% of `concurrent_max`, and like `strict` from there on.
 
 use super::strict::Strict;
 use super::weighted::WeightedStrategy;
 use super::{Account, Fairness, FairnessLimits, Flow};
 
-/// Tenths of `concurrent_max` from which on each flow is held to its own limit.
+/// The utilization, in tenths of `concurrent_max`, from which the per-flow limit is enforced.
 const STRICT_TENTHS: usize = 8;
 
 pub(super) struct Hybrid;
@@ -15,7 +15,7 @@ impl Fairness for Hybrid {
     }
 
     fn may_start(&self, flow: &Flow, client: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        if account.total() * 10 >= STRICT_TENTHS * limits.concurrent_max {
+        if account.total_running() * 10 >= STRICT_TENTHS * limits.concurrent_max {
             Strict.may_start(flow, client, account, limits)
         } else {
             WeightedStrategy.may_start(flow, client, account, limits)
@@ -29,7 +29,7 @@ mod tests {
     use crate::fairness::tests::{check_starts, limits};
 
     #[test]
-    fn strict_from_80_on() {
+    fn becomes_strict_at_80_percent() {
         check_starts(
             &Hybrid,
             limits(100, 60),
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn other_limits_scale() {
+    fn threshold_scales_with_limits() {
         check_starts(&Hybrid, limits(10, 5), &[(7, 0, true), (8, 0, false), (5, 3, false), (4, 4, true)]);
     }
 }

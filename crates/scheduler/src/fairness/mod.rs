@@ -1,9 +1,16 @@
-//! Which query starts next, when several teams want the same node.
+//! Fairness strategies, which choose the next query to start when teams compete for a node.
 //!
-//! A strategy sees the account of what runs and what it cost, and says of one query whether it may start now, and of
-//! many which is first; when each is asked, and what happens to those that must wait, is [`crate::admission`]'s
-//! business. To add a strategy, write its file and its line in [`STRATEGIES`]: config check, `--help`, contract test
-//! and benches walk that table.
+//! Using the [`Account`] of running queries and their [`Cost`], a strategy decides whether a query may start and which
+//! of several goes first. [`crate::admission`] calls the strategy and manages the queue.
+//!
+//! - `fifo`: first come, first served.
+//! - `strict`: a fixed concurrency limit per team.
+//! - `weighted`: a per-team limit that may be exceeded while other teams are mostly idle.
+//! - `hybrid`: `weighted` under light load and `strict` under heavy load.
+//! - `fair_queue`: hierarchical weighted fair queueing by measured cost.
+//!
+//! To add a strategy, create a submodule and register it in [`STRATEGIES`]. Configuration validation, `--help`, the
+//! contract tests and the benchmarks all use that table.
 
 mod account;
 mod cost;
@@ -20,147 +27,153 @@ pub use cost::Cost;
 
 pub use crate::share::{Flow, Share};
 
-/// What the strategies divide.
+/// The capacity that a strategy divides among flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FairnessLimits {
-    /// `concurrent_max`: queries running at once.
+    /// The maximum number of running queries.
     pub concurrent_max: usize,
-    /// `team_concurrent_max`: those of one flow; a flow that has them waits while others run less. At most
-    /// `concurrent_max` makes sense.
+    /// The maximum number of running queries per flow. A flow at this limit waits even if other flows run fewer. It
+    /// should not exceed `concurrent_max`.
     pub team_concurrent_max: usize,
-    /// Cores that compute for a query at the same time.
+    /// The number of cores that a query can use concurrently.
     pub cores: usize,
-    /// Whether one of them has nothing to do: who starts now takes nothing from anybody.
+    /// Whether a core is idle, so that starting a query would not slow down any other.
     pub is_core_idle: bool,
 }
 
-/// A query that waits.
+/// A queued query, as presented to a strategy.
 #[derive(Debug, Clone, Copy)]
 pub struct Waiting<'a> {
-    /// Its place in the queue, in order of arrival.
+    /// The query's index in the queue, which is in arrival order.
     pub position: usize,
     pub share: &'a Share,
     pub offered: Moment,
-    /// When its time is over, on the same clock.
+    /// The deadline, on the same clock as `offered`.
     pub deadline: Moment,
 }
 
-/// Who has how many places in the queue.
+/// The number of queue slots that each flow occupies.
 #[derive(Debug, Clone, Copy)]
 pub struct QueueOccupancy<'a> {
-    /// All places, `queue_capacity`.
+    /// The total number of slots (`queue_capacity`).
     pub capacity: usize,
-    /// Each flow that waits and the one that arrives: its weight, and its places.
+    /// The (flow, weight, occupied slots) of each flow with queued queries, and of the arriving flow.
     pub flows: &'a [(&'a Flow, u32, usize)],
 }
 
-/// In which order nodes do the work of running queries.
+/// The order in which nodes execute the CPU work of running queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TurnOrder {
-    /// As it comes: who has more queries running gets more.
+pub enum CpuOrder {
+    /// Arrival order. A flow with more running queries receives more CPU time.
     Arrival,
-    /// By shares: flows by weight, then their clients, then their queries.
+    /// Fair queueing: flows by weight, then their clients, then their queries.
     ByShare,
 }
 
 /// A fairness strategy.
 ///
-/// Contract: nothing starts at `concurrent_max`; on an idle node every flow may start (limits are at least 1); the same
-/// account gives the same answer, and what runs less of its own flow, all else equal, never makes a start less likely.
-/// What is picked may start, and if one may start, one is picked. Whoever is displaced has a place, and is another
-/// flow, or another client with more places.
+/// Implementations must satisfy this contract:
+/// - No query starts while `concurrent_max` queries are running.
+/// - On an idle node, every flow may start a query (all limits are at least 1).
+/// - Decisions are deterministic for a given account.
+/// - All else being equal, having fewer running queries never prevents a flow from starting one.
+/// - `pick` returns a query that may start, and returns one whenever any may start.
+/// - A displaced query belongs to another flow, or to another client with more queue slots.
 pub trait Fairness: Send + Sync {
-    /// The name in the configuration.
+    /// Returns the name used in the configuration.
     fn name(&self) -> &'static str;
 
-    /// Whether a query of this client of the flow may start now.
+    /// Returns whether this client of `flow` may start a query now.
     fn may_start(&self, flow: &Flow, client: u64, account: &Account, limits: &FairnessLimits) -> bool;
 
-    /// Whether any client of the flow may: if not, none has to be asked for.
+    /// Returns false if no client of `flow` may start a query, so that the caller can skip checking each client.
     fn may_any_start(&self, _flow: &Flow, _account: &Account, _limits: &FairnessLimits) -> bool {
         true
     }
 
-    /// The position of the one that starts next, of those that wait in order of arrival; none if none may.
+    /// Returns the position of the next query to start, or `None` if none may start. `waiting` is in arrival order.
     fn pick(
         &self,
         waiting: &mut dyn Iterator<Item = Waiting<'_>>,
         account: &Account,
         limits: &FairnessLimits,
     ) -> Option<usize> {
-        let mut may =
+        let mut eligible =
             waiting.filter(|waiting| self.may_start(&waiting.share.flow, waiting.share.client, account, limits));
-        may.next().map(|waiting| waiting.position)
+        eligible.next().map(|waiting| waiting.position)
     }
 
-    /// The queue is full: the flow that gives up a place for the one that arrives, the newest of its client with most.
-    fn displaces(&self, _arriving: &Share, _places: &QueueOccupancy<'_>) -> Option<Flow> {
+    /// Chooses the flow that loses a slot to an arriving query when the queue is full. The newest query of that flow's
+    /// busiest client is evicted.
+    fn displaces(&self, _arriving: &Share, _occupancy: &QueueOccupancy<'_>) -> Option<Flow> {
         None
     }
 
-    /// The queue is full and no other flow gives up a place: whether the client with `most` places of the same flow
-    /// does, for one that has `own`. If not, the one that arrives is refused.
-    fn displaces_client(&self, _own: usize, _most: usize) -> bool {
+    /// Returns whether a client with `own` slots may evict a query of the client with `busiest` slots in the same flow.
+    /// Called when the queue is full and no other flow loses a slot. If it returns false, the arriving query is
+    /// rejected.
+    fn displaces_client(&self, _own: usize, _busiest: usize) -> bool {
         false
     }
 
-    /// How many of its flow that wait would start before one that arrives now, whose client has `own` of them.
+    /// Returns how many of a flow's queued queries would start before a new arrival. `own` is the number queued by the
+    /// arriving client, and `others` yields the numbers of the other clients.
     fn ahead_in_flow(&self, own: usize, others: &mut dyn Iterator<Item = usize>) -> usize {
         own + others.sum::<usize>()
     }
 
-    /// How many of those that wait would start before one that arrives now; `places` counts of its own flow only those
-    /// that would.
-    fn ahead(&self, _arriving: &Share, places: &QueueOccupancy<'_>) -> usize {
-        places.flows.iter().map(|(_, _, count)| *count).sum()
+    /// Returns how many queued queries would start before a new arrival. For the arriving flow, `occupancy` counts only
+    /// the queries that are ahead of it.
+    fn ahead(&self, _arriving: &Share, occupancy: &QueueOccupancy<'_>) -> usize {
+        occupancy.flows.iter().map(|(_, _, count)| *count).sum()
     }
 
-    /// Whose work nodes do next, once queries run.
-    fn turns(&self) -> TurnOrder {
-        TurnOrder::Arrival
+    /// Returns the order in which nodes execute the work of running queries.
+    fn cpu_order(&self) -> CpuOrder {
+        CpuOrder::Arrival
     }
 }
 
-/// One line of the table of strategies.
+/// The registration of a fairness strategy.
 pub struct FairnessStrategy {
-    /// The name in the configuration.
+    /// The name used in the configuration.
     pub name: &'static str,
-    /// Makes the strategy.
+    /// Creates the strategy.
     pub make: fn() -> Box<dyn Fairness>,
-    /// One line for `--help`.
+    /// A one-line description for `--help`.
     pub help: &'static str,
 }
 
-/// Every fairness strategy there is.
+/// All fairness strategies.
 pub const STRATEGIES: &[FairnessStrategy] = &[
     FairnessStrategy {
         name: "strict",
         make: || Box::new(strict::Strict),
-        help: "each team up to its own limit, all together up to the common one",
+        help: "enforce both the per-team and the global concurrency limit",
     },
     FairnessStrategy {
         name: "weighted",
         make: || Box::new(weighted::WeightedStrategy),
-        help: "beyond its own limit while the other teams leave most of theirs idle",
+        help: "let a team exceed its limit while the other teams are mostly idle",
     },
     FairnessStrategy {
         name: "hybrid",
         make: || Box::new(hybrid::Hybrid),
-        help: "weighted on a node with room, strict from 80 % of the common limit on",
+        help: "use weighted below 80% of the global limit, and strict from there on",
     },
     FairnessStrategy {
         name: "fair_queue",
         make: || Box::new(fair_queue::FairQueue),
-        help: "teams get cores by weight, then clients equally, by what their queries cost",
+        help: "divide CPU time by measured query cost: among teams by weight, then equally among clients",
     },
     FairnessStrategy {
         name: "fifo",
         make: || Box::new(fifo::Fifo),
-        help: "first come, first served: unfair, to compare the others with",
+        help: "first come, first served; an unfair baseline for comparisons",
     },
 ];
 
-/// The strategy of that name; none if there is no such strategy.
+/// Creates the strategy with this name, if there is one.
 pub fn by_name(name: &str) -> Option<Box<dyn Fairness>> {
     STRATEGIES.iter().find(|strategy| strategy.name == name).map(|strategy| (strategy.make)())
 }

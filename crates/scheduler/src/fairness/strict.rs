@@ -1,5 +1,7 @@
-//! `strict`: every flow has its own limit, whether or not the others use theirs. Some capacity may lie idle; in return
-//! no flow ever finds more than `team_concurrent_max` queries of another in front of it.
+//! The `strict` strategy: each flow has a fixed limit, whether or not the other flows use theirs.
+//!
+//! Some capacity may stay idle. In return, a flow never competes with more than `team_concurrent_max` queries of
+//! another flow.
 
 use super::{Account, Fairness, FairnessLimits, Flow};
 
@@ -11,7 +13,7 @@ impl Fairness for Strict {
     }
 
     fn may_start(&self, flow: &Flow, _: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        account.total() < limits.concurrent_max && account.of(flow) < limits.team_concurrent_max
+        account.total_running() < limits.concurrent_max && account.running_in(flow) < limits.team_concurrent_max
     }
 }
 
@@ -21,7 +23,7 @@ mod tests {
     use crate::fairness::tests::{check_starts, limits, share};
 
     #[test]
-    fn both_limits_hold() {
+    fn enforces_team_and_global_limits() {
         check_starts(
             &Strict,
             limits(100, 60),
@@ -30,12 +32,12 @@ mod tests {
     }
 
     #[test]
-    fn no_team_is_capped_like_a_team() {
+    fn queries_without_a_team_share_one_team_limit() {
         let mut account = Account::default();
         let none = crate::fairness::Share { flow: Flow(None), ..share("x", 1) };
         for _ in 0..60 {
-            account.arrives(&none);
-            account.starts(&none);
+            account.on_arrival(&none);
+            account.on_start(&none);
         }
         assert!(!Strict.may_start(&Flow(None), 1, &account, &limits(100, 60)));
     }

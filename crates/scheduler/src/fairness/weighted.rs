@@ -1,11 +1,14 @@
-//! `weighted`: a flow at its limit may go on while the others leave their part of the node idle. What they may use
-//! before that ends is a constant, so a flow that takes what is free does not change how long it may.
+//! The `weighted` strategy: a flow may exceed its limit while the other flows are mostly idle.
+//!
+//! The threshold for the other flows' usage is a constant, so a flow that borrows free capacity does not change the
+//! condition under which it may borrow.
 
 use super::strict::Strict;
 use super::{Account, Fairness, FairnessLimits, Flow};
 
-/// Of what one flow can never take (`concurrent_max` − `team_concurrent_max`), the tenths that the others together may
-/// use at most while it goes on. The rest is kept free, so that they find room at once when they come.
+/// The threshold for the other flows' combined usage, in tenths of `concurrent_max` − `team_concurrent_max`. A flow may
+/// exceed its limit only below this threshold. The remainder is headroom, so that the other flows can start queries
+/// immediately.
 const OTHERS_TENTHS: usize = 8;
 
 pub(super) struct WeightedStrategy;
@@ -16,12 +19,12 @@ impl Fairness for WeightedStrategy {
     }
 
     fn may_start(&self, flow: &Flow, client: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        if account.total() >= limits.concurrent_max {
+        if account.total_running() >= limits.concurrent_max {
             return false;
         }
-        let others = account.total() - account.of(flow);
-        let left_to_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
-        Strict.may_start(flow, client, account, limits) || others * 10 < OTHERS_TENTHS * left_to_others
+        let others = account.total_running() - account.running_in(flow);
+        let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
+        Strict.may_start(flow, client, account, limits) || others * 10 < OTHERS_TENTHS * reserved_for_others
     }
 }
 
@@ -31,7 +34,7 @@ mod tests {
     use crate::fairness::tests::{check_starts, limits};
 
     #[test]
-    fn a_flow_goes_on_while_the_others_use_less_than_32() {
+    fn flow_exceeds_its_limit_while_others_are_below_threshold() {
         check_starts(
             &WeightedStrategy,
             limits(100, 60),
@@ -51,9 +54,9 @@ mod tests {
     }
 
     #[test]
-    fn other_limits_scale() {
+    fn threshold_scales_with_limits() {
         check_starts(&WeightedStrategy, limits(10, 5), &[(5, 3, true), (5, 4, false), (9, 0, true), (10, 0, false)]);
-        // Nothing is left to others: then the limit is the common one.
+        // If no permits are reserved for other flows, only the global limit applies.
         check_starts(&WeightedStrategy, limits(5, 5), &[(4, 0, true), (4, 1, false)]);
     }
 }

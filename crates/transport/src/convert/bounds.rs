@@ -1,5 +1,7 @@
-//! What numbers of a neighbour can be. They are added up, counted with and held against each other, so those that are
-//! beyond what there is are refused with their message: it is damaged, or its sender is.
+//! Range checks for numbers received from neighbors.
+//!
+//! These numbers are summed, multiplied and compared. A message with an impossible value is rejected, because either
+//! the message is corrupt or its sender is faulty.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -10,61 +12,63 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 
 use crate::grpc_status::malformed;
 
-/// Rows or bytes of a scan: more than every day of the calendar has at its largest, and still many of them add up.
+/// The maximum rows or bytes of a scan. It exceeds the total of a maximum-size partition for every date, yet many such
+/// values can be summed without overflow.
 const SCAN_MAX: u64 = 1 << 53;
-/// Bytes of columns of a zone, with room: a row takes less than that many times the least that it has in CSV.
+/// The maximum size of a zone's columns in bytes. A row in memory is less than 100 times the size of the shortest CSV
+/// row.
 const ZONE_BYTES_MAX: u64 = DAY_BYTES_MAX * 100;
-/// What a scan takes of a node's cores: a thousand of them for a day.
+/// The maximum CPU time of a scan: a thousand cores for one day.
 const CORE_TIME_MAX: Duration = Duration::from_secs(1_000 * 86_400);
-/// Columns of a scan; a table has 13.
+/// The maximum number of columns in a scan. A table has 13.
 const COLUMNS_MAX: u64 = 256;
-/// Cores of a node. How many queries run goes by them.
+/// The maximum number of cores of a node. The query concurrency is derived from this count.
 const CORES_MAX: u32 = 1 << 16;
 
-/// Rows and bytes of one partition have the bounds of a day, so that sums over all of them cannot overflow.
-pub fn within_a_day(number: u64, what: &str) -> Result<u64, Failure> {
-    within(number, DAY_BYTES_MAX, "a partition", what)
+/// Checks a partition's row or byte count, so that sums over all partitions cannot overflow.
+pub fn check_partition_size(number: u64, quantity: &str) -> Result<u64, Failure> {
+    check_max(number, DAY_BYTES_MAX, "a partition", quantity)
 }
 
-/// Bytes of a zone in memory.
-pub fn of_a_zone(number: u64, what: &str) -> Result<u64, Failure> {
-    within(number, ZONE_BYTES_MAX, "a zone", what)
+/// Checks a zone's size in memory.
+pub fn check_zone_size(number: u64, quantity: &str) -> Result<u64, Failure> {
+    check_max(number, ZONE_BYTES_MAX, "a zone", quantity)
 }
 
-/// What one node did for one scan.
-pub fn of_a_scan(number: u64, what: &str) -> Result<u64, Failure> {
-    within(number, SCAN_MAX, "a scan", what)
+/// Checks a row or byte count that a node reports for one scan.
+pub fn check_scan_size(number: u64, quantity: &str) -> Result<u64, Failure> {
+    check_max(number, SCAN_MAX, "a scan", quantity)
 }
 
-/// Cores that a node says it has.
-pub fn cores(number: u32) -> Result<u32, Failure> {
-    within(number.into(), CORES_MAX.into(), "a node", "cores").map(|_| number)
+/// Checks the core count that a node reports.
+pub fn check_cores(number: u32) -> Result<u32, Failure> {
+    check_max(number.into(), CORES_MAX.into(), "a node", "cores").map(|_| number)
 }
 
-/// Time that a scan took of a node's cores.
-pub fn core_time(time: Duration) -> Result<Duration, Failure> {
-    within(time.as_secs(), CORE_TIME_MAX.as_secs(), "a scan", "seconds of a node's cores").map(|_| time)
+/// Checks the CPU time that a node reports for one scan.
+pub fn check_cpu_time(time: Duration) -> Result<Duration, Failure> {
+    check_max(time.as_secs(), CORE_TIME_MAX.as_secs(), "a scan", "seconds of CPU time").map(|_| time)
 }
 
-/// Columns that a scan asks for: each is copied, as often as it is named.
-pub fn columns(count: usize) -> Result<(), Failure> {
-    within(count as u64, COLUMNS_MAX, "a scan", "columns").map(drop)
+/// Checks the number of columns that a scan requests. A column is copied each time it is listed.
+pub fn check_column_count(count: usize) -> Result<(), Failure> {
+    check_max(count as u64, COLUMNS_MAX, "a scan", "columns").map(drop)
 }
 
-/// Whether nothing is named more than once.
-pub fn each_once<T: Ord + Display>(named: impl IntoIterator<Item = T>, what: &str) -> Result<(), Failure> {
+/// Fails if any item occurs more than once.
+pub fn check_unique<T: Ord + Display>(items: impl IntoIterator<Item = T>, kind: &str) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
-    for one in named {
-        if let Some(twice) = seen.replace(one) {
-            return Err(malformed(format!("{what} {twice} is named twice")));
+    for item in items {
+        if let Some(duplicate) = seen.replace(item) {
+            return Err(malformed(format!("{kind} {duplicate} is listed more than once")));
         }
     }
     Ok(())
 }
 
-fn within(number: u64, max: u64, whose: &str, what: &str) -> Result<u64, Failure> {
+fn check_max(number: u64, max: u64, subject: &str, quantity: &str) -> Result<u64, Failure> {
     if number > max {
-        return Err(malformed(format!("{whose} cannot have {number} {what}; it has {max} at the most")));
+        return Err(malformed(format!("{subject} cannot have {number} {quantity}; the maximum is {max}")));
     }
     Ok(number)
 }

@@ -1,4 +1,5 @@
-//! What all nodes should know alike, data sets that were added and nodes that joined, in our words and back.
+//! Wire representation of dataset operations and of the replicated cluster state: the catalog, inventories and joined
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +11,21 @@ use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, PartitionId, Team};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bounds::each_once;
+use super::bounds::check_unique;
 use super::membership::{
     ascending, incarnation, is_address, known_from_wire, known_to_wire, names, nodes, partition_id, partition_ids,
     partition_ref,
 };
 use crate::grpc_status::malformed;
-use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedNews, UploadedPiece};
+use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedStateUpdate, UploadFragment};
 use crate::wire;
 
-/// No writer reaches this counter, and the next ones cannot overflow.
+/// The maximum change counter. No writer reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
 fn stamp_to_wire(stamp: &Stamp) -> wire::Stamp {
@@ -38,7 +39,7 @@ fn stamp_from_wire(stamp: wire::Stamp) -> Result<Stamp, Failure> {
     Ok(Stamp { counter: stamp.counter, writer: stamp.writer.as_str().into() })
 }
 
-fn each<W, T>(items: Vec<W>, from_wire: impl Fn(W) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
+fn convert_all<W, T>(items: Vec<W>, from_wire: impl Fn(W) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
     items.into_iter().map(from_wire).collect()
 }
 
@@ -63,7 +64,7 @@ fn patch_to_wire(patch: &EntryPatch) -> wire::DatasetEntry {
         made_at_ms: version.made_at,
         from: version.from,
         partitions: version.written.iter().map(partition).collect(),
-        removed: refs(&version.removed),
+        removed: partition_refs(&version.removed),
     };
     let receipt = |receipt: &Receipt| wire::Receipt {
         change: receipt.change.0,
@@ -95,7 +96,7 @@ fn patch_from_wire(entry: wire::DatasetEntry) -> Result<EntryPatch, Failure> {
             number: version.number,
             made_at: version.made_at_ms,
             from: version.from,
-            written: each(version.partitions, partition)?,
+            written: convert_all(version.partitions, partition)?,
             removed: partition_ids(version.removed)?,
         })
     };
@@ -107,11 +108,11 @@ fn patch_from_wire(entry: wire::DatasetEntry) -> Result<EntryPatch, Failure> {
         name: entry.name,
         base: entry.base.map(stamp_from_wire).transpose()?,
         stamp: stamp_from_wire(entry.stamp.ok_or_else(|| malformed("a dataset entry has no stamp"))?)?,
-        clock: each(entry.clock, stamp_from_wire)?,
+        clock: convert_all(entry.clock, stamp_from_wire)?,
         changed_by: NodeId::from(entry.changed_by.as_str()),
         changed_at: entry.changed_at_ms,
         tags: entry.tags.into_iter().collect(),
-        versions: each(entry.versions, version)?,
+        versions: convert_all(entry.versions, version)?,
         receipts: entry.receipts.into_iter().map(receipt).collect(),
     })
 }
@@ -133,7 +134,7 @@ fn list_version_from_wire(version: wire::ListVersion) -> Result<(NodeId, ListVer
     Ok((NodeId::from(node.as_str()), ListVersion { incarnation: incarnation(number, &node)?, sequence, digest }))
 }
 
-pub fn news_to_wire(news: SharedNews) -> wire::SharedNews {
+pub fn shared_update_to_wire(update: SharedStateUpdate) -> wire::SharedNews {
     let stamps = |(name, stamps): (String, Vec<Stamp>)| wire::DatasetStamps {
         name,
         stamps: stamps.iter().map(stamp_to_wire).collect(),
@@ -141,42 +142,44 @@ pub fn news_to_wire(news: SharedNews) -> wire::SharedNews {
     let inventory = |(node, inventory): &(NodeId, Inventory)| wire::Inventory {
         version: Some(list_version_to_wire(node, inventory.version())),
         known: inventory.known.iter().map(known_to_wire).collect(),
-        holds: refs(&inventory.holds),
+        holds: partition_refs(&inventory.holds),
     };
     wire::SharedNews {
-        stamps: news.catalog.stamps.into_iter().map(stamps).collect(),
-        proposed: news.catalog.proposal.as_ref().map(|id| stamp_to_wire(&id.stamp)),
-        proposed_at_ms: news.catalog.proposal.map_or(0, |id| id.changed_at),
-        lists: news.lists.iter().map(|(node, version)| list_version_to_wire(node, *version)).collect(),
-        joined: news.joined.iter().map(joined_to_wire).collect(),
-        entries: news.entries.iter().map(patch_to_wire).collect(),
-        proposal: news.proposal.iter().map(patch_to_wire).collect(),
-        inventories: news.inventories.iter().map(inventory).collect(),
+        stamps: update.catalog.stamps.into_iter().map(stamps).collect(),
+        proposed: update.catalog.proposal.as_ref().map(|id| stamp_to_wire(&id.stamp)),
+        proposed_at_ms: update.catalog.proposal.map_or(0, |id| id.changed_at),
+        lists: update.lists.iter().map(|(node, version)| list_version_to_wire(node, *version)).collect(),
+        joined: update.joined.iter().map(joined_to_wire).collect(),
+        entries: update.entries.iter().map(patch_to_wire).collect(),
+        proposal: update.proposal.iter().map(patch_to_wire).collect(),
+        inventories: update.inventories.iter().map(inventory).collect(),
     }
 }
 
-pub fn news_from_wire(news: wire::SharedNews) -> Result<SharedNews, Failure> {
+pub fn shared_update_from_wire(update: wire::SharedNews) -> Result<SharedStateUpdate, Failure> {
     let mut joined = JoinedNodes::default();
-    for node in news.joined {
+    for node in update.joined {
         let (id, node) = joined_from_wire(node)?;
         joined.merge(id, node);
     }
-    let stamps = each(news.stamps, |dataset| Ok((dataset.name, each(dataset.stamps, stamp_from_wire)?)))?;
-    let proposed = news.proposed.map(stamp_from_wire).transpose()?;
-    let proposal = proposed.map(|stamp| ProposalId { changed_at: news.proposed_at_ms, stamp });
+    let stamps =
+        convert_all(update.stamps, |dataset| Ok((dataset.name, convert_all(dataset.stamps, stamp_from_wire)?)))?;
+    let proposed = update.proposed.map(stamp_from_wire).transpose()?;
+    let proposal = proposed.map(|stamp| ProposalId { changed_at: update.proposed_at_ms, stamp });
     let inventory = |inventory: wire::Inventory| {
         let (node, ListVersion { incarnation, sequence, digest }) =
             list_version_from_wire(inventory.version.unwrap_or_default())?;
-        let (known, holds) = (each(inventory.known, known_from_wire)?, ascending(partition_ids(inventory.holds)?));
+        let (known, holds) =
+            (convert_all(inventory.known, known_from_wire)?, ascending(partition_ids(inventory.holds)?));
         Ok((node, Inventory { incarnation, sequence, known_digest: digest, known, holds }))
     };
-    Ok(SharedNews {
+    Ok(SharedStateUpdate {
         catalog: CatalogSummary { stamps: stamps.into_iter().collect(), proposal },
-        lists: each(news.lists, list_version_from_wire)?.into_iter().collect(),
+        lists: convert_all(update.lists, list_version_from_wire)?.into_iter().collect(),
         joined,
-        entries: each(news.entries, patch_from_wire)?,
-        proposal: each(news.proposal, patch_from_wire)?,
-        inventories: each(news.inventories, inventory)?,
+        entries: convert_all(update.entries, patch_from_wire)?,
+        proposal: convert_all(update.proposal, patch_from_wire)?,
+        inventories: convert_all(update.inventories, inventory)?,
     })
 }
 
@@ -187,7 +190,7 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
         id: id.to_string(),
         admitted_ms: node.admitted_ms,
         number: node.number,
-        state: JOIN_STATES.iter().position(|state| *state == node.state).map_or(u32::MAX, in_32_bits),
+        state: JOIN_STATES.iter().position(|state| *state == node.state).map_or(u32::MAX, to_u32),
         team: node.team.to_string(),
         host: node.host.clone(),
         port: u32::from(node.port),
@@ -198,43 +201,45 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
 fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Failure> {
     let state = JOIN_STATES.get(node.state as usize).copied();
     if !is_address(&node.host) {
-        return Err(malformed("this is no host of a node that joined"));
+        return Err(malformed("a joined node has an invalid host name"));
     }
-    let said = JoinedNode {
+    let joined = JoinedNode {
         admitted_ms: node.admitted_ms,
         number: node.number,
-        state: state.ok_or_else(|| malformed(format!("{} is no state of a node that joined", node.state)))?,
+        state: state.ok_or_else(|| malformed(format!("unknown join state {}", node.state)))?,
         team: Team::from(node.team.as_str()),
         host: node.host,
-        port: u16::try_from(node.port).map_err(|_| malformed(format!("{} is no port", node.port)))?,
+        port: u16::try_from(node.port)
+            .map_err(|_| malformed(format!("invalid port {} for a joined node", node.port)))?,
         neighbors: nodes(node.neighbors),
     };
-    Ok((NodeId::from(node.id.as_str()), said))
+    Ok((NodeId::from(node.id.as_str()), joined))
 }
 
-pub(crate) fn refs(partitions: &[PartitionId]) -> Vec<wire::PartitionRef> {
+pub(crate) fn partition_refs(partitions: &[PartitionId]) -> Vec<wire::PartitionRef> {
     partitions.iter().map(partition_ref).collect()
 }
 
-pub(crate) fn ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
-    let ids: Vec<PartitionId> = partitions.into_iter().map(|of| partition_id(Some(of))).collect::<Result<_, _>>()?;
-    each_once(ids.iter().map(|id| id.date), "day")?;
+pub(crate) fn distinct_partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
+    let ids: Vec<PartitionId> =
+        partitions.into_iter().map(|partition| partition_id(Some(partition))).collect::<Result<_, _>>()?;
+    check_unique(ids.iter().map(|id| id.date), "date")?;
     Ok(ids)
 }
 
-pub(crate) fn wants_to_wire(wants: &BTreeMap<PartitionId, u64>) -> wire::DatasetWants {
-    let want = |(id, received): (&PartitionId, &u64)| wire::PartitionWant {
+pub(crate) fn upload_progress_to_wire(progress: &BTreeMap<PartitionId, u64>) -> wire::DatasetWants {
+    let entry = |(id, received): (&PartitionId, &u64)| wire::PartitionWant {
         partition: Some(partition_ref(id)),
         received: *received,
     };
-    wire::DatasetWants { partitions: wants.iter().map(want).collect() }
+    wire::DatasetWants { partitions: progress.iter().map(entry).collect() }
 }
 
-pub(crate) fn wants_from_wire(wants: wire::DatasetWants) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-    wants.partitions.into_iter().map(|want| Ok((partition_id(want.partition)?, want.received))).collect()
+pub(crate) fn upload_progress_from_wire(progress: wire::DatasetWants) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+    progress.partitions.into_iter().map(|entry| Ok((partition_id(entry.partition)?, entry.received))).collect()
 }
 
-pub(crate) fn piece_to_wire(piece: UploadedPiece) -> wire::PartitionPiece {
+pub(crate) fn piece_to_wire(piece: UploadFragment) -> wire::PartitionPiece {
     wire::PartitionPiece {
         partition: Some(partition_ref(&piece.partition)),
         manifest: piece.head.unwrap_or_default(),
@@ -245,12 +250,12 @@ pub(crate) fn piece_to_wire(piece: UploadedPiece) -> wire::PartitionPiece {
     }
 }
 
-/// Fails if a bit of it is another than was sent.
-pub(crate) fn piece_from_wire(piece: wire::PartitionPiece) -> Result<UploadedPiece, Failure> {
+/// Converts an uploaded fragment. Fails if its checksum does not match.
+pub(crate) fn piece_from_wire(piece: wire::PartitionPiece) -> Result<UploadFragment, Failure> {
     if xxh3_64(&piece.file) != piece.checksum {
-        return Err(Failure::new(Reason::Damaged, "a piece of a partition is not what was sent"));
+        return Err(Failure::new(Reason::Damaged, "checksum mismatch in an uploaded partition fragment"));
     }
-    Ok(UploadedPiece {
+    Ok(UploadFragment {
         partition: partition_id(piece.partition)?,
         head: (!piece.manifest.is_empty()).then_some(piece.manifest),
         offset: piece.offset,
@@ -262,7 +267,7 @@ pub(crate) fn piece_from_wire(piece: wire::PartitionPiece) -> Result<UploadedPie
 pub(crate) fn addition_to_wire(addition: &DatasetAddition) -> wire::DatasetAddRequest {
     wire::DatasetAddRequest {
         name: addition.name.clone(),
-        partitions: refs(&addition.partitions),
+        partitions: partition_refs(&addition.partitions),
         tags: addition.tags.iter().cloned().collect(),
         team: addition.team.as_ref().map(Team::to_string).unwrap_or_default(),
         replace: addition.replace,
@@ -273,7 +278,7 @@ pub(crate) fn addition_to_wire(addition: &DatasetAddition) -> wire::DatasetAddRe
 pub(crate) fn addition_from_wire(request: wire::DatasetAddRequest) -> Result<DatasetAddition, Failure> {
     Ok(DatasetAddition {
         name: request.name,
-        partitions: ids(request.partitions)?,
+        partitions: distinct_partition_ids(request.partitions)?,
         tags: request.tags.into_iter().collect(),
         team: team(&request.team),
         replace: request.replace,
@@ -323,12 +328,12 @@ fn summary_from_wire(summary: wire::ChangeSummary) -> ChangeSummary {
 
 pub(crate) fn outcome_to_wire(outcome: &AddOutcome) -> wire::DatasetAddReply {
     let summary = Some(summary_to_wire(&outcome.summary));
-    wire::DatasetAddReply { summary, copies: outcome.copies, nodes_told: outcome.nodes_told }
+    wire::DatasetAddReply { summary, copies: outcome.replicas, nodes_told: outcome.nodes_notified }
 }
 
 pub(crate) fn outcome_from_wire(reply: wire::DatasetAddReply) -> AddOutcome {
     let summary = summary_from_wire(reply.summary.unwrap_or_default());
-    AddOutcome { summary, copies: reply.copies, nodes_told: reply.nodes_told }
+    AddOutcome { summary, replicas: reply.copies, nodes_notified: reply.nodes_told }
 }
 
 pub(crate) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> wire::DatasetEditRequest {
@@ -350,7 +355,10 @@ pub(crate) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> w
 pub(crate) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(String, DatasetEdit, ChangeId), Failure> {
     use wire::dataset_edit_request::Edit;
     let set = |tags: Vec<String>| tags.into_iter().collect::<BTreeSet<String>>();
-    let edit = match request.edit.ok_or_else(|| malformed("it is not said what is to become of the data set"))? {
+    let edit = match request
+        .edit
+        .ok_or_else(|| malformed("the request specifies no dataset edit; set remove, rename, tags or resolve"))?
+    {
         Edit::Remove(_) => DatasetEdit::Remove,
         Edit::Rename(to) => DatasetEdit::Rename(to),
         Edit::Tags(wire::DatasetTags { added, removed }) => {

@@ -1,4 +1,4 @@
-//! Messages between neighbours, in our words and back.
+//! Wire representation of announcements, placements, partition IDs and partition statistics.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,11 +7,11 @@ use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, Syn
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_core::{Date, NodeId, PartitionId};
 
-use super::bounds::{cores, within_a_day};
+use super::bounds::{check_cores, check_partition_size};
 use crate::grpc_status::malformed;
 use crate::wire;
 
@@ -28,13 +28,14 @@ pub fn partition_ref(id: &PartitionId) -> wire::PartitionRef {
 }
 
 pub fn partition_id(partition: Option<wire::PartitionRef>) -> Result<PartitionId, Failure> {
-    let partition = partition.ok_or_else(|| malformed("a partition is not named"))?;
-    let date = Date::of_unix_seconds(i64::from(partition.day) * 86_400)
-        .ok_or_else(|| malformed(format!("day {} of a partition is beyond the calendar", partition.day)))?;
+    let partition = partition.ok_or_else(|| malformed("a partition reference is missing"))?;
+    let date = Date::from_unix_seconds(i64::from(partition.day) * 86_400).ok_or_else(|| {
+        malformed(format!("partition day number {} is outside the supported date range", partition.day))
+    })?;
     let digest: [u8; 16] = partition
         .digest
         .try_into()
-        .map_err(|digest: Vec<u8>| malformed(format!("a partition's digest has {} bytes, not 16", digest.len())))?;
+        .map_err(|digest: Vec<u8>| malformed(format!("a partition digest has {} bytes; expected 16", digest.len())))?;
     Ok(PartitionId { date, digest: u128::from_be_bytes(digest) })
 }
 
@@ -42,12 +43,9 @@ pub fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<Partitio
     partitions.into_iter().map(|partition| partition_id(Some(partition))).collect()
 }
 
-// --- scans ---
-
-/// Fails if its predicate cannot be written.
 /// Returns the wire code of `value`: its index in `table`.
 pub fn position<T: PartialEq>(table: &[T], value: &T) -> u32 {
-    table.iter().position(|entry| entry == value).map_or(u32::MAX, in_32_bits)
+    table.iter().position(|entry| entry == value).map_or(u32::MAX, to_u32)
 }
 
 const STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
@@ -99,22 +97,19 @@ pub fn load_to_wire(load: Load) -> wire::Load {
 pub fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
     let wire::Load { active, queued, capacity, service_ms } = load;
     if !(service_ms.is_finite() && service_ms >= 0.0) {
-        return Err(malformed(format!("{service_ms} ms is no time that work takes")));
+        return Err(malformed(format!("invalid service time of {service_ms} ms; it must be finite and not negative")));
     }
-    let capacity = cores(capacity)?;
+    let capacity = check_cores(capacity)?;
     Ok(Load { active, queued, capacity, service_ms })
 }
 
-/// The number of a node's start, as far as anybody can count on from it.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the bound moves with the time of day, whatever the node's own clock says"
-)]
+/// Validates an incarnation number, so that the node can always restart with a higher one.
+#[expect(clippy::disallowed_methods, reason = "the limit depends on wall-clock time, not on the node's injected clock")]
 pub fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if number > incarnation_max(now) {
         let node: String = node.chars().take(64).collect();
-        return Err(malformed(format!("{node:?} cannot have started {number} times")));
+        return Err(malformed(format!("incarnation {number} of node {node:?} is implausibly large")));
     }
     Ok(number)
 }
@@ -134,9 +129,9 @@ pub fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announ
         incarnation,
         sequence: announcement.sequence,
         nonce: announcement.nonce,
-        state: *state.ok_or_else(|| malformed(format!("{} is no state of a node", announcement.state)))?,
-        // Nobody dials it, so what can be none is left out.
-        address: Some(announcement.address).filter(|said| is_address(said)).unwrap_or_default().into(),
+        state: *state.ok_or_else(|| malformed(format!("unknown node state {}", announcement.state)))?,
+        // The address is never used to connect, so an invalid one is dropped instead of rejected.
+        address: Some(announcement.address).filter(|address| is_address(address)).unwrap_or_default().into(),
         gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
         links: nodes(announcement.links),
         socket_links: nodes(announcement.socket_links),
@@ -160,22 +155,22 @@ pub fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announ
     })
 }
 
-/// Others look things up in it.
+/// Sorts the IDs, because lookups rely on the order.
 pub(crate) fn ascending(mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
     ids.sort_unstable();
     ids
 }
 
-/// Whether it could be a host and a port.
+/// Returns whether the string is plausible as a host and port.
 pub(crate) fn is_address(text: &str) -> bool {
     text.len() <= 300 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 pub(crate) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
     let id = partition_id(known.partition)?;
-    let csv_bytes = within_a_day(known.csv_bytes, "bytes of CSV")?;
+    let csv_bytes = check_partition_size(known.csv_bytes, "bytes of CSV")?;
     let stats = known.stats.map(stats_from_wire).transpose()?;
-    // Answers are held against this number of rows, and a row has a line of its own.
+    // Scan results are checked against this row count. Each row occupies at least one CSV line.
     if let Some(stats) = stats.as_ref().filter(|stats| stats.rows > csv_bytes) {
         return Err(malformed(format!("partition {id} cannot have {} rows in {csv_bytes} bytes of CSV", stats.rows)));
     }
@@ -183,9 +178,9 @@ pub(crate) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartit
 }
 
 fn placement_to_wire(placement: &Placement) -> wire::Placement {
-    let placed = |(id, holders): (&PartitionId, &Vec<NodeId>)| wire::PlacedPartition {
+    let placed = |(id, replica_nodes): (&PartitionId, &Vec<NodeId>)| wire::PlacedPartition {
         partition: Some(partition_ref(id)),
-        holders: names(holders),
+        holders: names(replica_nodes),
     };
     wire::Placement {
         leader: placement.leader.to_string(),
@@ -200,7 +195,7 @@ fn placement_to_wire(placement: &Placement) -> wire::Placement {
 
 fn placement_from_wire(placement: wire::Placement) -> Result<Placement, Failure> {
     let placed = |placed: wire::PlacedPartition| match placed.holders.is_empty() {
-        true => Err(malformed("a placed partition has no holder")),
+        true => Err(malformed("a partition in the placement has no replica node")),
         false => Ok((partition_id(placed.partition)?, nodes(placed.holders))),
     };
     Ok(Placement {
@@ -236,19 +231,19 @@ fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {
     }
 }
 
-/// Pruning believes statistics: bounds that are none are refused.
+/// Rejects invalid bounds, because pruning trusts the statistics.
 fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
-    let no_bounds = |min: &dyn std::fmt::Display, max: &dyn std::fmt::Display| {
-        malformed(format!("the statistics of a partition go from {min} to {max}"))
+    let invalid_bounds = |min: &dyn std::fmt::Display, max: &dyn std::fmt::Display| {
+        malformed(format!("invalid partition statistics: minimum {min}, maximum {max}"))
     };
     let floats = |bounds: Option<wire::FloatBounds>| match bounds {
         Some(wire::FloatBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Floats(Bounds { min, max }))),
-        Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
+        Some(bounds) => Err(invalid_bounds(&bounds.min, &bounds.max)),
         None => Ok(None),
     };
     let integers = |bounds: Option<wire::IntBounds>| match bounds {
         Some(wire::IntBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Integers(Bounds { min, max }))),
-        Some(bounds) => Err(no_bounds(&bounds.min, &bounds.max)),
+        Some(bounds) => Err(invalid_bounds(&bounds.min, &bounds.max)),
         None => Ok(None),
     };
     let columns = [
@@ -261,5 +256,5 @@ fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
         ("aqi", integers(stats.aqi)?),
         ("category", integers(stats.category)?),
     ];
-    Ok(PartitionStats::from_keys(within_a_day(stats.rows, "rows")?, columns))
+    Ok(PartitionStats::from_keys(check_partition_size(stats.rows, "rows")?, columns))
 }

@@ -2,6 +2,9 @@
 //!
 //! [`Wire`] defines how each field type is represented, and `message!` derives both directions of a struct from one
 //! list of fields. The compiler rejects a list that omits a field of either side.
+//!
+//! The submodules convert [`dataset`], [`membership`], [`node_status`], [`query`], [`replica`] and [`trace`] messages.
+//! [`bounds`] checks received numbers.
 
 pub mod bounds;
 pub mod dataset;

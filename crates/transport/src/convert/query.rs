@@ -1,12 +1,12 @@
-//! Queries and answers, in our words and back.
+//! Wire representation of queries and their results.
 
 use overlay_columnar::encoding::{ChunkMeta, ENCODINGS};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, BoundingBox, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::{
-    CoverageSummary, Footer, LeftOutDays, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus,
+    CoverageSummary, Footer, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus, UnassignedDays,
 };
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Link};
@@ -19,13 +19,13 @@ use crate::wire;
 
 pub fn query_id(uid: &str) -> Result<QueryId, Failure> {
     uid.parse().map_err(|_| {
-        let shown: String = uid.chars().take(40).collect();
-        Failure::new(Reason::BadUid, format!("{shown:?} is not a query's uid"))
+        let excerpt: String = uid.chars().take(40).collect();
+        Failure::new(Reason::BadUid, format!("invalid query uid {excerpt:?}"))
     })
 }
 
 pub(crate) fn state(name: &str) -> Result<QueryState, Failure> {
-    QueryState::by_name(name).ok_or_else(|| malformed(format!("{name:?} is no state of a query")))
+    QueryState::by_name(name).ok_or_else(|| malformed(format!("unknown query state {name:?}")))
 }
 
 fn encoding_to_wire(name: &str) -> wire::Encoding {
@@ -41,16 +41,16 @@ fn encoding_from_wire(encoding: i32) -> Result<&'static str, Failure> {
         Ok(wire::Encoding::ArrowIpc) => "arrow_ipc",
         Ok(wire::Encoding::Json) => "json",
         Ok(wire::Encoding::Packed) => "packed",
-        Err(_) => return Err(malformed(format!("{encoding} is no encoding"))),
+        Err(_) => return Err(malformed(format!("unknown encoding {encoding}"))),
     };
-    let line = ENCODINGS.iter().find(|line| line.name == name);
-    line.map(|line| line.name).ok_or_else(|| malformed(format!("the encoding {name} is not available")))
+    let entry = ENCODINGS.iter().find(|entry| entry.name == name);
+    entry.map(|entry| entry.name).ok_or_else(|| malformed(format!("the encoding {name} is not available")))
 }
 
 pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryRequest {
-    let ask = match spec.ask {
-        Ask::Sql(sql) => wire::query_request::Ask::Sql(sql),
-        Ask::Range(filter) => wire::query_request::Ask::Range(wire::RangeQuery {
+    let ask = match spec.kind {
+        QueryKind::Sql(sql) => wire::query_request::Ask::Sql(sql),
+        QueryKind::Range(filter) => wire::query_request::Ask::Range(wire::RangeQuery {
             table: filter.table.unwrap_or_default(),
             parameter: filter.parameter,
             min_value: filter.min,
@@ -86,13 +86,13 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
 }
 
 pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure> {
-    let ask = match request.ask.ok_or_else(|| malformed("the query asks nothing: set range or sql"))? {
-        wire::query_request::Ask::Sql(sql) => Ask::Sql(sql),
-        wire::query_request::Ask::Range(range) => Ask::Range(filter_from_wire(range)?),
+    let kind = match request.ask.ok_or_else(|| malformed("the query is empty; set either range or sql"))? {
+        wire::query_request::Ask::Sql(sql) => QueryKind::Sql(sql),
+        wire::query_request::Ask::Range(range) => QueryKind::Range(filter_from_wire(range)?),
     };
     let time_zone = request.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
     Ok(QuerySpec {
-        ask,
+        kind,
         time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
         team: Wire::from_wire(request.team)?,
         encoding: encoding_from_wire(request.encoding)?,
@@ -123,13 +123,16 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
     };
     if let Some(BoundingBox { south, west, north, east }) = bbox {
         if south > north {
-            return Err(malformed(format!("lat_min {south} lies above lat_max {north}")));
+            return Err(malformed(format!("lat_min {south} is greater than lat_max {north}")));
         }
-        // Beyond 180 degrees a comparison would find half of what is meant; a box around the whole map means all of it.
-        let is_beyond = west.abs() > 180.0 || east.abs() > 180.0;
-        if is_beyond && !(west <= -180.0 && east >= 180.0) {
-            let what = format!("lon_min {west} and lon_max {east} must be degrees from -180 to 180");
-            return Err(malformed(format!("{what}; in a box across 180 degrees lon_min is the greater one")));
+        // A longitude beyond ±180 would match only part of the intended area. A box that spans the whole map is
+        // allowed.
+        let is_out_of_range = west.abs() > 180.0 || east.abs() > 180.0;
+        if is_out_of_range && !(west <= -180.0 && east >= 180.0) {
+            let problem = format!("lon_min {west} and lon_max {east} must be between -180 and 180 degrees");
+            return Err(malformed(format!(
+                "{problem}; for a box that crosses 180 degrees, make lon_min greater than lon_max"
+            )));
         }
     }
     let hour = range.hour.map(|hour| u8::try_from(hour).ok().filter(|hour| *hour < 24).ok_or(hour)).transpose();
@@ -137,8 +140,8 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
     Ok(RangeFilter {
         agency: range.agency,
         site_contains: range.site_contains,
-        hour: hour.map_err(|hour| malformed(format!("hour {hour} is none from 0 to 23")))?,
-        aqi_min: aqi_min.map_err(|min| malformed(format!("aqi_min {min} is no index")))?,
+        hour: hour.map_err(|hour| malformed(format!("hour {hour} is out of range; it must be between 0 and 23")))?,
+        aqi_min: aqi_min.map_err(|min| malformed(format!("aqi_min {min} is out of range for an air quality index")))?,
         table: Some(range.table).filter(|table| !table.is_empty()),
         parameter: range.parameter,
         min: range.min_value,
@@ -245,4 +248,4 @@ message! {
 message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes } renamed { index: chunk_index } }
 message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent } renamed { cpu: cpu_us } }
 message! { MissingPartition as wire::Gap { date, partition, node, route, code, message } }
-message! { LeftOutDays as wire::LeftOutDays { table, from, to, rows, team } }
+message! { UnassignedDays as wire::LeftOutDays { table, from, to, rows, team } }

@@ -1,4 +1,4 @@
-//! Copies of partitions on their way between neighbours.
+//! Wire representation of replica transfers between neighbors.
 
 use overlay_cluster::routing::path::Path;
 use overlay_core::api::failure::Failure;
@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::membership::{names, nodes, partition_id, partition_ref};
 use crate::grpc_status::malformed;
-use crate::services::{CopyPiece, FetchRequest};
+use crate::services::{FetchRequest, ReplicaFragment};
 use crate::wire;
 
 pub fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchRequest {
@@ -29,16 +29,20 @@ pub fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<FetchReque
     })
 }
 
-pub fn copy_piece_to_wire(piece: CopyPiece) -> wire::CopyPiece {
-    wire::CopyPiece { manifest: piece.head.unwrap_or_default(), checksum: xxh3_64(&piece.file), file: piece.file }
+pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
+    wire::CopyPiece {
+        manifest: fragment.head.unwrap_or_default(),
+        checksum: xxh3_64(&fragment.file),
+        file: fragment.file,
+    }
 }
 
-/// Fails if a bit of it is another than was sent.
-pub fn copy_piece_from_wire(piece: wire::CopyPiece) -> Result<CopyPiece, Failure> {
-    if xxh3_64(&piece.file) != piece.checksum {
-        return Err(Failure::new(Reason::Damaged, "a piece of a copy is not what was sent"));
+/// Converts a replica fragment. Fails if its checksum does not match.
+pub fn replica_fragment_from_wire(fragment: wire::CopyPiece) -> Result<ReplicaFragment, Failure> {
+    if xxh3_64(&fragment.file) != fragment.checksum {
+        return Err(Failure::new(Reason::Damaged, "checksum mismatch in a replica fragment"));
     }
-    Ok(CopyPiece { head: (!piece.manifest.is_empty()).then_some(piece.manifest), file: piece.file })
+    Ok(ReplicaFragment { head: (!fragment.manifest.is_empty()).then_some(fragment.manifest), file: fragment.file })
 }
 
 #[cfg(test)]
@@ -46,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_comes_as_it_was_sent_or_not_at_all() {
-        let piece = CopyPiece { head: Some(b"{}".to_vec()), file: b"PAR1 and more".to_vec().into() };
-        let sent = copy_piece_to_wire(piece.clone());
-        assert_eq!(copy_piece_from_wire(sent.clone()).unwrap(), piece);
-        let mut damaged = sent.file.to_vec();
-        damaged[5] ^= 4;
-        let failure = copy_piece_from_wire(wire::CopyPiece { file: damaged.into(), ..sent }).unwrap_err();
-        assert_eq!(failure.word(), "DAMAGED");
+    fn rejects_corrupt_fragment() {
+        let fragment = ReplicaFragment { head: Some(b"{}".to_vec()), file: b"PAR1 and more".to_vec().into() };
+        let sent = replica_fragment_to_wire(fragment.clone());
+        assert_eq!(replica_fragment_from_wire(sent.clone()).unwrap(), fragment);
+        let mut corrupt = sent.file.to_vec();
+        corrupt[5] ^= 4;
+        let failure = replica_fragment_from_wire(wire::CopyPiece { file: corrupt.into(), ..sent }).unwrap_err();
+        assert_eq!(failure.reason_code(), "DAMAGED");
     }
 }

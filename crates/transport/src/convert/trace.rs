@@ -1,4 +1,4 @@
-//! The route probe, in our words and back.
+//! Wire representation of route traces.
 
 use overlay_cluster::routing::trace::{Trace, TraceBranch, TraceHop, TraceRequest};
 use overlay_cluster::routing::{Order, Path};

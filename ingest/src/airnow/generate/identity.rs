@@ -1,10 +1,10 @@
-//! Who a site is: its place on the map, its name, its agency and its ids.
+//! Generates a site's identity: its coordinates, name, agency and IDs.
 
 use fastrand::Rng;
 
 use super::pollutant::{RANK_MAX, interpolate};
 
-/// The first ones have the most sites.
+/// Agency names. Earlier entries are assigned to more sites.
 const AGENCIES: [&str; 16] = [
     "California Air Resources Board",
     "Texas Commission on Environmental Quality",
@@ -24,7 +24,7 @@ const AGENCIES: [&str; 16] = [
     "Nevada DEP",
 ];
 
-const PLACES: [&str; 24] = [
+const TOWNS: [&str; 24] = [
     "Crescent City",
     "Klamath Glen",
     "Jacobs",
@@ -70,35 +70,35 @@ const STREETS: [&str; 16] = [
     " Hilltop",
 ];
 
-/// Where sites are: a tenth of them each at either coast, and few in the middle.
-const PLACE_RANKS: [i32; 7] = [0, 100_000, 250_000, 500_000, 750_000, 900_000, RANK_MAX];
+/// The quantiles of the coordinate tables below. A tenth of the sites are on each coast, and few are in the middle.
+const COORDINATE_RANKS: [i32; 7] = [0, 100_000, 250_000, 500_000, 750_000, 900_000, RANK_MAX];
 const LATITUDES: [i32; 7] = [28_745_600, 32_250_000, 34_510_955, 38_102_507, 40_554_760, 42_731_400, 45_400_799];
 const LONGITUDES: [i32; 7] =
     [-124_203_470, -121_294_068, -115_504_200, -95_015_600, -84_200_770, -79_859_167, -75_341_100];
 
-/// Which stretch of the country a longitude is in, 0 to 5.
+/// Returns the region of a longitude, from 0 to 5.
 pub fn region_of(longitude: i32) -> usize {
     LONGITUDES[1..6].partition_point(|&edge| edge <= longitude)
 }
 
-/// Latitude and longitude in millionths of a degree.
-pub fn place(random: &mut Rng) -> (i32, i32) {
-    let mut one_of = |places| interpolate(&PLACE_RANKS, places, random.i32(0..=RANK_MAX));
-    (one_of(&LATITUDES), one_of(&LONGITUDES))
+/// Returns a random latitude and longitude in millionths of a degree.
+pub fn coordinates(random: &mut Rng) -> (i32, i32) {
+    let mut sample = |quantiles| interpolate(&COORDINATE_RANKS, quantiles, random.i32(0..=RANK_MAX));
+    (sample(&LATITUDES), sample(&LONGITUDES))
 }
 
-/// Names are mostly unique, but no key: mobile monitors have none, and some places have two sites.
+/// Returns a site's name. Names are not unique: mobile monitors are called `N/A`, and some sites share a name.
 pub fn name(number: u32, mobile: bool) -> String {
     if mobile {
         return "N/A".to_owned();
     }
     let number = if number % 90 == 89 { number - 1 } else { number } as usize;
-    let (place, street) = (PLACES[number % PLACES.len()], STREETS[number / PLACES.len() % STREETS.len()]);
-    match (number % 160, number / (PLACES.len() * STREETS.len())) {
-        (3, 0) => format!("{place}, North{street}"),
-        (3, turn) => format!("{place}, North{street} {turn}"),
-        (_, 0) => format!("{place}{street}"),
-        (_, turn) => format!("{place}{street} {turn}"),
+    let (town, street) = (TOWNS[number % TOWNS.len()], STREETS[number / TOWNS.len() % STREETS.len()]);
+    match (number % 160, number / (TOWNS.len() * STREETS.len())) {
+        (3, 0) => format!("{town}, North{street}"),
+        (3, suffix) => format!("{town}, North{street} {suffix}"),
+        (_, 0) => format!("{town}{street}"),
+        (_, suffix) => format!("{town}{street} {suffix}"),
     }
 }
 
@@ -106,7 +106,7 @@ pub fn agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
     if mobile {
         return "AIRSIS";
     }
-    // Commas and trailing spaces occur however few sites there are.
+    // Ensure that a name with a comma and a trailing space occurs even in small datasets.
     match number % 160 {
         4 => AGENCIES[12],
         _ => {
@@ -116,7 +116,7 @@ pub fn agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
     }
 }
 
-/// The short and the full id. The site's number is in both, so both are unique.
+/// Returns the short and the full ID. Both contain the site's number, so both are unique.
 pub fn ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
     if mobile {
         let aqs_id = format!("MMAIR{number:04}");
@@ -128,7 +128,7 @@ pub fn ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
     (if number % 11 == 10 { full.clone() } else { local }, full)
 }
 
-/// As few digits as say it: the real files have four to six, without zeros at the end.
+/// Formats millionths of a degree without trailing zeros, like the real files, which have four to six decimals.
 pub fn degrees(number: i32) -> String {
     let sign = if number < 0 { "-" } else { "" };
     let number = number.unsigned_abs();

@@ -1,8 +1,9 @@
-//! The six parameters: how their values are spread, what is missing, and their AQI.
+//! The six generated parameters: their value distributions, missing-value rates and AQI.
 //!
-//! A value is looked up by its *rank*, its place among all values of the parameter in millionths. The tables hold what
-//! the 2020 fire season has at those ranks, so values drawn by ranks that are spread evenly are as skewed as the real
-//! ones: half of PM2.5 below 9, one in ten thousand above 1,390. Concentrations are whole tenths of the unit.
+//! Values are drawn by inverse transform sampling. A *rank* is a quantile in millionths, and the tables hold the values
+//! of the 2020 fire season at selected ranks. Uniformly distributed ranks thus yield values as skewed as the real ones:
+//! half of PM2.5 readings are below 9, and one in ten thousand is above 1,390. Concentrations are integers in tenths of
+//! the unit.
 
 use fastrand::Rng;
 
@@ -11,28 +12,28 @@ use crate::airnow::air_quality::{self, Standard};
 /// The highest rank.
 pub const RANK_MAX: i32 = 1_000_000;
 
-/// The ranks that the tables below have values for.
+/// The ranks for which the tables below list values.
 const RANKS: [i32; 18] = [
     0, 100, 1_000, 10_000, 50_000, 100_000, 250_000, 500_000, 750_000, 900_000, 950_000, 980_000, 990_000, 995_000,
     999_000, 999_900, 999_990, RANK_MAX,
 ];
 
-/// A parameter.
+/// The distribution of one parameter.
 pub struct Pollutant {
     pub name: &'static str,
     pub unit: &'static str,
     /// The concentration at each of [`RANKS`].
     concentration: [i32; RANKS.len()],
-    /// The hour's own value, where the concentration is a moving average; else it is the same.
+    /// The raw hourly value at each rank, if the concentration is a moving average. Otherwise the two are equal.
     raw: Option<[i32; RANKS.len()]>,
-    /// Values are whole numbers.
-    is_whole: bool,
-    /// Of 10,000 rows, how many have no concentration (and so no AQI), or no raw value.
+    /// Whether values are rounded to integers.
+    is_integral: bool,
+    /// The number of rows per 10,000 without a concentration (and therefore without an AQI), and without a raw value.
     missing: [u32; 2],
-    /// What its index is that of, where hourly files have one.
+    /// The pollutant whose AQI breakpoints apply, if hourly files have an AQI for this parameter.
     indexed: Option<air_quality::Pollutant>,
-    /// How far a value moves up and down with the hour of the day, in ranks.
-    pub daily: i32,
+    /// The amplitude of the daily cycle, in ranks.
+    pub daily_amplitude: i32,
 }
 
 pub static POLLUTANTS: [Pollutant; 6] = [
@@ -41,20 +42,20 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         unit: "PPB",
         concentration: [0, 0, 0, 20, 70, 100, 180, 270, 380, 500, 560, 650, 710, 770, 930, 1170, 1420, 1520],
         raw: Some([-220, -30, 0, 0, 40, 80, 170, 280, 400, 530, 600, 700, 770, 850, 1050, 1420, 1680, 1730]),
-        is_whole: true,
+        is_integral: true,
         missing: [165, 188],
         indexed: Some(air_quality::Pollutant::Ozone),
-        daily: 220_000,
+        daily_amplitude: 220_000,
     },
     Pollutant {
         name: "PM2.5",
         unit: "UG/M3",
         concentration: [0, 0, 0, 0, 20, 32, 53, 86, 150, 365, 711, 1413, 2413, 3587, 5834, 13912, 54010, 56438],
         raw: Some([-249, -91, -42, -10, 18, 30, 50, 86, 150, 360, 710, 1420, 2426, 3646, 5993, 13250, 53740, 58630]),
-        is_whole: false,
+        is_integral: false,
         missing: [24, 64],
         indexed: Some(air_quality::Pollutant::Pm25),
-        daily: 30_000,
+        daily_amplitude: 30_000,
     },
     Pollutant {
         name: "PM10",
@@ -63,45 +64,45 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         raw: Some([
             -680, -120, -30, 20, 80, 100, 160, 270, 460, 800, 1220, 2000, 2750, 3980, 11140, 21690, 32160, 39400,
         ]),
-        is_whole: true,
+        is_integral: true,
         missing: [18, 40],
         indexed: Some(air_quality::Pollutant::Pm10),
-        daily: 40_000,
+        daily_amplitude: 40_000,
     },
     Pollutant {
         name: "NO2",
         unit: "PPB",
         concentration: [-48, -39, -8, 0, 6, 10, 21, 50, 110, 198, 264, 350, 404, 455, 574, 768, 1096, 1096],
         raw: None,
-        is_whole: false,
+        is_integral: false,
         missing: [0, 0],
         indexed: Some(air_quality::Pollutant::No2),
-        daily: 100_000,
+        daily_amplitude: 100_000,
     },
     Pollutant {
         name: "SO2",
         unit: "PPB",
         concentration: [-34, -21, -19, -3, 0, 0, 0, 3, 9, 16, 26, 46, 66, 110, 311, 940, 1520, 1520],
         raw: None,
-        is_whole: false,
+        is_integral: false,
         missing: [0, 0],
         indexed: Some(air_quality::Pollutant::So2),
-        daily: 0,
+        daily_amplitude: 0,
     },
     Pollutant {
         name: "CO",
         unit: "PPM",
-        // The highest value is one reading of a broken instrument, as in the real data.
+        // The maximum is a single reading from a faulty instrument, as in the real data.
         concentration: [-2, -1, 0, 0, 1, 1, 2, 3, 4, 7, 9, 12, 14, 16, 25, 44, 60, 32982],
         raw: None,
-        is_whole: false,
+        is_integral: false,
         missing: [0, 0],
         indexed: None,
-        daily: 60_000,
+        daily_amplitude: 60_000,
     },
 ];
 
-/// What a row says; `None` is written as -999.
+/// The measured values of a row. `None` is written as -999.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
     pub concentration: Option<i32>,
@@ -110,16 +111,16 @@ pub struct Reading {
 }
 
 impl Pollutant {
-    /// The parameter of that name; every name in this module is one.
+    /// Returns the parameter with the given name. Every name that the generator uses exists.
     pub fn by_name(name: &str) -> Option<&'static Pollutant> {
         POLLUTANTS.iter().find(|pollutant| pollutant.name == name)
     }
 
-    /// The reading at a rank, of which the hour's own value strays a little, with the index that counts.
+    /// Returns the reading at `rank`, with a slightly perturbed raw value and the AQI under `standard`.
     pub fn read(&self, rank: i32, standard: Standard, random: &mut Rng) -> Reading {
         let value = self.at(&self.concentration, rank);
         let raw = match &self.raw {
-            Some(table) => self.at(table, fold(rank + random.i32(-RAW_STRAYS..=RAW_STRAYS))),
+            Some(table) => self.at(table, fold(rank + random.i32(-RAW_DEVIATION_MAX..=RAW_DEVIATION_MAX))),
             None => value,
         };
         let dice = random.u32(0..10_000);
@@ -127,27 +128,29 @@ impl Pollutant {
         let has_value = dice >= without_value;
         let has_raw = !(without_value..without_value + without_raw).contains(&dice);
         let concentration = has_value.then_some(value);
-        let aqi = concentration.zip(self.indexed).and_then(|(tenths, of)| of.aqi_of_tenths(standard, tenths.into()));
+        let aqi = concentration
+            .zip(self.indexed)
+            .and_then(|(tenths, pollutant)| pollutant.aqi_of_tenths(standard, tenths.into()));
         Reading { concentration, raw: has_raw.then_some(raw), aqi }
     }
 
     fn at(&self, table: &[i32; RANKS.len()], rank: i32) -> i32 {
         let value = interpolate(&RANKS, table, rank);
-        if self.is_whole { (value + 5).div_euclid(10) * 10 } else { value }
+        if self.is_integral { (value + 5).div_euclid(10) * 10 } else { value }
     }
 }
 
-/// How far the hour's own value may stray from the moving average, in ranks.
-const RAW_STRAYS: i32 = 40_000;
+/// The maximum deviation of the raw value from the moving average, in ranks.
+const RAW_DEVIATION_MAX: i32 = 40_000;
 
-/// Brings a rank that left the range back into it, as a mirror at either end would. Ranks spread evenly stay so,
-/// whatever is added to them: that is what keeps the values as skewed as the tables.
+/// Reflects a rank into `0..=RANK_MAX` at both ends. Uniform ranks remain uniform whatever offset is added, so the
+/// values keep the distribution of the tables.
 pub fn fold(rank: i32) -> i32 {
     let within = rank.rem_euclid(2 * RANK_MAX);
     within.min(2 * RANK_MAX - within)
 }
 
-/// The value at `x`, linear between the points. `xs` ascend and contain `x`.
+/// Interpolates linearly at `x`. `xs` must be ascending, and its range must include `x`.
 pub fn interpolate<const N: usize>(xs: &[i32; N], ys: &[i32; N], x: i32) -> i32 {
     let after = xs.partition_point(|&point| point <= x).clamp(1, N - 1);
     let (x0, x1, y0, y1) = (xs[after - 1], xs[after], ys[after - 1], ys[after]);
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_stay_within_their_range_and_values_within_their_tables() {
+    fn folds_ranks_and_reproduces_table_values() {
         for (rank, folded) in [(0, 0), (-3, 3), (RANK_MAX + 7, RANK_MAX - 7), (2 * RANK_MAX, 0), (-RANK_MAX, RANK_MAX)]
         {
             assert_eq!(fold(rank), folded, "{rank}");

@@ -1,29 +1,30 @@
-//! The monitors: where they are, what they measure, when they are silent, and what they say hour by hour.
+//! Simulates monitoring sites: their location, equipment, outages and hourly readings.
 //!
-//! A site's values hang together: each of its parameters has a rank of its own that strays slowly, with the hour of the
-//! day and with the region, so that the next hour is like this one and neighbours have bad air together. Sites are
-//! dealt rather than drawn, so that a few of them have nearly the shares of many; the first measures everything.
+//! Readings are correlated. The rank of each parameter at a site is the sum of a base, a slow random walk, a daily
+//! cycle and a regional random walk, so consecutive hours and neighboring sites have similar values. Sites get their
+//! properties from a low-discrepancy sequence rather than at random, so even a few sites have nearly the target
+//! proportions. The first site measures every parameter.
 
 use fastrand::Rng;
 
-use super::identity::{agency, degrees, ids, name, place, region_of};
+use super::identity::{agency, coordinates, degrees, ids, name, region_of};
 use super::pollutant::{Pollutant, RANK_MAX, fold};
 use crate::airnow::air_quality::{Standard, category};
 
-/// How far a rank strays in an hour, and in all.
-const STRAY_STEP: i32 = 170_000;
-const STRAY_MAX: i32 = 300_000;
+/// The maximum hourly step and the maximum total offset of the per-series and per-region random walks, in ranks.
+const DRIFT_STEP: i32 = 170_000;
+const DRIFT_MAX: i32 = 300_000;
 const REGION_STEP: i32 = 40_000;
 const REGION_MAX: i32 = 250_000;
-/// One in so many hours a site falls silent, for up to so many hours.
-const SILENCE_ONE_IN: u32 = 300;
-const SILENCE_HOURS_MAX: u32 = 12;
-/// Multiples of the golden ratio, here in millionths, fall evenly between 0 and 1: what numbers are dealt by.
+/// An outage starts in one of this many hours and lasts up to [`OUTAGE_HOURS_MAX`] hours.
+const OUTAGE_ONE_IN: u32 = 300;
+const OUTAGE_HOURS_MAX: u32 = 12;
+/// The fractional part of the golden ratio, in millionths. Its multiples are spread evenly between 0 and 1.
 const GOLDEN: u64 = 618_034;
 const MILLION: u64 = 1_000_000;
 
-/// What sites measure, and how many of the 1,384 dealt to measure that: about as in the real data, where most sites
-/// have one parameter and few have all.
+/// The parameter sets that sites measure, each with its number of sites out of 1,384. As in the real data, most sites
+/// measure one parameter and few measure all.
 const EQUIPMENT: [(u32, &[&str]); 16] = [
     (50, &["OZONE", "PM2.5", "PM10", "NO2", "SO2", "CO"]),
     (480, &["OZONE"]),
@@ -43,64 +44,64 @@ const EQUIPMENT: [(u32, &[&str]); 16] = [
     (10, &["NO2"]),
 ];
 
-/// A stretch of the country that has good and bad air together.
+/// A region whose sites have correlated air quality.
 #[derive(Clone, Copy, Default)]
 pub struct Region {
-    stray: i32,
+    drift: i32,
 }
 
 impl Region {
     pub const COUNT: usize = 6;
 
-    pub fn pass_hour(&mut self, random: &mut Rng) {
-        self.stray = stray(self.stray, REGION_STEP, REGION_MAX, random);
+    pub fn advance_hour(&mut self, random: &mut Rng) {
+        self.drift = random_walk(self.drift, REGION_STEP, REGION_MAX, random);
     }
 }
 
-/// An hour that is written.
+/// The hour being generated.
 #[derive(Clone, Copy)]
 pub struct Hour<'a> {
-    /// Among those that are written, from 0.
+    /// The index among all generated hours, from 0.
     pub number: u32,
-    /// 0 to 23.
+    /// The hour of the day, from 0 to 23.
     pub of_day: u32,
     pub utc: &'a str,
-    /// What indices are by.
+    /// The AQI standard in effect.
     pub standard: Standard,
 }
 
-/// A monitor, as far as the hour that was written last.
+/// The state of a site after the last generated hour.
 pub struct Site {
-    /// In millionths of a degree.
+    /// The longitude in millionths of a degree.
     pub longitude: i32,
     region: usize,
-    /// The hours of the data set at which it is there; the end is not included.
+    /// The site is active during the generated hours `from_hour..to_hour`.
     from_hour: u32,
     to_hour: u32,
-    /// It is silent until this hour.
-    silent_until: u32,
+    /// The hour at which the current outage ends.
+    outage_until: u32,
     series: Vec<Series>,
-    /// What a row begins and ends with.
+    /// The constant prefix of each row; `tail` is the constant suffix.
     head: Vec<u8>,
     tail: Vec<u8>,
 }
 
-/// A parameter of a site.
+/// One parameter measured at a site.
 struct Series {
     pollutant: &'static Pollutant,
     base: i32,
-    stray: i32,
+    drift: i32,
 }
 
 impl Site {
-    /// The site of that number in a data set of so many hours.
+    /// Creates site number `number` for a dataset with `hours` generated hours.
     pub fn new(number: u32, hours: u32, random: &mut Rng) -> Site {
-        // Mobile monitors follow the smoke: they come, measure what is worst, and go.
+        // Mobile monitors follow the smoke, so they are temporary and record the worst values.
         let mobile = number % 40 == 7;
         let temporary = mobile || number % 13 == 12;
-        let hours_there = if temporary { random.u32(1..=hours.div_ceil(2)) } else { hours };
-        let from_hour = random.u32(0..=hours - hours_there);
-        let (latitude, longitude) = place(random);
+        let active_hours = if temporary { random.u32(1..=hours.div_ceil(2)) } else { hours };
+        let from_hour = random.u32(0..=hours - active_hours);
+        let (latitude, longitude) = coordinates(random);
         let equipment: &[&str] = if mobile { &["PM2.5"] } else { equipment(number) };
         let pollutants = equipment.iter().filter_map(|name| Pollutant::by_name(name));
         let series: Vec<Series> = pollutants
@@ -108,7 +109,7 @@ impl Site {
             .map(|(index, pollutant)| {
                 let even = (u64::from(number) * GOLDEN + index as u64 * 271_828 + random.u64(0..20_000)) % MILLION;
                 let base = if mobile { RANK_MAX - even as i32 / 8 } else { even as i32 };
-                Series { pollutant, base, stray: 0 }
+                Series { pollutant, base, drift: 0 }
             })
             .collect();
         let (name, agency) = (name(number, mobile), agency(number, mobile, random));
@@ -117,27 +118,27 @@ impl Site {
             longitude,
             region: (random.usize(0..2) + region_of(longitude)).min(Region::COUNT - 1),
             from_hour,
-            to_hour: from_hour + hours_there,
-            silent_until: 0,
+            to_hour: from_hour + active_hours,
+            outage_until: 0,
             series,
             head: format!("\"{}\",\"{}\",\"", degrees(latitude), degrees(longitude)).into_bytes(),
             tail: format!("\",\"{name}\",\"{agency}\",\"{aqs_id}\",\"{full_aqs_id}\"\n").into_bytes(),
         }
     }
 
-    /// About the bytes of one hour.
+    /// Estimates the number of bytes that the site writes per hour.
     pub fn hour_bytes(&self) -> u64 {
-        /// What lies between head and tail.
+        /// The approximate number of bytes between `head` and `tail`.
         const MIDDLE: usize = 60;
         ((self.head.len() + MIDDLE + self.tail.len()) * self.series.len()) as u64
     }
 
-    /// Hours at which it is there, silent ones included.
+    /// Returns the number of hours in which the site is active, including outages.
     pub fn hours_expected(&self) -> u64 {
         (self.to_hour - self.from_hour).into()
     }
 
-    /// Appends the site's rows of an hour, and counts them.
+    /// Appends the site's rows for one hour and returns their number.
     pub fn write_hour(
         &mut self,
         Hour { number: hour, of_day, utc, standard }: Hour<'_>,
@@ -145,39 +146,39 @@ impl Site {
         random: &mut Rng,
         text: &mut Vec<u8>,
     ) -> u64 {
-        if random.u32(0..SILENCE_ONE_IN) == 0 {
-            self.silent_until = hour + random.u32(1..=SILENCE_HOURS_MAX);
+        if random.u32(0..OUTAGE_ONE_IN) == 0 {
+            self.outage_until = hour + random.u32(1..=OUTAGE_HOURS_MAX);
         }
-        if !(self.from_hour..self.to_hour).contains(&hour) || hour < self.silent_until {
+        if !(self.from_hour..self.to_hour).contains(&hour) || hour < self.outage_until {
             return 0;
         }
-        let region = regions[self.region].stray;
+        let region = regions[self.region].drift;
         for series in &mut self.series {
             let pollutant = series.pollutant;
-            series.stray = stray(series.stray, STRAY_STEP, STRAY_MAX, random);
-            let daily = pollutant.daily * (6 - (of_day as i32 + 3).rem_euclid(24).abs_diff(12) as i32) / 6;
-            let reading = pollutant.read(fold(series.base + series.stray + region + daily), standard, random);
-            for piece in [&self.head[..], utc.as_bytes(), b"\",\"", pollutant.name.as_bytes(), b"\",\""] {
-                text.extend_from_slice(piece);
+            series.drift = random_walk(series.drift, DRIFT_STEP, DRIFT_MAX, random);
+            let daily = pollutant.daily_amplitude * (6 - (of_day as i32 + 3).rem_euclid(24).abs_diff(12) as i32) / 6;
+            let reading = pollutant.read(fold(series.base + series.drift + region + daily), standard, random);
+            for fragment in [&self.head[..], utc.as_bytes(), b"\",\"", pollutant.name.as_bytes(), b"\",\""] {
+                text.extend_from_slice(fragment);
             }
             push_tenths(reading.concentration, text);
-            for piece in [b"\",\"", pollutant.unit.as_bytes(), b"\",\""] {
-                text.extend_from_slice(piece);
+            for fragment in [b"\",\"", pollutant.unit.as_bytes(), b"\",\""] {
+                text.extend_from_slice(fragment);
             }
             push_tenths(reading.raw, text);
             text.extend_from_slice(b"\",\"");
-            push_whole(reading.aqi.unwrap_or(MISSING), text);
+            push_integer(reading.aqi.unwrap_or(MISSING), text);
             text.extend_from_slice(b"\",\"");
             let category = reading.aqi.and_then(|aqi| category(aqi.into()));
-            push_whole(category.map_or(MISSING, i32::from), text);
+            push_integer(category.map_or(MISSING, i32::from), text);
             text.extend_from_slice(&self.tail);
         }
         self.series.len() as u64
     }
 }
 
-/// A step up or down, mirrored at the ends, so that all places between them are equally likely.
-fn stray(from: i32, step: i32, max: i32, random: &mut Rng) -> i32 {
+/// Takes one step of a random walk that is reflected at `±max`, so that its position is uniformly distributed.
+fn random_walk(from: i32, step: i32, max: i32, random: &mut Rng) -> i32 {
     let to = from + random.i32(-step..=step);
     if to > max {
         2 * max - to
@@ -188,15 +189,16 @@ fn stray(from: i32, step: i32, max: i32, random: &mut Rng) -> i32 {
     }
 }
 
-/// Deals the equipment: the numbers in turn fall evenly on the list, and the first on everything.
+/// Returns a site's parameters. Consecutive numbers are spread evenly over [`EQUIPMENT`], and site 0 gets all
+/// parameters.
 fn equipment(number: u32) -> &'static [&'static str] {
-    let all: u32 = EQUIPMENT.iter().map(|(count, _)| count).sum();
-    let mut place = (u64::from(number) * GOLDEN % MILLION * u64::from(all) / MILLION) as u32;
+    let total: u32 = EQUIPMENT.iter().map(|(count, _)| count).sum();
+    let mut position = (u64::from(number) * GOLDEN % MILLION * u64::from(total) / MILLION) as u32;
     for (count, equipment) in EQUIPMENT {
-        if place < count {
+        if position < count {
             return equipment;
         }
-        place -= count;
+        position -= count;
     }
     EQUIPMENT[0].1
 }
@@ -212,7 +214,7 @@ fn push_tenths(number: Option<i32>, text: &mut Vec<u8>) {
     text.extend_from_slice(&[b'.', b'0' + (number.unsigned_abs() % 10) as u8]);
 }
 
-fn push_whole(number: i32, text: &mut Vec<u8>) {
+fn push_integer(number: i32, text: &mut Vec<u8>) {
     if number < 0 {
         text.push(b'-');
     }

@@ -6,7 +6,7 @@ pub mod load;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::arguments::Common;
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Lay two reports side by side
+    /// Compare two benchmark reports side by side
     Compare(load::CompareArgs),
     #[command(hide = true)]
     Engine(MovedArgs),
@@ -39,7 +39,7 @@ pub struct MovedArgs {
 }
 
 /// Runs the load generator or a subcommand.
-pub fn run(common: &Common, arguments: &BenchArgs) -> Result<Exit, CliError> {
+pub fn run(common: &GlobalArgs, arguments: &BenchArgs) -> Result<Exit, CliError> {
     let moved = match &arguments.command {
         None => return load::run(common, &arguments.load),
         Some(BenchCommand::Compare(compare)) => return load::compare(compare),

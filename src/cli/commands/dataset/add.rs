@@ -18,9 +18,9 @@ use overlay_ingest::{Cache, Dataset, Error, Layout, PartitionEntry};
 use overlay_transport::services::{AddOutcome, DatasetAddition};
 use tempfile::TempDir;
 
-use super::failed;
+use super::to_cli_error;
 use super::watch::{FinishedFiles, POLL_INTERVAL};
-use crate::cli::arguments::{Common, DatasetAddArgs};
+use crate::cli::arguments::{DatasetAddArgs, GlobalArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{bytes, grouped};
 use crate::cli::target;
@@ -28,29 +28,30 @@ use crate::node::runtime::os;
 
 /// How long `--watch` waits after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// Skipped files that are named individually.
+/// Maximum number of skipped files that are listed by name.
 const SKIPPED_FILES_SHOWN: usize = 10;
-/// By how much reading gives way, in steps of niceness: as much as scans do.
-const READING_GIVES_WAY: i32 = 10;
-/// Where the cache is, below the folder. Not that of nodes which may serve the same files: there days are named after
-/// their data set, here after their content alone, so that the same files are the same days wherever they lie.
-const CACHE: &str = ".overlay-added";
+/// Niceness added to the parsing threads. Scan threads use the same value.
+const PARSE_NICENESS: i32 = 10;
+/// Name of the Parquet cache inside the added directory. It is separate from the cache of nodes that may serve the same
+/// files: their partition ids depend on the dataset name, whereas these depend only on content, so identical files
+/// produce identical partitions in any location.
+const CACHE_DIR: &str = ".overlay-added";
 
 /// Adds the directory once, or with `--watch` whenever files in it are finished.
-pub async fn run(common: &Common, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
+pub async fn run(common: &GlobalArgs, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
     // An export is complete and does not change.
     if arguments.watch && Cache::open(&arguments.folder).is_err() {
         return watch(common, client, &arguments).await;
     }
     let directory = arguments.folder.clone();
-    let source = read(move || ParsedDirectory::open(&directory)).await?;
+    let source = parse_in_background(move || ParsedDirectory::open(&directory)).await?;
     let partitions = source.partitions().map(|entry| entry.id).collect();
     write(common, client, &arguments, &source, partitions, arguments.replace).await
 }
 
 /// Runs until it is interrupted. Errors are printed and the write is retried.
-async fn watch(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
-    eprintln!("watching {}; Ctrl-C ends it", arguments.folder.display());
+async fn watch(common: &GlobalArgs, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
+    eprintln!("watching {}; press Ctrl-C to stop", arguments.folder.display());
     let (mut files, mut added, mut last_error) = (FinishedFiles::default(), BTreeSet::new(), String::new());
     loop {
         let written = match files.poll(&arguments.folder, Instant::now()) {
@@ -59,7 +60,7 @@ async fn watch(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> 
             Err(error) if error.to_string() == last_error => Ok(()),
             Err(error) => {
                 last_error = error.to_string();
-                Err(unreadable(&error))
+                Err(ingest_error(&error))
             }
         };
         if let Err(error) = &written {
@@ -72,16 +73,16 @@ async fn watch(common: &Common, client: &Client, arguments: &DatasetAddArgs) -> 
 
 /// Writes the finished files in `dataset`. `added` holds the partitions that earlier calls wrote.
 async fn write_finished(
-    common: &Common,
+    common: &GlobalArgs,
     client: &Client,
     arguments: &DatasetAddArgs,
     dataset: Dataset,
     files: &mut FinishedFiles,
     added: &mut BTreeSet<PartitionId>,
 ) -> Result<(), CliError> {
-    let source = read(move || ParsedDirectory::parse(dataset)).await?;
+    let source = parse_in_background(move || ParsedDirectory::parse(dataset)).await?;
     // A file that was reopened while it was parsed may end in the middle of a row.
-    let modified = files.modified_dates(&arguments.folder).map_err(|error| unreadable(&error))?;
+    let modified = files.modified_dates(&arguments.folder).map_err(|error| ingest_error(&error))?;
     // Replacing would remove the rows of every file that is not part of this write.
     let replace = arguments.replace && files.are_all_finished() && modified.is_empty() && source.skipped().is_empty();
     let stable = source.partitions().map(|entry| entry.id).filter(|id| !modified.contains(&id.date));
@@ -96,29 +97,30 @@ async fn write_finished(
     Ok(())
 }
 
-async fn read(
+/// Runs `parse` on a blocking thread at reduced priority.
+async fn parse_in_background(
     parse: impl FnOnce() -> Result<ParsedDirectory, Error> + Send + 'static,
 ) -> Result<ParsedDirectory, CliError> {
-    let reading = move || {
-        // Nodes of this machine, and those who ask them, come first. Threads that are started from here do the same.
-        os::give_way(READING_GIVES_WAY);
+    let task = move || {
+        // Local nodes and their clients take priority. Threads spawned from here inherit the niceness.
+        os::lower_thread_priority(PARSE_NICENESS);
         parse()
     };
-    let read = tokio::task::spawn_blocking(reading).await;
-    let read = read.map_err(|error| CliError::caused(Exit::FAILED, "reading the folder was interrupted", &error))?;
-    read.map_err(|error| unreadable(&error))
+    let read = tokio::task::spawn_blocking(task).await;
+    let read = read.map_err(|error| CliError::caused(Exit::FAILED, "parsing the directory was interrupted", &error))?;
+    read.map_err(|error| ingest_error(&error))
 }
 
-fn unreadable(error: &Error) -> CliError {
-    let shown = CliError::of(Exit::FAILED, error);
+fn ingest_error(error: &Error) -> CliError {
+    let cli_error = CliError::from_error(Exit::FAILED, error);
     match error.hint() {
-        Some(hint) => shown.hint(hint),
-        None => shown,
+        Some(hint) => cli_error.hint(hint),
+        None => cli_error,
     }
 }
 
 async fn write(
-    common: &Common,
+    common: &GlobalArgs,
     client: &Client,
     arguments: &DatasetAddArgs,
     source: &ParsedDirectory,
@@ -140,11 +142,11 @@ async fn write(
         tags: arguments.tags.iter().cloned().collect(),
         team: arguments.team.as_deref().map(Team::from),
         replace,
-        change: new_change_id().map_err(failed(client))?,
+        change: new_change_id().map_err(to_cli_error(client))?,
     };
-    let (sent, begun) = (UploadCount::default(), Instant::now());
-    let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(failed(client))?;
-    report(&arguments.name, &outcome, &sent, begun.elapsed(), &target::config_flag(common));
+    let (sent, started) = (UploadCount::default(), Instant::now());
+    let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(to_cli_error(client))?;
+    report(&arguments.name, &outcome, &sent, started.elapsed(), &target::config_flag(common));
     Ok(if has_problems { Exit::PARTIAL } else { Exit::OK })
 }
 
@@ -160,22 +162,25 @@ impl ParsedDirectory {
     fn open(directory: &Path) -> Result<ParsedDirectory, Error> {
         match Cache::open(directory) {
             Ok(cache) => Ok(ParsedDirectory { cache: Arc::new(cache), _temporary: None }),
-            Err(error) if error.is_absence() => ParsedDirectory::parse(Dataset::open(directory)?),
+            Err(error) if error.is_not_found() => ParsedDirectory::parse(Dataset::open(directory)?),
             Err(error) => Err(error),
         }
     }
 
     fn parse(dataset: Dataset) -> Result<ParsedDirectory, Error> {
-        let dataset = dataset.named(ADDED);
-        match cached(&dataset, &dataset.root.join(CACHE)) {
+        let dataset = dataset.with_name(ADDED);
+        match build_cache(&dataset, &dataset.root.join(CACHE_DIR)) {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
                 let path = std::env::temp_dir();
-                let temporary =
-                    tempfile::tempdir().map_err(|source| Error::Io { action: "make a folder in", path, source })?;
+                let temporary = tempfile::tempdir().map_err(|source| Error::Io {
+                    action: "create a directory in",
+                    path,
+                    source,
+                })?;
                 Ok(ParsedDirectory {
-                    cache: Arc::new(cached(&dataset, temporary.path())?),
+                    cache: Arc::new(build_cache(&dataset, temporary.path())?),
                     _temporary: Some(temporary),
                 })
             }
@@ -193,7 +198,7 @@ impl ParsedDirectory {
         let manifest = self.cache.manifest();
         let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
         let skipped = files.filter(|file| file.ok == 0);
-        skipped.map(|file| (file.path.as_str(), file.refused.map_or("no valid row", |why| why.name()))).collect()
+        skipped.map(|file| (file.path.as_str(), file.refused.map_or("no valid row", |reason| reason.name()))).collect()
     }
 
     /// Prints the skipped files and the number of rejected rows. Returns whether there were any.
@@ -216,13 +221,14 @@ impl ParsedDirectory {
     }
 }
 
-fn cached(dataset: &Dataset, folder: &Path) -> Result<Cache, Error> {
+/// Brings the Parquet cache in `directory` up to date and opens it.
+fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
     let (range, layout) = (DateRange::ALL, Layout::default());
-    ingest(dataset, &RunOptions { cache: folder.to_owned(), range, layout, force: false }, &Bar::new())?;
-    Cache::open(folder)
+    ingest(dataset, &RunOptions { cache: directory.to_owned(), range, layout, force: false }, &Bar::new())?;
+    Cache::open(directory)
 }
 
-fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, flag: &str) {
+fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, elapsed: Duration, flag: &str) {
     let summary = &outcome.summary;
     let (days, rows) = (summary.days, grouped(summary.rows));
     let [inserted, updated, unchanged, removed] =
@@ -232,7 +238,7 @@ fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, 
     println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
     if summary.is_unchanged() {
         println!(
-            "{name} has all of it already: {}, {}, version {}",
+            "{name} is already up to date: {}, {}, version {}",
             plural(days, "day"),
             plural(&rows, "row"),
             summary.version
@@ -240,19 +246,19 @@ fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, took: Duration, 
         return;
     }
     println!("{name} is at version {}: {}, {}", summary.version, plural(days, "day"), plural(&rows, "row"));
-    if outcome.nodes_told == 1 && outcome.copies > 0 {
-        eprintln!("no other node has heard of it yet; look with `overlay{flag} status`");
+    if outcome.nodes_notified == 1 && outcome.replicas > 0 {
+        eprintln!("no other node has received this change yet; check `overlay{flag} status`");
     }
     println!(
         "sent {}, {}, in {:.1} s; each day is on {}, {} {} of it",
         plural(sent.partitions.load(Ordering::Relaxed), "day"),
         bytes(sent.bytes.load(Ordering::Relaxed)),
-        took.as_secs_f64(),
-        plural(outcome.copies, "node"),
-        plural(outcome.nodes_told, "node"),
-        agree(outcome.nodes_told, "knows", "know")
+        elapsed.as_secs_f64(),
+        plural(outcome.replicas, "node"),
+        plural(outcome.nodes_notified, "node"),
+        agree(outcome.nodes_notified, "knows", "know")
     );
     if summary.rows_before == 0 {
-        eprintln!("ask it: overlay{flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\"");
+        eprintln!("query it with: overlay{flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\"");
     }
 }

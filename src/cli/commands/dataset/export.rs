@@ -1,31 +1,32 @@
-//! `overlay dataset export`: the files of a data set, as a cache that can be read and added again, or as hourly CSV.
+//! `overlay dataset export`: writes a dataset as hourly CSV files, or as a Parquet cache that can be read and added
+//! again.
 
 use std::path::Path;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_core::plural::plural;
-use overlay_ingest::{CopiedCache, CsvTree, Error, PartitionCopy};
+use overlay_ingest::{CacheBuilder, CsvTree, Error, PartitionReplica};
 
-use super::{entry, failed};
+use super::{entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{bytes, grouped};
 
-/// Partitions on their way at the same time.
-const FETCHED_AT_ONCE: usize = 2;
+/// Maximum number of partitions downloaded concurrently.
+const CONCURRENT_FETCHES_MAX: usize = 2;
 
-/// What is written.
+/// The writer for the selected output format.
 enum Export {
-    Parquet(Box<CopiedCache>),
+    Parquet(Box<CacheBuilder>),
     Csv(CsvTree),
 }
 
 impl Export {
-    /// Gives the bytes of the day.
-    fn add(&mut self, copy: &PartitionCopy) -> Result<u64, Error> {
+    /// Writes one partition and returns the number of bytes written.
+    fn add(&mut self, partition: &PartitionReplica) -> Result<u64, Error> {
         match self {
-            Export::Parquet(cache) => cache.add(copy).map(|()| copy.file().len() as u64),
-            Export::Csv(tree) => tree.add(copy),
+            Export::Parquet(cache) => cache.add(partition).map(|()| partition.file().len() as u64),
+            Export::Csv(tree) => tree.add(partition),
         }
     }
 
@@ -37,26 +38,33 @@ impl Export {
     }
 }
 
-/// Writes them into a folder that does not exist yet, or is empty. If it fails there is no data set in it.
+/// Exports the current version into a new or empty directory. A failed export leaves no dataset there.
 pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Result<Exit, CliError> {
     let entry = entry(client, name).await?;
     let Some(version) = entry.current() else {
-        return Err(CliError::new(Exit::USAGE, format!("data set {name:?} was removed")));
+        return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed")));
     };
-    let written = |error: Error| CliError::of(Exit::FAILED, &error);
+    let write_error = |error: Error| CliError::from_error(Exit::FAILED, &error);
     let created = match csv {
         true => CsvTree::create(output).map(Export::Csv),
-        false => CopiedCache::create(output, name).map(Box::new).map(Export::Parquet),
+        false => CacheBuilder::create(output, name).map(Box::new).map(Export::Parquet),
     };
-    let mut export = created.map_err(written)?;
+    let mut export = created.map_err(write_error)?;
     let ids = version.partitions.iter().map(|partition| partition.known.id);
-    let mut copies = stream::iter(ids.map(async |id| client.partition(&id).await)).buffered(FETCHED_AT_ONCE);
+    let mut downloads = stream::iter(ids.map(async |id| client.partition(&id).await)).buffered(CONCURRENT_FETCHES_MAX);
     let mut total = 0;
-    while let Some(copy) = copies.next().await {
-        total += export.add(&copy.map_err(failed(client))?).map_err(written)?;
+    while let Some(download) = downloads.next().await {
+        total += export.add(&download.map_err(to_cli_error(client))?).map_err(write_error)?;
     }
-    export.commit().map_err(written)?;
-    let (days, rows, form) = (version.partitions.len(), grouped(version.rows()), if csv { "CSV" } else { "Parquet" });
-    println!("{}, {}, {} of {form} in {}", plural(days, "day"), plural(rows, "row"), bytes(total), output.display());
+    export.commit().map_err(write_error)?;
+    let (days, rows, format_name) =
+        (version.partitions.len(), grouped(version.rows()), if csv { "CSV" } else { "Parquet" });
+    println!(
+        "{}, {}, {} of {format_name} in {}",
+        plural(days, "day"),
+        plural(rows, "row"),
+        bytes(total),
+        output.display()
+    );
     Ok(Exit::OK)
 }

@@ -1,4 +1,8 @@
-//! `overlay dataset`: data sets that are added, changed and taken back while the overlay runs.
+//! `overlay dataset`: adds, lists, edits and removes datasets in a running cluster.
+//!
+//! - [`add`] uploads a directory.
+//! - [`watch`] detects finished files for `add --watch`.
+//! - [`export`] downloads a dataset.
 
 mod add;
 mod export;
@@ -15,43 +19,43 @@ use overlay_transport::services::DatasetEdit;
 use serde_json::{Value, json};
 
 use super::DatasetCommand;
-use crate::cli::arguments::{Common, ListFormat};
+use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, bytes, grouped};
 use crate::cli::target;
 
-/// Data sets with what is known of each.
+/// Catalog entries with their dataset names. A dataset with a conflict has one entry per side.
 type NamedEntries = Vec<(String, DatasetEntry)>;
 
-/// Does what was typed.
-pub fn run(common: &Common, command: DatasetCommand) -> Result<Exit, CliError> {
+/// Runs a `dataset` subcommand.
+pub fn run(common: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
     let runtime = target::runtime()?;
     let client = target::leader(common, &runtime)?;
-    let asked = async {
+    let task = async {
         match command {
             DatasetCommand::Add(arguments) => add::run(common, &client, arguments).await,
             DatasetCommand::Export { name, output, csv } => export::run(&client, &name, &output, csv).await,
             DatasetCommand::List { tags, format } => {
                 let entries = entries(&client).await?;
                 let has_all = |entry: &DatasetEntry| tags.iter().all(|tag| entry.tags.contains(tag));
-                let meant = entries.into_iter().filter(|(_, entry)| has_all(entry)).collect();
-                let none = match tags.is_empty() {
-                    true => "none; add one: overlay dataset add NAME FOLDER",
-                    false => "none has these tags",
+                let matching = entries.into_iter().filter(|(_, entry)| has_all(entry)).collect();
+                let empty_message = match tags.is_empty() {
+                    true => "no datasets; add one with `overlay dataset add NAME DIR`",
+                    false => "no dataset has all of these tags",
                 };
-                list(&meant, format.unwrap_or(ListFormat::Table), none)
+                list(&matching, format.unwrap_or(ListFormat::Table), empty_message)
             }
             DatasetCommand::Conflicts { format } => {
                 let all = entries(&client).await?;
-                let is_several = |name: &String| all.iter().filter(|(other, _)| other == name).count() > 1;
-                let meant = all.iter().filter(|(name, _)| is_several(name)).cloned().collect();
-                list(&meant, format.unwrap_or(ListFormat::Table), "none")
+                let has_conflict = |name: &String| all.iter().filter(|(other, _)| other == name).count() > 1;
+                let conflicts = all.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
+                list(&conflicts, format.unwrap_or(ListFormat::Table), "no conflicts")
             }
             DatasetCommand::Show { name, format } => show(&client, &name, format).await,
             DatasetCommand::Remove { name } => edit(&client, &name, DatasetEdit::Remove, "removed").await,
             DatasetCommand::Rename { name, to } => {
-                let what = format!("is {to} from now on");
-                edit(&client, &name, DatasetEdit::Rename(to), &what).await
+                let outcome = format!("renamed to {to}");
+                edit(&client, &name, DatasetEdit::Rename(to), &outcome).await
             }
             DatasetCommand::Tag { name, tags } => {
                 let (added, removed) = (tags.into_iter().collect(), BTreeSet::new());
@@ -66,43 +70,46 @@ pub fn run(common: &Common, command: DatasetCommand) -> Result<Exit, CliError> {
             }
         }
     };
-    runtime.block_on(asked)
+    runtime.block_on(task)
 }
 
-fn failed(client: &Client) -> impl Fn(Failure) -> CliError + '_ {
+fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_ {
     |failure| CliError::from_failure(&failure, client.address())
 }
 
 async fn entries(client: &Client) -> Result<NamedEntries, CliError> {
-    client.at_leader(async |node| node.datasets().list().await).await.map_err(failed(client))
+    client.at_leader(async |node| node.datasets().list().await).await.map_err(to_cli_error(client))
 }
 
-async fn edit(client: &Client, name: &str, edit: DatasetEdit, what: &str) -> Result<Exit, CliError> {
-    let change = new_change_id().map_err(failed(client))?;
-    let nodes = client.edit_dataset(name, &edit, change).await.map_err(failed(client))?;
-    println!("{name} {what}; {} {} of it", plural(nodes, "node"), agree(nodes, "knows", "know"));
+async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> Result<Exit, CliError> {
+    let change = new_change_id().map_err(to_cli_error(client))?;
+    let nodes = client.edit_dataset(name, &edit, change).await.map_err(to_cli_error(client))?;
+    println!("{name} {outcome}; {} {} the change", plural(nodes, "node"), agree(nodes, "has", "have"));
     Ok(Exit::OK)
 }
 
-/// The one entry of a name, to be shown or exported.
+/// Returns the catalog entry of a dataset. Fails if the dataset does not exist or has a conflict.
 async fn entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
     let mut entries = entries(client).await?;
-    let known: Vec<String> = entries.iter().map(|(name, _)| name.clone()).collect();
+    let names: Vec<String> = entries.iter().map(|(name, _)| name.clone()).collect();
     entries.retain(|(other, _)| other == name);
     match entries.len() {
         1 => Ok(entries.remove(0).1),
         0 => {
-            let known =
-                if known.is_empty() { "there is none".to_owned() } else { format!("there are {}", known.join(", ")) };
-            Err(CliError::new(Exit::USAGE, format!("no data set {name:?} was added; {known}")))
+            let available = if names.is_empty() {
+                "no datasets have been added".to_owned()
+            } else {
+                format!("added datasets: {}", names.join(", "))
+            };
+            Err(CliError::new(Exit::USAGE, format!("dataset {name:?} not found; {available}")))
         }
-        _ => Err(CliError::new(Exit::FAILED, format!("data set {name:?} was changed on both sides of a split"))
-            .hint("look with `overlay dataset conflicts`, then decide with `overlay dataset resolve`")),
+        _ => Err(CliError::new(Exit::FAILED, format!("dataset {name:?} was changed on both sides of a network split"))
+            .hint("list the sides with `overlay dataset conflicts`, then run `overlay dataset resolve`")),
     }
 }
 
-/// `20200810 to 20200924`, or the one day.
-fn days(version: &DatasetVersion) -> String {
+/// Formats the version's date range, such as `20200810 to 20200924`, or its only date.
+fn format_dates(version: &DatasetVersion) -> String {
     match version.dates() {
         Some((from, to)) if from != to => format!("{from} to {to}"),
         Some((only, _)) => only.to_string(),
@@ -110,11 +117,11 @@ fn days(version: &DatasetVersion) -> String {
     }
 }
 
-fn joined(tags: &BTreeSet<String>) -> String {
+fn format_tags(tags: &BTreeSet<String>) -> String {
     tags.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
 }
 
-/// What a program is told of an entry.
+/// Converts a catalog entry for `--format json`.
 fn as_json((name, entry): &(String, DatasetEntry)) -> Value {
     let version = |version: &DatasetVersion| {
         let partition = |partition: &overlay_cluster::datasets::DatasetPartition| {
@@ -132,21 +139,24 @@ fn as_json((name, entry): &(String, DatasetEntry)) -> Value {
 
 fn print_json(value: &Value) -> Result<Exit, CliError> {
     let text = serde_json::to_string_pretty(value);
-    println!("{}", text.map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?);
+    println!(
+        "{}",
+        text.map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?
+    );
     Ok(Exit::OK)
 }
 
-/// `none` is said to people where there is nothing to show.
-fn list(entries: &NamedEntries, format: ListFormat, none: &str) -> Result<Exit, CliError> {
+/// Prints the entries. In table format, prints `empty_message` instead if there are none.
+fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
         return print_json(&Value::Array(entries.iter().map(as_json).collect()));
     }
-    let is_several = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
+    let has_conflict = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
     let mut table = TextTable::new(&["name", ">days", "dates", ">rows", ">csv", ">version", "tags"]);
     if format == ListFormat::Csv {
         println!("name,days,from,to,rows,csv_bytes,version,tags,changed_by");
     }
-    let datasets = entries.chunk_by(|one, next| one.0 == next.0);
+    let datasets = entries.chunk_by(|previous, next| previous.0 == next.0);
     let sides = datasets.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
     for ((name, entry), side) in entries.iter().zip(sides) {
         let by = &entry.changed_by;
@@ -162,27 +172,27 @@ fn list(entries: &NamedEntries, format: ListFormat, none: &str) -> Result<Exit, 
             ]);
             continue;
         };
-        let shown = if is_several(name) { format!("{name}@{side}") } else { name.clone() };
+        let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
         let count = version.partitions.len();
         if format == ListFormat::Csv {
             let (from, to) =
                 version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));
-            let (rows, csv, tags) = (version.rows(), version.csv_bytes(), joined(&entry.tags));
-            println!("{shown},{count},{from},{to},{rows},{csv},{},{tags},{by}", version.number);
+            let (rows, csv, tags) = (version.rows(), version.csv_bytes(), format_tags(&entry.tags));
+            println!("{label},{count},{from},{to},{rows},{csv},{},{tags},{by}", version.number);
             continue;
         }
         table.row(vec![
-            shown,
+            label,
             count.to_string(),
-            days(version),
+            format_dates(version),
             grouped(version.rows()),
             bytes(version.csv_bytes()),
             version.number.to_string(),
-            joined(&entry.tags),
+            format_tags(&entry.tags),
         ]);
     }
     match (format, entries.is_empty()) {
-        (ListFormat::Table, true) => eprintln!("{none}"),
+        (ListFormat::Table, true) => eprintln!("{empty_message}"),
         (ListFormat::Table, false) => print!("{}", table.render()),
         _ => {}
     }
@@ -196,15 +206,15 @@ async fn show(client: &Client, name: &str, format: Option<ListFormat>) -> Result
     }
     let mut table = TextTable::new(&["table", ">version", ">days", "dates", ">rows", ">csv"]);
     for (age, version) in entry.versions.iter().rev().enumerate() {
-        // As SQL names it.
-        let named = if age == 0 { name.to_owned() } else { format!("\"{name}@{}\"", version.number) };
+        // The table name to use in SQL.
+        let table_name = if age == 0 { name.to_owned() } else { format!("\"{name}@{}\"", version.number) };
         let (rows, csv) = (grouped(version.rows()), bytes(version.csv_bytes()));
         let number = version.number.to_string();
-        table.row(vec![named, number, version.partitions.len().to_string(), days(version), rows, csv]);
+        table.row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
     }
     print!("{}", table.render());
     if !entry.tags.is_empty() {
-        println!("tags: {}", joined(&entry.tags));
+        println!("tags: {}", format_tags(&entry.tags));
     }
     Ok(Exit::OK)
 }

@@ -21,7 +21,8 @@ const UNTERMINATED_QUIET_PERIOD: Duration = Duration::from_secs(20);
 /// Tracks the files of one directory across polls.
 #[derive(Default)]
 pub struct FinishedFiles {
-    /// By path: the day of each file, its state at the last poll, and when it counts as finished if it stays so.
+    /// For each path: the file's date, its state at the last poll, and the time at which it counts as finished if it
+    /// does not change.
     seen: BTreeMap<String, (Date, SourceFile, Instant)>,
     /// The finished files that [`FinishedFiles::poll`] returned last, and whether all files were finished.
     reported: (Vec<(Date, SourceFile)>, bool),
@@ -74,7 +75,7 @@ fn quiet_period(directory: &Path, file: &SourceFile) -> Duration {
         opened.seek(SeekFrom::End(-1))?;
         opened.read_exact(&mut byte).map(|()| byte[0])
     };
-    // Ingest reports files that are refused, empty or unreadable.
+    // Rejected, empty and unreadable files need no longer wait; ingest reports them.
     let is_unterminated = file.refused.is_none() && last_byte().is_ok_and(|byte| byte != b'\n');
     if is_unterminated { UNTERMINATED_QUIET_PERIOD } else { QUIET_PERIOD }
 }

@@ -52,14 +52,14 @@ impl From<CliError> for DemoError {
 pub fn run(arguments: &DemoArgs) -> Result<Exit, CliError> {
     let invocation = Invocation::current();
     // Without `--keep`, the nodes exit with the demo even if it is killed.
-    let lifetime = if arguments.keep { Lifetime::ItsOwn } else { Lifetime::OfThisProgram };
+    let lifetime = if arguments.keep { Lifetime::Detached } else { Lifetime::TiedToParent };
     // Declared before the runtime, so that no task uses the directory when it is removed.
     let mut sandbox = Sandbox::new(lifetime);
     let runtime = target::runtime()?;
     let result = runtime.block_on(async {
         tokio::select! {
             biased;
-            _ = os::asked_to_end_or_hung_up() => Err(CliError::new(Exit::INTERRUPTED, "interrupted").into()),
+            _ = os::shutdown_or_hangup_signal() => Err(CliError::new(Exit::INTERRUPTED, "interrupted").into()),
             result = run_steps(arguments, &invocation, &mut sandbox) => result,
         }
     });

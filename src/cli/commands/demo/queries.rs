@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
-use overlay_client::{Answer, Client};
+use overlay_client::{Client, ResultReader};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::Footer;
 
 use super::sandbox::Sandbox;
@@ -47,15 +47,15 @@ impl QueryResult {
 
 /// A query whose first chunk has arrived.
 pub struct RunningQuery {
-    stream: Answer,
+    stream: ResultReader,
     batches: Vec<RecordBatch>,
 }
 
 impl RunningQuery {
     /// Submits a query and waits for its first chunk.
-    pub async fn start(client: &Client, query: Ask) -> Result<RunningQuery, CliError> {
+    pub async fn start(client: &Client, query: QueryKind) -> Result<RunningQuery, CliError> {
         let failed = |failure: Failure| CliError::from_failure(&failure, client.address());
-        let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::of(query) };
+        let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::new(query) };
         let mut stream = client.open(spec).await.map_err(failed)?;
         let first = stream.next().await.transpose().map_err(failed)?;
         Ok(RunningQuery { stream, batches: first.into_iter().collect() })

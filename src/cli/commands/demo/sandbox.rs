@@ -17,8 +17,8 @@ use overlay_ingest::{Dataset, Layout};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cli::arguments::{Common, OverrideArgs};
-use crate::cli::commands::status::not_ready;
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::commands::status::not_ready_reason;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::Target;
@@ -43,7 +43,7 @@ pub struct Sandbox {
     lifetime: Lifetime,
     processes: DemoProcesses,
     /// The configuration, once it is written.
-    cluster: Option<(Common, Target)>,
+    cluster: Option<(GlobalArgs, Target)>,
     directory: Option<TempDir>,
     /// The working directory at startup.
     original_directory: Option<PathBuf>,
@@ -95,15 +95,15 @@ impl Sandbox {
         env::set_current_dir(&path).map_err(failed("cannot enter the temporary directory"))?;
         let config = path.join(CONFIG);
         fs::write(&config, config_text(&path)).map_err(failed("cannot write the configuration"))?;
-        let common = Common { config, leader: Vec::new() };
+        let common = GlobalArgs { config, leader: Vec::new() };
         let target = Target::read(&common, &OverrideArgs::default())?;
         self.cluster = Some((common, target));
         let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
         data.map_err(|error| CliError::caused(Exit::FAILED, "data generation was interrupted", &error))?
-            .map_err(|error| CliError::of(Exit::FAILED, &error))
+            .map_err(|error| CliError::from_error(Exit::FAILED, &error))
     }
 
-    fn cluster(&self) -> Result<&(Common, Target), CliError> {
+    fn cluster(&self) -> Result<&(GlobalArgs, Target), CliError> {
         self.cluster.as_ref().ok_or_else(|| CliError::new(Exit::FAILED, "there is no configuration yet"))
     }
 
@@ -166,7 +166,7 @@ impl Sandbox {
                 !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
             };
             let absent = incarnations.iter().find(is_old).map(|(id, _)| format!("node {id} has not rejoined"));
-            absent.or_else(|| not_ready(status))
+            absent.or_else(|| not_ready_reason(status))
         };
         self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
     }
@@ -193,7 +193,8 @@ impl Sandbox {
             let is_held =
                 |partition: &&PartitionStatus| partition.placed.iter().all(|node| partition.holders.contains(node));
             let lacking = status.partitions.iter().find(|partition| !is_held(partition));
-            not_ready(status).or_else(|| lacking.map(|partition| format!("a replica of {} is missing", partition.date)))
+            not_ready_reason(status)
+                .or_else(|| lacking.map(|partition| format!("a replica of {} is missing", partition.date)))
         };
         self.wait_for_status("the Leader", Sandbox::leader_address, missing).await
     }
@@ -254,7 +255,7 @@ impl Sandbox {
         let exited =
             |process: &mut NodeProcess| process.child.try_wait().ok().flatten().map(|code| (process.id.clone(), code));
         let Some((id, code)) = self.processes.0.iter_mut().find_map(exited) else { return Ok(()) };
-        let log = spawn::last_words(&id);
+        let log = spawn::stderr_tail(&id);
         Err(CliError::new(Exit::FAILED, format!("node {id} exited unexpectedly ({code})\n  {log}").trim_end()))
     }
 
@@ -262,7 +263,7 @@ impl Sandbox {
     pub async fn stop(&mut self) -> Result<String, CliError> {
         let (_, target) = self.cluster()?;
         let ids: Vec<NodeId> = self.processes.0.iter().map(|process| process.id.clone()).collect();
-        let outcomes = spawn::end(target, &ids).await;
+        let outcomes = spawn::stop(target, &ids).await;
         let failures: Vec<String> = outcomes
             .iter()
             .filter(|(_, outcome)| *outcome != "ended")
@@ -333,7 +334,7 @@ fn first_day(days: u32) -> Date {
     let (year, month, day) = SECOND_TEAM;
     let second = Date::new(year, month, day).expect("SECOND_TEAM is a valid date");
     let before = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
-    Date::of_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("the date is in 2020")
+    Date::from_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("the date is in 2020")
 }
 
 fn config_text(directory: &Path) -> String {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use overlay_client::Client;
-use overlay_core::api::request::{Ask, RangeFilter};
+use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, NodeId, Role};
@@ -111,7 +111,7 @@ impl<'a> Demo<'a> {
                     The nodes scan in parallel, and the client receives the rows in chunks.";
         self.out.step("Run a range query", text).await?;
         self.out.overlay_command(&self.command(&["--columns", &COLUMNS.join(",")]))?;
-        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        let result = self.query(QueryKind::Range(self.filter.clone())).await?;
         self.out.block(Style::Plain, &summary::first_rows(&result, ROWS_SHOWN)?)?;
         self.out.blank()?;
         self.out.field("result", &summary::totals(&result))?;
@@ -126,8 +126,8 @@ impl<'a> Demo<'a> {
                     EXPLAIN shows the plan.";
         self.out.step("Run a SQL query", text).await?;
         self.out.overlay_command(&["sql", SQL].map(String::from))?;
-        let result = self.query(Ask::Sql(SQL.to_owned())).await?;
-        let plan = self.query(Ask::Sql(format!("EXPLAIN {SQL}"))).await?.sorted_rows()?.concat();
+        let result = self.query(QueryKind::Sql(SQL.to_owned())).await?;
+        let plan = self.query(QueryKind::Sql(format!("EXPLAIN {SQL}"))).await?.sorted_rows()?.concat();
         self.out.block(Style::Plain, &summary::first_rows(&result, usize::MAX)?)?;
         self.out.blank()?;
         self.out.field("result", &summary::totals(&result))?;
@@ -161,7 +161,7 @@ impl<'a> Demo<'a> {
         self.out.step("Kill a worker", &text).await?;
         self.kill(&workers[0])?;
         self.out.blank()?;
-        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        let result = self.query(QueryKind::Range(self.filter.clone())).await?;
         self.out.field("before", &summary::routes(baseline))?;
         self.out.field("after", &summary::routes(&result))?;
         self.verify(&result, baseline)?;
@@ -214,7 +214,7 @@ impl<'a> Demo<'a> {
                     and skips the rows that it has already received.";
         self.out.step("Kill the Leader during a query", text).await?;
         // Query all dates, so that both teams have rows even with a small `--days`.
-        let query = Ask::Range(RangeFilter { dates: None, ..self.filter.clone() });
+        let query = QueryKind::Range(RangeFilter { dates: None, ..self.filter.clone() });
         let expected = self.query(query.clone()).await?;
         // Pausing one node keeps the query from finishing before the Leader is killed.
         let has_data = |member: &&MemberStatus| member.partitions > 0 && self.sandbox.pid(&member.process_id).is_some();
@@ -261,13 +261,13 @@ impl<'a> Demo<'a> {
         Ok(result)
     }
 
-    async fn query(&self, query: Ask) -> Result<QueryResult, CliError> {
+    async fn query(&self, query: QueryKind) -> Result<QueryResult, CliError> {
         RunningQuery::start(&self.client, query).await?.finish(&self.client).await
     }
 
     /// Repeats the range query, prints its routes and verifies its rows.
     async fn query_again(&mut self, baseline: &QueryResult) -> Result<QueryResult, DemoError> {
-        let result = self.query(Ask::Range(self.filter.clone())).await?;
+        let result = self.query(QueryKind::Range(self.filter.clone())).await?;
         self.out.field("routes", &summary::routes(&result))?;
         self.verify(&result, baseline)?;
         Ok(result)

@@ -1,4 +1,4 @@
-//! What was looked at and what was found: one line each, and how they are shown to people and programs.
+//! The findings of `overlay doctor`, and their rendering as text or JSON.
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;
@@ -8,24 +8,24 @@ use serde::Serialize;
 
 use crate::cli::error::{CliError, Exit};
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Ok,
-    /// It works, though not as well as it could, or it may be meant.
+    /// The cluster works, but in a degraded state that may be intentional.
     Warning,
-    /// Something does not work before this is mended.
+    /// Something will not work until this is fixed.
     Problem,
 }
 
-/// One thing that was looked at.
+/// The outcome of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub level: Severity,
-    /// With the values that it rests on.
+    /// A one-line description, including the observed values.
     pub text: String,
-    /// What to type or change; always there unless all is well.
+    /// The remedy. Present unless the level is [`Severity::Ok`].
     pub hint: Option<String>,
 }
 
@@ -42,9 +42,9 @@ impl Finding {
         Finding { level: Severity::Problem, text: text.into(), hint: Some(hint.into()) }
     }
 
-    /// The same with these words before it.
-    pub fn about(self, subject: &str) -> Finding {
-        Finding { text: format!("{subject}{}", self.text), ..self }
+    /// Prepends `prefix` to the description.
+    pub fn with_prefix(self, prefix: &str) -> Finding {
+        Finding { text: format!("{prefix}{}", self.text), ..self }
     }
 }
 
@@ -55,14 +55,14 @@ pub struct ReportSection {
     pub findings: Vec<Finding>,
 }
 
-/// Everything that was found.
+/// All findings, grouped into sections.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DoctorReport {
     pub sections: Vec<ReportSection>,
 }
 
 impl DoctorReport {
-    /// Adds a section, unless nothing was looked at.
+    /// Adds a section, unless it has no findings.
     pub fn add(&mut self, name: &'static str, findings: Vec<Finding>) {
         if !findings.is_empty() {
             self.sections.push(ReportSection { name, findings });
@@ -73,12 +73,12 @@ impl DoctorReport {
         self.sections.iter().flat_map(|section| &section.findings).filter(|finding| finding.level == level).count()
     }
 
-    /// Failed if there is a problem.
+    /// Returns the exit code: failure if any finding is a problem.
     pub fn exit(&self) -> Exit {
         if self.count(Severity::Problem) == 0 { Exit::OK } else { Exit::FAILED }
     }
 
-    /// For people; in colour at a terminal, unless NO_COLOR is set.
+    /// Prints the report as text. Uses color on a terminal unless `NO_COLOR` is set.
     pub fn print(&self) {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         print!("{}", self.render(std::io::stdout().is_terminal() && !no_color));
@@ -93,12 +93,12 @@ impl DoctorReport {
         for section in &self.sections {
             let _ = writeln!(text, "{}", paint("1", section.name));
             for finding in &section.findings {
-                let (style, word) = match finding.level {
+                let (style, label) = match finding.level {
                     Severity::Ok => ("32", "ok     "),
                     Severity::Warning => ("33", "warning"),
                     Severity::Problem => ("1;31", "problem"),
                 };
-                let _ = writeln!(text, "  {}  {}", paint(style, word), finding.text);
+                let _ = writeln!(text, "  {}  {}", paint(style, label), finding.text);
                 if let Some(hint) = &finding.hint {
                     let _ = writeln!(text, "           {}", paint("2", &format!("hint: {hint}")));
                 }
@@ -111,7 +111,7 @@ impl DoctorReport {
         text
     }
 
-    /// For programs.
+    /// Serializes the report as JSON.
     pub fn json(&self) -> Result<String, CliError> {
         serde_json::to_string_pretty(&serde_json::json!({
             "ok": self.count(Severity::Ok),
@@ -119,7 +119,7 @@ impl DoctorReport {
             "problems": self.count(Severity::Problem),
             "sections": self.sections,
         }))
-        .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_line_up_and_only_problems_fail() {
+    fn aligns_findings_and_fails_only_on_problems() {
         let mut report = DoctorReport::default();
         report.add("nothing", vec![]);
         report.add("ports", vec![Finding::ok("A is free"), Finding::warning("B is odd", "look at B")]);

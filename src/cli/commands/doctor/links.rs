@@ -1,5 +1,5 @@
-//! Whether links are live in both directions. Each end dials the other, so each direction can fail on its own: a
-//! firewall, or a wrong address in one host's file.
+//! Checks that links are up in both directions. Each end dials the other, so one direction can fail alone, for example
+//! because of a firewall or a wrong address in one host's configuration.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use overlay_core::api::status::MemberStatus;
 use overlay_core::ids::names;
 
 use super::finding::Finding;
-use super::nodes::hears;
-use super::probe::{Probe, elsewhere};
+use super::nodes::can_reach;
+use super::probe::{Probe, other_address};
 use crate::config::Config;
 
-/// Whether each link is live in both directions: each end dials the other.
+/// Returns a finding for each broken link, and summaries of the working and unchecked links.
 pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (mut both, mut unknown) = (Vec::new(), Vec::new());
@@ -23,24 +23,25 @@ pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
             (Some(true), Some(false)) => findings.push(one_way(config, probes, a, b)),
             (Some(false), Some(true)) => findings.push(one_way(config, probes, b, a)),
             (Some(false), Some(false)) => {
-                let text = format!("{a} and {b} both run, and neither reaches the other");
+                let text = format!("{a} and {b} are both running, but neither can reach the other");
                 findings.push(Finding::problem(text, format!("see `overlay logs {a}` and `overlay logs {b}`")));
             }
             _ => unknown.push(format!("{a}–{b}")),
         }
     }
     if !both.is_empty() {
-        findings.insert(0, Finding::ok(format!("live both ways: {}", both.join(" "))));
+        findings.insert(0, Finding::ok(format!("up in both directions: {}", both.join(" "))));
     }
     if !unknown.is_empty() && unknown.len() < config.links().links().count() {
-        // What does not run has its own finding.
-        findings.push(Finding::ok(format!("not to be seen, an end does not run: {}", unknown.join(" "))));
+        // A stopped node has a finding of its own.
+        findings.push(Finding::ok(format!("not checked, because one end is not running: {}", unknown.join(" "))));
     }
     findings
 }
 
-/// Members that links lead to, and that have been suspected for longer than it takes to refute that.
-pub fn unprobed(config: &Config, probes: &[Probe]) -> Option<Finding> {
+/// Warns about members that are reachable over links but have been suspect for longer than a refutation takes. This
+/// indicates that UDP probes are blocked.
+pub fn blocked_probes(config: &Config, probes: &[Probe]) -> Option<Finding> {
     let is_unprobed = |member: &&MemberStatus| {
         member.state == "ready"
             && member.liveness == "suspect"
@@ -48,25 +49,32 @@ pub fn unprobed(config: &Config, probes: &[Probe]) -> Option<Finding> {
     };
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
     let ids: BTreeSet<&NodeId> = members.filter(is_unprobed).map(|member| &member.process_id).collect();
-    let hint = "open their ports for UDP as for TCP; until then a node that is only busy may be taken for dead";
-    (!ids.is_empty()).then(|| Finding::warning(format!("probes do not get through to {}", names(ids, " ")), hint))
+    let hint = "open their ports for UDP as well as TCP; otherwise a busy node may be declared dead";
+    (!ids.is_empty()).then(|| Finding::warning(format!("UDP probes do not reach {}", names(ids, " ")), hint))
 }
 
 fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {
-    // Both ends know their own file only.
-    let of = |id: &NodeId| probes.iter().find(|probe| probe.id == *id);
-    let dialled =
-        of(to).and_then(Probe::status).and_then(|status| status.members.iter().find(|one| one.process_id == *from));
+    // Each end uses its own configuration file, and the two may disagree.
+    let probe_of = |id: &NodeId| probes.iter().find(|probe| probe.id == *id);
+    let dialled = probe_of(to)
+        .and_then(Probe::status)
+        .and_then(|status| status.members.iter().find(|member| member.process_id == *from));
     if let Some(dialled) =
-        dialled.filter(|one| !one.announced_address.is_empty() && one.announced_address != one.address)
+        dialled.filter(|member| !member.announced_address.is_empty() && member.announced_address != member.address)
     {
-        let (before, now) = (&dialled.address, &dialled.announced_address);
-        let text = format!("one way only: {to} looks for {from} at {before}, and it is at {now}");
-        return Finding::problem(text, format!("give the host of {to} the same configuration file, then restart {to}"));
+        let (configured, actual) = (&dialled.address, &dialled.announced_address);
+        let text = format!("one-way link: {to} dials {from} at {configured}, but its address is {actual}");
+        return Finding::problem(
+            text,
+            format!("copy the same configuration file to the host of {to}, then restart {to}"),
+        );
     }
-    let text = format!("one way only: {from} reaches {to}, but {to} does not reach {from}");
-    let at = config.process(from).map(|process| format!("TCP port {} on {}", process.port, process.host));
-    let hint = format!("let {to} in at {}; why it fails: overlay logs {to}", at.unwrap_or_default());
+    let text = format!("one-way link: {from} reaches {to}, but {to} cannot reach {from}");
+    let endpoint = config.process(from).map(|process| format!("TCP port {} on {}", process.port, process.host));
+    let hint = format!(
+        "allow connections from {to} to {}; for the error, see `overlay logs {to}`",
+        endpoint.unwrap_or_default()
+    );
     Finding::problem(text, hint)
 }
 
@@ -77,12 +85,12 @@ fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
         return Some(own.links.contains(to));
     }
     // The last announcement of a node outlives it by a few seconds.
-    if probe.is_some_and(|probe| probe.is_gone() && elsewhere(probes, probe).is_none()) {
+    if probe.is_some_and(|probe| probe.is_stopped() && other_address(probes, probe).is_none()) {
         return None;
     }
-    let others = probes.iter().filter_map(Probe::status).filter(|status| hears(status, from));
-    let said = others.flat_map(|status| &status.members).find(|member| member.process_id == *from);
-    said.map(|member| member.links.contains(to))
+    let others = probes.iter().filter_map(Probe::status).filter(|status| can_reach(status, from));
+    let announced = others.flat_map(|status| &status.members).find(|member| member.process_id == *from);
+    announced.map(|member| member.links.contains(to))
 }
 
 #[cfg(test)]
@@ -92,7 +100,7 @@ mod tests {
     use overlay_core::Role;
     use overlay_core::api::status::NodeStatus;
 
-    use super::super::probe::{ClockOffset, ProbeAnswer};
+    use super::super::probe::{ClockOffset, ProbeOutcome};
     use super::*;
 
     /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
@@ -140,17 +148,17 @@ mod tests {
             left_out: Vec::new(),
         };
         let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
-        probe("A", ProbeAnswer::Answers { status: Box::new(status), clock })
+        probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
     }
 
-    fn probe(id: &str, seen: ProbeAnswer) -> Probe {
-        Probe { id: id.into(), host: String::new(), address: None, local: false, seen }
+    fn probe(id: &str, outcome: ProbeOutcome) -> Probe {
+        Probe { id: id.into(), host: String::new(), address: None, local: false, outcome }
     }
 
     #[test]
     fn announcement_of_a_stopped_node_is_no_evidence_of_a_link() {
-        let e_reaches_a = |seen| reaches(&[probe_of_a(), probe("E", seen)], &"E".into(), &"A".into());
-        assert_eq!(e_reaches_a(ProbeAnswer::Refused), None);
-        assert_eq!(e_reaches_a(ProbeAnswer::Silent("a firewall".to_owned())), Some(true));
+        let e_reaches_a = |outcome| reaches(&[probe_of_a(), probe("E", outcome)], &"E".into(), &"A".into());
+        assert_eq!(e_reaches_a(ProbeOutcome::ConnectionRefused), None);
+        assert_eq!(e_reaches_a(ProbeOutcome::Unreachable("a firewall".to_owned())), Some(true));
     }
 }

@@ -1,4 +1,5 @@
-//! What the Leader misses: members that never announced, and days that nobody alive holds.
+//! Checks for data that the Leader cannot reach: members that have never announced, and partitions without a live
+//! replica.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -8,14 +9,14 @@ use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
-use super::nodes::hears;
-use super::probe::{Probe, elsewhere};
+use super::nodes::can_reach;
+use super::probe::{Probe, other_address};
 use crate::cli::output::table::grouped;
 use crate::config::Config;
 use crate::node::runtime::log;
 
-/// What the Leader still misses.
-pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
+/// Returns findings based on the Leader's status, or none if the Leader did not respond.
+pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
     let leader = &config.leader().id;
     let Some(status) = probes.iter().find(|probe| probe.id == *leader).and_then(Probe::status) else {
         return Vec::new();
@@ -24,37 +25,38 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
     if !status.unheard.is_empty() {
         let verb = agree(status.unheard.len(), "has", "have");
         let text = format!(
-            "{} {verb} never announced: nobody knows their days, so queries on those of their teams fail",
+            "{} {verb} never reported to the Leader, so queries on the team's dates will fail",
             overlay_core::ids::names(&status.unheard, " ")
         );
         let hosts = status.unheard.iter().filter_map(|id| config.process(id)).map(|process| process.host.as_str());
         let hosts = hosts.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" and ");
-        findings.push(Finding::warning(text, format!("type it on {hosts}: overlay{flag} up")));
+        findings.push(Finding::warning(text, format!("on {hosts}, run `overlay{flag} up`")));
     }
-    // A node that is out of reach, or gone, counts as a holder for some seconds yet.
-    let is_alive = |holder: &NodeId| {
-        let probe = probes.iter().find(|probe| probe.id == *holder);
-        let is_gone = |probe: &Probe| probe.is_gone() && elsewhere(probes, probe).is_none();
-        hears(status, holder) && !probe.is_some_and(is_gone)
+    // The Leader keeps listing the replicas of an unreachable or stopped node for a few seconds.
+    let is_alive = |node: &NodeId| {
+        let probe = probes.iter().find(|probe| probe.id == *node);
+        let is_gone = |probe: &Probe| probe.is_stopped() && other_address(probes, probe).is_none();
+        can_reach(status, node) && !probe.is_some_and(is_gone)
     };
-    let is_hole = |one: &&PartitionStatus| !one.holders.iter().any(is_alive);
-    let holes: Vec<&PartitionStatus> = status.partitions.iter().filter(is_hole).collect();
-    if !holes.is_empty() {
-        let dates: Vec<&str> = holes.iter().map(|hole| hole.date.as_str()).collect();
-        let last = holes.iter().flat_map(|hole| hole.holders.iter().chain(&hole.last_holders));
+    let is_missing = |partition: &&PartitionStatus| !partition.holders.iter().any(is_alive);
+    let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
+    if !missing.is_empty() {
+        let dates: Vec<&str> = missing.iter().map(|partition| partition.date.as_str()).collect();
+        let last = missing.iter().flat_map(|partition| partition.holders.iter().chain(&partition.last_holders));
         let last = overlay_core::ids::names(last.collect::<BTreeSet<_>>(), " ");
-        let held = if last.is_empty() { String::new() } else { format!("; last held by {last}") };
-        let (count, all) = (holes.len(), status.partitions.len());
-        let text = format!("nobody alive holds {count} of {}: {}{held}", plural(all, "day"), few(&dates));
+        let last_stored = if last.is_empty() { String::new() } else { format!("; last stored on {last}") };
+        let (count, all) = (missing.len(), status.partitions.len());
+        let text =
+            format!("no live replica for {count} of {}: {}{last_stored}", plural(all, "partition"), abbreviate(&dates));
         findings.push(Finding::problem(
             text,
-            format!("start who held them; see `overlay{flag} status` and {}/", log::LOG_DIR),
+            format!("start the nodes that stored them; see `overlay{flag} status` and {}/", log::LOG_DIR),
         ));
     } else if !status.partitions.is_empty() {
-        let rows: u64 = status.partitions.iter().filter_map(|one| one.rows).sum();
+        let rows: u64 = status.partitions.iter().filter_map(|partition| partition.rows).sum();
         let text = format!(
-            "{leader} knows {}, {}; all are held",
-            plural(status.partitions.len(), "day"),
+            "{leader} lists {} with {}; all are available",
+            plural(status.partitions.len(), "partition"),
             plural(grouped(rows), "row")
         );
         findings.push(Finding::ok(text));
@@ -62,11 +64,11 @@ pub fn holes(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
     findings
 }
 
-/// The first few of a list.
-pub fn few<T: Display>(things: &[T]) -> String {
-    const SHOWN: usize = 6;
-    let more = things.len().saturating_sub(SHOWN);
-    let shown = things.iter().take(SHOWN).map(T::to_string).collect::<Vec<_>>().join(" ");
+/// Formats the first few items, followed by the number omitted.
+pub fn abbreviate<T: Display>(items: &[T]) -> String {
+    const SHOWN_MAX: usize = 6;
+    let more = items.len().saturating_sub(SHOWN_MAX);
+    let shown = items.iter().take(SHOWN_MAX).map(T::to_string).collect::<Vec<_>>().join(" ");
     if more == 0 { shown } else { format!("{shown} and {more} more") }
 }
 
@@ -76,7 +78,7 @@ mod tests {
 
     #[test]
     fn long_lists_are_shortened() {
-        assert_eq!(few(&["a", "b"]), "a b");
-        assert_eq!(few(&["a"; 9]), "a a a a a a and 3 more");
+        assert_eq!(abbreviate(&["a", "b"]), "a b");
+        assert_eq!(abbreviate(&["a"; 9]), "a a a a a a and 3 more");
     }
 }

@@ -1,4 +1,4 @@
-//! Who answers, as whom, with which version and configuration; who does not, and what that may mean.
+//! Checks the identity, version and configuration of the nodes that respond, and diagnoses those that do not.
 
 use std::collections::BTreeMap;
 
@@ -6,143 +6,155 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};
 
-use super::clocks::shown;
+use super::clocks::format_millis;
 use super::finding::Finding;
-use super::probe::{ClockOffset, Probe, ProbeAnswer, elsewhere};
+use super::probe::{ClockOffset, Probe, ProbeOutcome, other_address};
 use crate::cli::output::table::grouped;
 use crate::cli::target::Target;
-use crate::config::fingerprint::is_of_program;
+use crate::config::fingerprint::is_program_key;
 use crate::node::fingerprint;
 
-/// Who answers, as whom, and with which configuration and version; then, host by host, who does not.
+/// Returns a finding for each responding node, followed by findings for the unreachable nodes, grouped by host.
 pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
-    let moved = |probe: &Probe| elsewhere(probes, probe).map(|there| moved(probe, there));
+    let moved = |probe: &Probe| other_address(probes, probe).map(|actual| address_mismatch(probe, actual));
     let mut findings: Vec<Finding> =
-        probes.iter().filter_map(|probe| moved(probe).or_else(|| node(target, probe))).collect();
-    // What is free or taken on this host stands under ports.
+        probes.iter().filter_map(|probe| moved(probe).or_else(|| check_node(target, probe))).collect();
+    // Local nodes that do not respond are reported in the `ports` section.
     let mut absent: BTreeMap<(&str, Option<&str>), Vec<&Probe>> = BTreeMap::new();
-    for probe in probes.iter().filter(|probe| !probe.local && elsewhere(probes, probe).is_none()) {
-        match &probe.seen {
-            ProbeAnswer::Refused => absent.entry((&probe.host, None)).or_default().push(probe),
-            ProbeAnswer::Silent(why) => absent.entry((&probe.host, Some(why))).or_default().push(probe),
+    for probe in probes.iter().filter(|probe| !probe.local && other_address(probes, probe).is_none()) {
+        match &probe.outcome {
+            ProbeOutcome::ConnectionRefused => absent.entry((&probe.host, None)).or_default().push(probe),
+            ProbeOutcome::Unreachable(reason) => absent.entry((&probe.host, Some(reason))).or_default().push(probe),
             _ => {}
         }
     }
-    for ((host, why), those) in absent {
-        let ids = overlay_core::ids::names(those.iter().map(|probe| &probe.id), " ");
-        let ports = those.iter().filter_map(|probe| probe.address.as_deref()?.rsplit(':').next());
+    for ((host, reason), group) in absent {
+        let ids = overlay_core::ids::names(group.iter().map(|probe| &probe.id), " ");
+        let ports = group.iter().filter_map(|probe| probe.address.as_deref()?.rsplit(':').next());
         let ports = ports.collect::<Vec<_>>().join(" ");
-        findings.push(match why {
+        findings.push(match reason {
             None => {
-                let verb = agree(those.len(), "does", "do");
-                let text = format!("{ids} {verb} not run: {host} is there, and nothing listens at TCP {ports}");
-                Finding::warning(text, format!("type it on {host}: overlay{flag} up"))
+                let verb = agree(group.len(), "is", "are");
+                let text = format!("{ids} {verb} not running: {host} is reachable, but nothing listens on TCP {ports}");
+                Finding::warning(text, format!("on {host}, run `overlay{flag} up`"))
             }
-            Some(why) => {
-                let heard = those.iter().filter(|probe| is_heard(probes, &probe.id)).map(|probe| &probe.id);
-                let heard = match overlay_core::ids::names(heard, " ") {
+            Some(reason) => {
+                let reachable =
+                    group.iter().filter(|probe| is_reachable_from_any(probes, &probe.id)).map(|probe| &probe.id);
+                let suffix = match overlay_core::ids::names(reachable, " ") {
                     none if none.is_empty() => none,
-                    heard => format!("; yet nodes that answer hear {heard}"),
+                    names => format!("; other nodes can still reach {names}"),
                 };
-                let text = format!("{ids} on {host}: {why}{heard}");
-                Finding::problem(text, format!("is {host} up, and TCP {ports} open from here? try: ping {host}"))
+                let text = format!("{ids} on {host}: {reason}{suffix}");
+                Finding::problem(
+                    text,
+                    format!("check that {host} is up (`ping {host}`) and that TCP {ports} is open from this host"),
+                )
             }
         });
     }
     findings
 }
 
-/// Nodes that joined later and are not heard: no file has them, so only others can say so.
+/// Warns about unreachable nodes that joined at run time. They are not in the configuration file, so their state comes
+/// from another node's status.
 pub fn joined(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
     let Some(status) = probes.iter().filter_map(Probe::status).next() else { return Vec::new() };
     let joined = status.members.iter().filter(|member| target.config.process(&member.process_id).is_none());
-    let silent = joined.filter(|member| !hears(status, &member.process_id));
+    let unreachable = joined.filter(|member| !can_reach(status, &member.process_id));
     let finding = |member: &MemberStatus| {
         let id = &member.process_id;
-        let hint = format!("start it again as it was started, or have the others forget it: overlay{flag} leave {id}");
-        Finding::warning(format!("{id}, which joined later, is {} at {}", member.state, member.address), hint)
+        let hint = format!("restart it with its original command, or remove it with `overlay{flag} leave {id}`");
+        Finding::warning(format!("{id} (joined at run time) is {} at {}", member.state, member.address), hint)
     };
-    silent.map(finding).collect()
+    unreachable.map(finding).collect()
 }
 
-/// A node that runs, and not where this configuration has it.
-fn moved(probe: &Probe, there: &str) -> Finding {
+/// Reports a node that runs at a different address than the configured one.
+fn address_mismatch(probe: &Probe, actual: &str) -> Finding {
     let id = &probe.id;
-    let here = probe.address.as_deref().map_or("nowhere".to_owned(), |address| format!("at {address}"));
-    let text = format!("{id} runs at {there}, and this configuration looks for it {here}");
-    Finding::problem(text, format!("give every host the same host and port of processes.{id}, then restart {id}"))
+    let configured = probe.address.as_deref().map_or("on another host".to_owned(), |address| format!("at {address}"));
+    let text = format!("{id} is running at {actual}, but this configuration expects it {configured}");
+    Finding::problem(text, format!("use the same host and port for processes.{id} on every host, then restart {id}"))
 }
 
-fn is_heard(probes: &[Probe], id: &NodeId) -> bool {
-    probes.iter().filter_map(Probe::status).any(|status| hears(status, id))
+fn is_reachable_from_any(probes: &[Probe], id: &NodeId) -> bool {
+    probes.iter().filter_map(Probe::status).any(|status| can_reach(status, id))
 }
 
-/// A node that answers, or cannot be asked.
-fn node(target: &Target, probe: &Probe) -> Option<Finding> {
+/// Checks a node that responded or has no usable address. Returns `None` for cases that are reported elsewhere.
+fn check_node(target: &Target, probe: &Probe) -> Option<Finding> {
     let (id, host) = (&probe.id, &probe.host);
     let address = probe.address.as_deref().unwrap_or_default();
-    match &probe.seen {
-        ProbeAnswer::Answers { status, .. } if status.process_id != *id => {
-            let text = format!("{id}: at {address} it is {} that answers", status.process_id);
-            Some(Finding::problem(text, "give every host the same configuration file, then restart its nodes"))
+    match &probe.outcome {
+        ProbeOutcome::Responded { status, .. } if status.process_id != *id => {
+            let text = format!("{id}: the node at {address} identifies itself as {}", status.process_id);
+            Some(Finding::problem(text, "use the same configuration file on every host, then restart the nodes"))
         }
-        ProbeAnswer::Answers { status, clock } => {
-            let place = if probe.local { "here".to_owned() } else { format!("on {host}") };
-            Some(answers(target, probe, status, clock, &place))
+        ProbeOutcome::Responded { status, clock } => {
+            let location = if probe.local { "on this host".to_owned() } else { format!("on {host}") };
+            Some(check_status(target, probe, status, clock, &location))
         }
-        ProbeAnswer::Nowhere if !probe.local => {
-            let hint = format!("give processes.{id} a port in the configuration: port 0 is found by its own host only");
+        ProbeOutcome::NoAddress if !probe.local => {
+            let hint =
+                format!("set a fixed port for processes.{id}: a node with port 0 can only be found from its own host");
             Some(Finding::problem(format!("{id} on {host} has port 0"), hint))
         }
-        ProbeAnswer::Strange(why) if !probe.local => {
-            let hint = format!("what listens there? look on {host}, or change processes.{id}.port");
-            Some(Finding::problem(format!("{id}: what answers at {address} is no node: {why}"), hint))
+        ProbeOutcome::NotANode(reason) if !probe.local => {
+            let hint = format!("check which program listens on that port of {host}, or change processes.{id}.port");
+            Some(Finding::problem(format!("{id}: the program at {address} is not an Overlay node: {reason}"), hint))
         }
         _ => None,
     }
 }
 
-/// Whether a node hears another one, directly or through others.
-pub fn hears(status: &NodeStatus, id: &NodeId) -> bool {
-    let is_heard = |state: &str| !matches!(state, "dead" | "unreachable");
-    status.members.iter().any(|member| member.process_id == *id && is_heard(&member.state))
+/// Returns whether the node that reported `status` can reach `id`, directly or through other nodes.
+pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
+    let is_reachable = |state: &str| !matches!(state, "dead" | "unreachable");
+    status.members.iter().any(|member| member.process_id == *id && is_reachable(&member.state))
 }
 
-fn answers(target: &Target, probe: &Probe, status: &NodeStatus, clock: &ClockOffset, place: &str) -> Finding {
+fn check_status(target: &Target, probe: &Probe, status: &NodeStatus, clock: &ClockOffset, location: &str) -> Finding {
     let id = &probe.id;
     let ours = fingerprint(&target.config);
     let keys = ours.keys();
     let all = keys.keys().chain(status.fingerprint_keys.keys());
-    let mut differs: Vec<&str> =
+    let mut differing_keys: Vec<&str> =
         all.filter(|key| keys.get(*key) != status.fingerprint_keys.get(*key)).map(String::as_str).collect();
-    differs.sort_unstable();
-    differs.dedup();
-    if !differs.is_empty() {
-        let is_program = differs.iter().any(|key| is_of_program(key));
+    differing_keys.sort_unstable();
+    differing_keys.dedup();
+    if !differing_keys.is_empty() {
+        let is_program = differing_keys.iter().any(|key| is_program_key(key));
         let hint = match is_program {
             true => "install the same version of overlay on every host".to_owned(),
-            false => format!("end {id}, give every host the same file, start it again: these keys must agree"),
+            false => format!(
+                "these keys must match on every host; copy the same configuration file to each, then restart {id}"
+            ),
         };
-        let text =
-            format!("{id} {place} has another configuration (version {}): {}", status.version, differs.join(", "));
+        let text = format!(
+            "{id} {location} has a different configuration (version {}): {}",
+            status.version,
+            differing_keys.join(", ")
+        );
         return Finding::problem(text, hint);
     }
     if status.state == "waiting" || !status.waiting_for.is_empty() {
-        let text = format!("{id} {place} is {}, for {}", status.state, status.waiting_for);
-        return Finding::warning(text, format!("start what it waits for; see `overlay logs {id}`"));
+        let text = format!("{id} {location} is {} (blocked by: {})", status.state, status.waiting_for);
+        return Finding::warning(text, format!("start the nodes that it is waiting for; see `overlay logs {id}`"));
     }
-    let mine = env!("CARGO_PKG_VERSION");
-    if status.version != mine {
-        let text = format!("{id} {place} has version {}, this program {mine}", status.version);
+    let own_version = env!("CARGO_PKG_VERSION");
+    if status.version != own_version {
+        let text =
+            format!("{id} {location} runs version {}, but this program is version {own_version}", status.version);
         return Finding::warning(text, "install the same version of overlay on every host");
     }
     let source = match status.data_source.as_str() {
-        "" => "no data of its own".to_owned(),
+        "" => "no local data".to_owned(),
         source => format!("{} from {source}", plural(grouped(status.rows), "row")),
     };
     Finding::ok(format!(
-        "{id} {place} is {}: {source}; answers in {}; version {mine}, same configuration",
+        "{id} {location} is {}: {source}; responds in {}; version {own_version}, same configuration",
         status.state,
-        shown(clock.round_trip)
+        format_millis(clock.round_trip)
     ))
 }

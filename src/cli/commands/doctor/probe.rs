@@ -1,4 +1,4 @@
-//! Asks every node of the configuration how it is, from here, within two seconds.
+//! Requests the status of every configured node and measures its clock offset.
 
 use std::io;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -11,85 +11,89 @@ use overlay_transport::connector::dial;
 use crate::cli::target::Target;
 use crate::config::Config;
 
-/// How long one node is asked.
-pub const PROBE_MAX: Duration = Duration::from_secs(2);
-/// How often its clock is read: the quickest answer says it best.
+/// Timeout for probing one node.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of clock samples per node. The sample with the shortest round trip is the most accurate.
 const CLOCK_SAMPLES: usize = 4;
-/// Links that were only just started are looked at again after this.
-const SETTLE: Duration = Duration::from_millis(1500);
+/// Delay before a second round of probes, which lets the links of newly started nodes come up.
+const SETTLE_DELAY: Duration = Duration::from_millis(1500);
 
-/// What one process of the configuration is like from here.
+/// The result of probing one configured node from this host.
 #[derive(Debug, Clone)]
 pub struct Probe {
     pub id: NodeId,
     pub host: String,
-    /// `None`: port 0 and it does not run here.
+    /// `None` if the node is configured with port 0 and is not running on this host.
     pub address: Option<String>,
-    /// Whether its address is this machine's.
+    /// Whether the node's address belongs to this host.
     pub local: bool,
-    pub seen: ProbeAnswer,
+    pub outcome: ProbeOutcome,
 }
 
-/// What answered.
+/// The outcome of a probe.
 #[derive(Debug, Clone)]
-pub enum ProbeAnswer {
-    Answers {
+pub enum ProbeOutcome {
+    Responded {
         status: Box<NodeStatus>,
         clock: ClockOffset,
     },
-    /// The host is there and nothing listens.
-    Refused,
-    /// No answer in time, or no way there.
-    Silent(String),
-    /// Something answers that is no node.
-    Strange(String),
-    /// There is no address to ask.
-    Nowhere,
+    /// The host is reachable, but nothing listens on the port.
+    ConnectionRefused,
+    /// The probe timed out, or the host is unreachable.
+    Unreachable(String),
+    /// The port is open, but the program behind it is not an Overlay node.
+    NotANode(String),
+    /// The node has no known address.
+    NoAddress,
 }
 
-/// Another host's clock against this one's.
+/// The offset of another host's clock from the local clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockOffset {
     pub round_trip: Duration,
-    /// Microseconds by which it is ahead, wrong by half of the round trip at the most. `None`: it did not tell.
+    /// Microseconds by which the remote clock is ahead, accurate to half the round trip. `None` if the node did not
+    /// report its time.
     pub ahead_us: Option<i64>,
 }
 
 impl Probe {
-    /// Whether it certainly does not run: its host says so.
-    pub fn is_gone(&self) -> bool {
-        matches!(self.seen, ProbeAnswer::Refused) || (self.local && matches!(self.seen, ProbeAnswer::Nowhere))
+    /// Returns whether the node is certainly not running, as opposed to merely unreachable.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.outcome, ProbeOutcome::ConnectionRefused)
+            || (self.local && matches!(self.outcome, ProbeOutcome::NoAddress))
     }
 
-    /// What the node says, if it is the one that is meant.
+    /// Returns the node's status, if the expected node responded.
     pub fn status(&self) -> Option<&NodeStatus> {
-        match &self.seen {
-            ProbeAnswer::Answers { status, .. } if status.process_id == self.id => Some(status),
+        match &self.outcome {
+            ProbeOutcome::Responded { status, .. } if status.process_id == self.id => Some(status),
             _ => None,
         }
     }
 }
 
-/// Where a node says that it is, if that is not where it was asked: the nodes that hear it say so.
-pub fn elsewhere<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
+/// Returns the address that an unresponsive node has announced to other nodes, if it differs from the probed address.
+pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
-    let said = members.filter(|member| member.process_id == probe.id && !member.announced_address.is_empty());
-    let mut said = said.map(|member| member.announced_address.as_str());
-    said.find(|said| probe.status().is_none() && Some(*said) != probe.address.as_deref())
+    let announced = members.filter(|member| member.process_id == probe.id && !member.announced_address.is_empty());
+    let mut addresses = announced.map(|member| member.announced_address.as_str());
+    addresses.find(|address| probe.status().is_none() && Some(*address) != probe.address.as_deref())
 }
 
-/// Asks all at once; once more if links between nodes that run are missing, which may be about to come up.
-pub async fn all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
+/// Probes all nodes concurrently. Repeats once if links between running nodes are missing, since they may be about to
+/// come up.
+pub async fn probe_all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
     // The first node of a cluster may have been removed from it.
-    let members = crate::cli::local_state::members(&target.config).within(&target.config.topology(), 0).members;
+    let members =
+        crate::cli::local_state::members(&target.config).extend_topology(&target.config.topology(), 0).members;
     let ids = || target.config.processes.keys().filter(|id| members.contains_key(*id));
-    let once = async || futures::future::join_all(ids().map(|id| one(target, id, local))).await;
-    let probes = once().await;
+    let probe_round = async || futures::future::join_all(ids().map(|id| probe_node(target, id, local))).await;
+    let probes = probe_round().await;
     if has_all_links(&target.config, &probes) {
         return probes;
     }
-    tokio::time::sleep(SETTLE).await;
-    once().await
+    tokio::time::sleep(SETTLE_DELAY).await;
+    probe_round().await
 }
 
 fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
@@ -103,55 +107,57 @@ fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
     })
 }
 
-async fn one(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
+async fn probe_node(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
     let address = target.address(id).ok();
-    let seen = match &address {
-        None => ProbeAnswer::Nowhere,
+    let outcome = match &address {
+        None => ProbeOutcome::NoAddress,
         Some(address) => {
-            let silent = format!("no answer within {} s", PROBE_MAX.as_secs());
-            tokio::time::timeout(PROBE_MAX, look(address)).await.unwrap_or(ProbeAnswer::Silent(silent))
+            let reason = format!("no response within {} s", PROBE_TIMEOUT.as_secs());
+            tokio::time::timeout(PROBE_TIMEOUT, probe_address(address))
+                .await
+                .unwrap_or(ProbeOutcome::Unreachable(reason))
         }
     };
-    Probe { id: id.clone(), host, address, local: local.contains(id), seen }
+    Probe { id: id.clone(), host, address, local: local.contains(id), outcome }
 }
 
-async fn look(address: &str) -> ProbeAnswer {
-    // A plain connection first: the system's own word says more than what gRPC makes of it.
+async fn probe_address(address: &str) -> ProbeOutcome {
+    // Try a plain connection first, because the OS error is more specific than the gRPC status.
     if let Err(error) = dial(address).await {
         return match error.kind() {
-            io::ErrorKind::ConnectionRefused => ProbeAnswer::Refused,
-            _ => ProbeAnswer::Silent(error.to_string()),
+            io::ErrorKind::ConnectionRefused => ProbeOutcome::ConnectionRefused,
+            _ => ProbeOutcome::Unreachable(error.to_string()),
         };
     }
     let client = Client::new(address);
-    let mut answer: Option<(NodeStatus, ClockOffset)> = None;
+    let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
         let (before, start) = (unix_us(), Instant::now());
-        let status = match client.status(PROBE_MAX).await {
+        let status = match client.status(PROBE_TIMEOUT).await {
             Ok(status) => status,
-            Err(failure) => match answer {
+            Err(failure) => match best_sample {
                 Some(_) => break,
-                None => return ProbeAnswer::Strange(failure.message),
+                None => return ProbeOutcome::NotANode(failure.message),
             },
         };
-        let clock = clock(before, start.elapsed(), status.unix_us);
-        if answer.as_ref().is_none_or(|(_, best)| clock.round_trip < best.round_trip) {
-            answer = Some((status, clock));
+        let clock = clock_offset(before, start.elapsed(), status.unix_us);
+        if best_sample.as_ref().is_none_or(|(_, best)| clock.round_trip < best.round_trip) {
+            best_sample = Some((status, clock));
         }
     }
-    match answer {
-        Some((status, clock)) => ProbeAnswer::Answers { status: Box::new(status), clock },
-        None => ProbeAnswer::Strange("it said nothing".to_owned()),
+    match best_sample {
+        Some((status, clock)) => ProbeOutcome::Responded { status: Box::new(status), clock },
+        None => ProbeOutcome::NotANode("it sent no response".to_owned()),
     }
 }
 
-/// The other clock was read about half a round trip after the question left.
-fn clock(before_us: u64, round_trip: Duration, their_us: u64) -> ClockOffset {
+/// Estimates the clock offset, assuming that the remote clock was read half a round trip after the request was sent.
+fn clock_offset(before_us: u64, round_trip: Duration, remote_us: u64) -> ClockOffset {
     let half = u64::try_from(round_trip.as_micros() / 2).unwrap_or(u64::MAX);
-    let ours = i128::from(before_us) + i128::from(half);
-    let ahead = i64::try_from(i128::from(their_us) - ours).ok();
-    ClockOffset { round_trip, ahead_us: ahead.filter(|_| their_us != 0) }
+    let local_us = i128::from(before_us) + i128::from(half);
+    let ahead = i64::try_from(i128::from(remote_us) - local_us).ok();
+    ClockOffset { round_trip, ahead_us: ahead.filter(|_| remote_us != 0) }
 }
 
 fn unix_us() -> u64 {
@@ -164,12 +170,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_compared_with_the_middle_of_the_round_trip() {
+    fn offset_is_relative_to_midpoint_of_round_trip() {
         let trip = Duration::from_millis(10);
-        for (their_us, ahead) in
+        for (remote_us, ahead) in
             [(1_005_000, Some(0)), (1_605_000, Some(600_000)), (5_000, Some(-1_000_000)), (0, None)]
         {
-            assert_eq!(clock(1_000_000, trip, their_us).ahead_us, ahead);
+            assert_eq!(clock_offset(1_000_000, trip, remote_us).ahead_us, ahead);
         }
     }
 }

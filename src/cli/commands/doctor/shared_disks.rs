@@ -1,4 +1,4 @@
-//! Members whose copies are lost together, because one disk has them all.
+//! Detects nodes that store their replicas on the same disk, and would therefore lose them together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use super::finding::Finding;
 use super::probe::Probe;
 use crate::config::Config;
 
-/// One finding for each disk that several have in common. On one host that is as it must be; those on several hosts are
-/// given copies that are to be independent of each other.
+/// Returns one finding per disk that several data nodes share. This is expected on a single host, but replicas on
+/// different hosts are meant to fail independently.
 pub fn shared(config: &Config, probes: &[Probe]) -> Vec<Finding> {
     let mut disks: BTreeMap<&str, Vec<&Probe>> = BTreeMap::new();
     for probe in probes {
@@ -19,18 +19,18 @@ pub fn shared(config: &Config, probes: &[Probe]) -> Vec<Finding> {
             disks.entry(disk).or_default().push(probe);
         }
     }
-    disks.into_values().filter(|those| those.len() > 1).map(|those| judge(config.replicas, &those)).collect()
+    disks.into_values().filter(|group| group.len() > 1).map(|group| check_group(config.replicas, &group)).collect()
 }
 
-fn judge(replicas: Replicas, those: &[&Probe]) -> Finding {
-    let ids: Vec<&NodeId> = those.iter().map(|probe| &probe.id).collect();
-    let hosts: BTreeSet<&str> = those.iter().map(|probe| probe.host.as_str()).collect();
-    let text = format!("{} keep their copies on one disk", overlay_core::ids::names(ids, " "));
+fn check_group(replicas: Replicas, group: &[&Probe]) -> Finding {
+    let ids: Vec<&NodeId> = group.iter().map(|probe| &probe.id).collect();
+    let hosts: BTreeSet<&str> = group.iter().map(|probe| probe.host.as_str()).collect();
+    let text = format!("{} store their replicas on the same disk", overlay_core::ids::names(ids, " "));
     match hosts.len() == 1 || replicas == Replicas::Count(1) {
         true => Finding::ok(text),
         false => Finding::warning(
-            format!("{text}, though they are on {} hosts: a day may be lost with it", hosts.len()),
-            "give the state folders of nodes that are to stand in for each other different disks",
+            format!("{text} although they are on {} hosts; if it fails, partitions may be lost", hosts.len()),
+            "put the state directories of nodes that replicate each other on different disks",
         ),
     }
 }

@@ -1,60 +1,65 @@
-//! Days of the data set that no answer has, as this host's files and the Leader tell.
+//! Reports unassigned days, which no query result includes. The sources are this host's files and the Leader's status.
 
 use overlay_cluster::routing::DatasetId;
-use overlay_core::api::response::LeftOutDays;
+use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
 
 use super::finding::Finding;
 use super::probe::Probe;
 use crate::cli::output::unassigned_days::lines;
 use crate::config::Config;
-use crate::leader::unassigned_days::{LeftOut, LeftOutDay};
-use crate::node::days_here;
+use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use crate::node::local_row_counts;
 
-/// The days on this host that are in no team's dates, by data set.
-pub fn of_no_team(config: &Config) -> Vec<LeftOut> {
+/// Returns, for each dataset, the days on this host that are outside every team's date range.
+pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {
     let tables = config.tables();
-    let of = |(id, dataset)| {
-        let mut left_out = LeftOut::of(id, &tables);
-        for (date, rows) in days_here(dataset) {
+    let for_dataset = |(id, dataset)| {
+        let mut unassigned = UnassignedDaySet::new(id, &tables);
+        for (date, rows) in local_row_counts(dataset) {
             if config.team_of_date(date).is_none() {
-                left_out.insert(date, LeftOutDay { team: None, rows });
+                unassigned.insert(date, UnassignedDay { team: None, rows });
             }
         }
-        left_out
+        unassigned
     };
-    DatasetId::each(&config.datasets).map(of).collect()
+    DatasetId::enumerate(&config.datasets).map(for_dataset).collect()
 }
 
-/// A finding for each reason; `here` are the days of this host that are in no team's dates.
-pub fn left_out(config: &Config, here: &[LeftOut], probes: &[Probe]) -> Vec<Finding> {
+/// Returns one warning per cause. `local` is the result of [`find_local`].
+pub fn check(config: &Config, local: &[UnassignedDaySet], probes: &[Probe]) -> Vec<Finding> {
     let leader = &config.leader().id;
     let status = probes.iter().find(|probe| probe.id == *leader).and_then(Probe::status);
-    let mut known: Vec<LeftOutDays> = status.map(|status| status.left_out.clone()).unwrap_or_default();
-    // The Leader knows what nodes found when they started.
-    let is_told = |table: &Option<String>, date: Date| {
-        known.iter().any(|days| days.table == *table && days.range().contains(date))
+    let mut unassigned: Vec<UnassignedDays> = status.map(|status| status.left_out.clone()).unwrap_or_default();
+    // The Leader only has the days that nodes found at startup, so add any that appeared since.
+    let is_reported = |table: &Option<String>, date: Date| {
+        unassigned.iter().any(|days| days.table == *table && days.range().contains(date))
     };
-    let untold: Vec<LeftOutDays> = here.iter().flat_map(|of| of.days(|date| !is_told(of.table(), *date))).collect();
-    known.extend(untold);
-    known.sort_by_key(|days| days.from);
+    let unreported: Vec<UnassignedDays> =
+        local.iter().flat_map(|dataset| dataset.days(|date| !is_reported(dataset.table(), *date))).collect();
+    unassigned.extend(unreported);
+    unassigned.sort_by_key(|days| days.from);
     let hint = |team: Option<&Team>| match team {
-        None => "let the dates of a team (teams.NAME.from and to) include them, in every host's file".to_owned(),
-        Some(team) => format!("copy their files to a host of {team}'s nodes"),
+        None => {
+            "extend a team's range (teams.NAME.from and .to) to include them, in the configuration file of every host"
+                .to_owned()
+        }
+        Some(team) => format!("copy their files to a host that runs a node of team {team}"),
     };
-    let finding =
-        |(team, line): (Option<&Team>, String)| Finding::warning(format!("{line}; no answer has them"), hint(team));
-    lines(&known).into_iter().map(finding).collect()
+    let finding = |(team, line): (Option<&Team>, String)| {
+        Finding::warning(format!("{line}; queries do not include them"), hint(team))
+    };
+    lines(&unassigned).into_iter().map(finding).collect()
 }
 
-/// What to do where a team has no day on this host, although there are days of no team.
-pub fn wrong_dates(team: &Team, here: &LeftOut) -> Option<String> {
-    let here = date_summary::ranges(here.dates());
-    let is_any = !here.is_empty();
-    is_any.then(|| {
+/// Returns a hint for a team without data on this host, if the host has days outside every team's range.
+pub fn date_range_hint(team: &Team, local: &UnassignedDaySet) -> Option<String> {
+    let ranges = date_summary::ranges(local.dates());
+    let has_days = !ranges.is_empty();
+    has_days.then(|| {
         format!(
-            "the days here are {}: correct teams.{team}.from and to in every host's file",
-            date_summary::named(&here)
+            "this host has data for {}; correct teams.{team}.from and .to in the configuration file of every host",
+            date_summary::format_ranges(&ranges)
         )
     })
 }

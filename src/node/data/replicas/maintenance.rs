@@ -1,10 +1,10 @@
-//! Keeps a copy of everything that this node holds, and reads each again from time to time.
+//! Maintains an on-disk replica of every partition that this node serves, and verifies the replicas periodically.
 //!
-//! A partition is held before it is copied: what was just loaded answers at once, and the disk has time. A copy that is
-//! damaged is set aside and made again, from this host's files or from another node.
+//! A partition is served before its replica is written, so queries do not wait for the disk. A corrupt replica is
+//! quarantined and recreated from this host's files or from another node.
 //!
-//! Invariant: a replica is deleted only after enough other nodes have confirmed theirs, or after every member has stored a
-//! catalog that does not refer to it.
+//! Invariant: a replica is deleted only after enough other nodes have confirmed theirs, or after every member has
+//! stored a catalog that does not refer to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -18,86 +18,86 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
-use super::transfer::CopyExchange;
+use super::transfer::ReplicaExchange;
 use crate::node::membership::Membership;
 use crate::node::runtime::os;
 
-/// How often it is looked at whether something is to be done.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between maintenance passes.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after its removal from the catalog, for queries that began earlier.
 const SERVED_AFTER_REMOVAL: Duration = Duration::from_secs(60);
-/// How long a partition is served that this process never saw in the catalog. Its write may yet be repeated.
+/// How long a partition is served if this process never saw it in the catalog. Its write may still be retried.
 const SERVED_WITHOUT_DATASET: Duration = Duration::from_secs(3600);
 /// How much longer its file is retained. A Leader may have seen it served and be adding it to a dataset again.
 const DELETION_DELAY: Duration = Duration::from_secs(10);
 
-struct Keeper {
-    exchange: Arc<CopyExchange>,
+struct ReplicaMaintainer {
+    exchange: Arc<ReplicaExchange>,
     membership: Arc<Membership>,
     store: Arc<Store>,
     data: Arc<HostData>,
-    /// When to try again what could not be copied; at most all that is held.
-    again: BTreeMap<PartitionId, Instant>,
+    /// When to retry each partition that could not be copied. At most one entry per served partition.
+    retry_at: BTreeMap<PartitionId, Instant>,
     scrubber: Scrubber,
-    /// Since when copies are of no data set any more that was added.
+    /// The time since which each replica has not belonged to any added dataset.
     removed: BTreeMap<PartitionId, Instant>,
-    /// Partitions of data sets that were added, as far as this node has seen them in one.
+    /// The partitions that this node has seen in an added dataset.
     seen: BTreeSet<PartitionId>,
 }
 
-/// Does so until the node ends.
-pub async fn keep_copies(exchange: Arc<CopyExchange>, store: Arc<Store>, data: Arc<HostData>) -> Infallible {
+/// Runs replica maintenance until the node stops.
+pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>, data: Arc<HostData>) -> Infallible {
     let membership = Arc::clone(&exchange.node.membership);
     let scrubber = Scrubber::new(exchange.node.now());
-    let mut keeper = Keeper {
+    let mut maintainer = ReplicaMaintainer {
         exchange,
         membership,
         store,
         data,
-        again: BTreeMap::new(),
+        retry_at: BTreeMap::new(),
         scrubber,
         removed: BTreeMap::new(),
         seen: BTreeSet::new(),
     };
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
-        keeper.drop_damaged().await;
-        keeper.membership.set_quarantined(keeper.quarantined());
-        // What is to be loaded is needed sooner.
-        if keeper.membership.node_state().0 == NodeState::Ready {
-            keeper.copy_held().await;
-            keeper.drop_unneeded().await;
-            keeper.drop_removed();
-            keeper.read_again().await;
+        ticks.tick().await;
+        maintainer.evict_corrupt().await;
+        maintainer.membership.set_quarantined(maintainer.quarantined());
+        // Loading takes priority.
+        if maintainer.membership.node_state().0 == NodeState::Ready {
+            maintainer.create_missing_replicas().await;
+            maintainer.drop_unneeded().await;
+            maintainer.drop_removed();
+            maintainer.scrub_next().await;
         }
     }
 }
 
-impl Keeper {
-    async fn copy_held(&mut self) {
-        let (held, begun) = (self.store.ids(), Instant::now());
-        self.again.retain(|id, _| held.binary_search(id).is_ok());
-        for id in held {
-            // The others after the next look: what a scan finds damaged does not wait for all of them.
-            if begun.elapsed() >= LOOK_INTERVAL {
+impl ReplicaMaintainer {
+    async fn create_missing_replicas(&mut self) {
+        let (served, started) = (self.store.ids(), Instant::now());
+        self.retry_at.retain(|id, _| served.binary_search(id).is_ok());
+        for id in served {
+            // Leave the rest for the next pass, so that corruption found by a scan is handled promptly.
+            if started.elapsed() >= MAINTENANCE_INTERVAL {
                 return;
             }
-            let is_late = self.again.get(&id).is_none_or(|at| *at <= Instant::now());
-            if !is_late || self.data.copies().get(&id).is_some() {
+            let is_due = self.retry_at.get(&id).is_none_or(|at| *at <= Instant::now());
+            if !is_due || self.data.replicas().get(&id).is_some() {
                 continue;
             }
             if let Err(error) = self.exchange.obtain(id).await {
-                // A full disk or an absent node takes a while.
+                // A full disk or an unreachable node is unlikely to recover immediately.
                 let pause = Duration::from_secs(self.membership.config().repair_interval_s);
-                if self.again.insert(id, Instant::now() + pause).is_none() {
-                    let (date, hint) = (id.date, "queries are answered; it is tried again every repair_interval_s");
-                    tracing::warn!(%date, %error, hint, "no copy of this day can be kept");
+                if self.retry_at.insert(id, Instant::now() + pause).is_none() {
+                    let (date, hint) = (id.date, "queries are not affected; the node retries every repair_interval_s");
+                    tracing::warn!(%date, %error, hint, "cannot store a replica of the partition");
                 }
                 continue;
             }
-            self.again.remove(&id);
+            self.retry_at.remove(&id);
             // From now on scans read this node's own file.
             if matches!(self.store.find(&id), Some(PartitionStorage::OnDisk(_)))
                 && let Some(on_disk) = self.data.on_disk(&id)
@@ -107,40 +107,41 @@ impl Keeper {
         }
     }
 
-    /// A file that scans found to be another than it was is read no more; the partition is loaded again from wherever
-    /// it is whole.
-    async fn drop_damaged(&self) {
-        let damaged = self.store.damaged();
-        for id in &damaged {
-            // The file may have been one of the data set's cache.
+    /// Evicts partitions whose files scans found to be corrupt, so that they are loaded again from an intact source.
+    async fn evict_corrupt(&self) {
+        let corrupt = self.store.corrupt_ids();
+        for id in &corrupt {
+            // The corrupt file may belong to the dataset's cache instead of the replica.
             self.exchange.verify(*id).await;
             self.store.remove(id);
         }
-        if !damaged.is_empty() {
+        if !corrupt.is_empty() {
             self.membership.set_held(&self.store, NodeState::Loading);
         }
     }
 
-    /// What this node should hold, and has only a damaged copy of.
+    /// Returns the partitions that are placed on this node and whose only local replica is corrupt.
     fn quarantined(&self) -> Vec<PartitionId> {
         let Some(placement) = self.membership.placement() else { return Vec::new() };
-        let wanted = placement.holders.iter().filter(|(_, holders)| holders.contains(self.membership.me()));
-        let copies = self.data.copies();
-        wanted.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_damaged(id)).collect()
+        let placed = placement.holders.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
+        let copies = self.data.replicas();
+        placed.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_quarantined(id)).collect()
     }
 
     /// Deletes replicas that were moved to other nodes or superseded by a new ingest.
     async fn drop_unneeded(&self) {
         let begun = Instant::now();
-        for id in self.data.copies().ids().into_iter().take_while(|_| begun.elapsed() < LOOK_INTERVAL) {
-            // The loader may take the partition up again while the holders are asked.
+        for id in self.data.replicas().ids().into_iter().take_while(|_| begun.elapsed() < MAINTENANCE_INTERVAL) {
+            // The loader may load the partition again while the replica nodes are being queried.
             let is_idle = || self.store.find(&id).is_none();
-            if !(is_idle() && self.is_elsewhere(id).await && is_idle()) {
+            if !(is_idle() && self.is_confirmed_elsewhere(id).await && is_idle()) {
                 continue;
             }
-            match self.data.copies().remove(&id) {
-                Ok(()) => tracing::debug!(partition = %id, "its copy here is not needed any more"),
-                Err(error) => tracing::warn!(partition = %id, %error, "a copy that is not needed cannot be removed"),
+            match self.data.replicas().remove(&id) {
+                Ok(()) => tracing::debug!(partition = %id, "deleted a replica that is no longer needed"),
+                Err(error) => {
+                    tracing::warn!(partition = %id, %error, "cannot delete a replica that is no longer needed")
+                }
             }
         }
     }
@@ -149,50 +150,50 @@ impl Keeper {
     /// unreachable the files are retained, because its catalog may refer to them.
     fn drop_removed(&mut self) {
         let Some(placement) = self.membership.placement() else { return };
-        let (added, referenced) = (self.data.copies().added(), self.membership.datasets().referenced_partitions());
+        let (added, referenced) = (self.data.replicas().added(), self.membership.datasets().referenced_partitions());
         let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.holders.contains_key(id);
         let removed: Vec<PartitionId> =
             added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
         self.removed.retain(|id, _| removed.binary_search(id).is_ok());
         self.seen = added.into_iter().filter(|id| self.seen.contains(id) || referenced.contains(id)).collect();
         let is_acknowledged = self.membership.is_catalog_everywhere();
-        let mut gave_up = false;
+        let mut evicted = false;
         for id in removed {
             let served_for = if self.seen.contains(&id) { SERVED_AFTER_REMOVAL } else { SERVED_WITHOUT_DATASET };
             let removed_for = self.removed.entry(id).or_insert_with(Instant::now).elapsed();
             if removed_for >= served_for && self.store.find(&id).is_some() {
                 self.store.remove(&id);
-                gave_up = true;
+                evicted = true;
             } else if removed_for >= served_for + DELETION_DELAY
                 && is_acknowledged
-                && let Err(error) = self.data.copies().remove(&id)
+                && let Err(error) = self.data.replicas().remove(&id)
             {
-                tracing::warn!(partition = %id, %error, "a copy of a removed data set cannot be removed");
+                tracing::warn!(partition = %id, %error, "cannot delete a replica of a removed dataset");
             }
         }
-        if gave_up {
-            os::give_back_memory();
+        if evicted {
+            os::release_freed_memory();
             self.membership.set_held(&self.store, NodeState::Ready);
         }
     }
 
-    /// Returns whether the holders of a partition, or of the one that superseded it, have confirmed their replicas.
-    async fn is_elsewhere(&self, id: PartitionId) -> bool {
+    /// Returns whether the replica nodes of a partition, or of its successor, have confirmed their replicas.
+    async fn is_confirmed_elsewhere(&self, id: PartitionId) -> bool {
         let catalog = self.membership.catalog();
         if catalog.entry(&id).is_some() {
             return self.exchange.is_spare(id).await;
         }
-        let manifest = self.data.dataset_of_copy(&id).and_then(|dataset| dataset.of(catalog.manifests()));
+        let manifest = self.data.dataset_of_replica(&id).and_then(|dataset| dataset.get_in(catalog.manifests()));
         match manifest.and_then(|manifest| manifest.partitions.get(&id.date)) {
-            Some(newer) => self.exchange.is_confirmed_at_holders(newer.known.id).await,
+            Some(newer) => self.exchange.is_confirmed_by_replica_nodes(newer.partition.id).await,
             None => false,
         }
     }
 
-    /// Reads the next copy again, if it is time.
-    async fn read_again(&mut self) {
-        let Some(id) = self.scrubber.next(&self.data.copies().ids(), self.exchange.node.now()) else { return };
+    /// Verifies the next replica if one is due.
+    async fn scrub_next(&mut self) {
+        let Some(id) = self.scrubber.next(&self.data.replicas().ids(), self.exchange.node.now()) else { return };
         let bytes = self.exchange.verify(id).await;
-        self.scrubber.read(bytes, self.exchange.node.now());
+        self.scrubber.record_read(bytes, self.exchange.node.now());
     }
 }

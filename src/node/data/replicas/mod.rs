@@ -1,25 +1,27 @@
-//! Copies of the partitions that this node holds, in its own folder. From there it loads them again, whatever has
-//! become of the data set and its cache, and others can have them.
+//! On-disk replicas of the partitions that this node serves. The node can reload them, and other nodes can fetch them,
+//! even if the dataset and its cache are lost.
 //!
-//! [`transfer`] hands copies to other nodes and gets them from there; [`maintenance`] sees to it that there is one of everything held,
-//! that each is what it was when it was written ([`scrubber`]), and that none stays that others have instead. Who should hold what is decided by
-//! [`overlay_cluster::routing::placement`].
+//! - [`transfer`] sends replicas to other nodes and fetches them from there.
+//! - [`maintenance`] creates missing replicas, replaces corrupt ones and deletes those that have moved.
+//! - [`scrubber`] schedules the periodic verification of replicas.
+//!
+//! [`overlay_cluster::routing::placement`] decides which nodes store each partition.
 
 mod maintenance;
 mod scrubber;
 mod transfer;
 
 use overlay_core::PartitionId;
-use overlay_ingest::{Copies, Error};
+use overlay_ingest::{Error, ReplicaStore};
 
-pub use maintenance::keep_copies;
-pub use transfer::{CopyExchange, Unobtainable};
+pub use maintenance::maintain_replicas;
+pub use transfer::{ObtainError, ReplicaExchange};
 
-/// A copy is not what it was when it was written.
-pub fn set_aside(copies: &Copies, id: &PartitionId, found: &Error) {
+/// Logs that a replica is corrupt and quarantines it.
+pub fn quarantine(copies: &ReplicaStore, id: &PartitionId, found: &Error) {
     let date = id.date;
-    tracing::error!(%date, %found, "this node's copy of the day is damaged; it is set aside and made again");
-    if let Err(error) = copies.set_aside(id) {
-        tracing::warn!(%date, %error, "it cannot be set aside");
+    tracing::error!(%date, %found, "the local replica of the partition is corrupt; quarantining and recreating it");
+    if let Err(error) = copies.quarantine(id) {
+        tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
     }
 }

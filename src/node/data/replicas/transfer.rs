@@ -1,7 +1,7 @@
-//! Copies on their way between nodes, over the links of the overlay, in pieces.
+//! Transfers replicas between nodes in fragments, over the links of the overlay network.
 //!
-//! A piece waits for its turn as work that nobody has a claim on, so that queries come first. What was received stays
-//! when a source or a link fails: the next one is asked for the rest.
+//! Each fragment is scheduled as background work, so queries take priority. If a source or link fails, the transfer
+//! resumes from the next source at the offset already received.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,92 +18,92 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::plural;
-use overlay_ingest::{CopyHead, PartitionCopy};
+use overlay_ingest::{PartitionReplica, ReplicaManifest};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::share::{Flow, Share};
-use overlay_transport::services::{CopyPiece, CopyStream, FetchRequest};
+use overlay_transport::services::{FetchRequest, ReplicaFragment, ReplicaStream};
 
 use super::super::local_datasets::HostData;
 use super::super::uploads::Uploads;
-use super::set_aside;
+use super::quarantine;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::environment::Threads;
 use crate::rpc::peer_link::PeerLinks;
 
-/// A few milliseconds of a fast link, and a second of one with 2 Mbit/s.
-const PIECE_BYTES: usize = 256 << 10;
-/// How long a piece may take; the first one also takes reading the file, or a day of CSV.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Copies that this node hands out or passes on at the same time. Each may be held in memory.
-const GIVEN_MAX: usize = 8;
+/// The fragment size: a few milliseconds on a fast link, and one second at 2 Mbit/s.
+const FRAGMENT_BYTES: usize = 256 << 10;
+/// The timeout for one fragment. The first also includes reading the file or parsing a day of CSV.
+const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum number of replicas that this node sends or relays concurrently. Each may be held in memory.
+const TRANSFERS_MAX: usize = 8;
 
-/// Work that has no claim: it is done in the order of its arrival.
-const SHARE: Share = Share { flow: Flow(None), client: 0, query: QueryId(0), weight: 0 };
+/// The share for background work, which has no weight and runs in order of arrival.
+const BACKGROUND_SHARE: Share = Share { flow: Flow(None), client: 0, query: QueryId(0), weight: 0 };
 
-/// Why there is no copy.
+/// The reason why a replica could not be obtained.
 #[derive(Debug, thiserror::Error)]
-pub enum Unobtainable {
+pub enum ObtainError {
     #[error(transparent)]
-    Here(#[from] overlay_ingest::Error),
+    Local(#[from] overlay_ingest::Error),
     #[error("{0}")]
-    Elsewhere(Failure),
+    Remote(Failure),
 }
 
-/// Hands copies out, and gets them.
-pub struct CopyExchange {
+/// Sends replicas to other nodes and clients, and fetches them from other nodes.
+pub struct ReplicaExchange {
     pub node: Arc<NodeContext>,
     pub links: Arc<PeerLinks>,
-    /// Of a node that holds none, nothing.
+    /// `None` on a node that stores no data.
     pub data: Option<Arc<HostData>>,
-    /// What clients have sent to this node.
+    /// The partitions that clients have uploaded to this node.
     pub uploads: Arc<Uploads>,
     pub pool: CpuPool,
     pub threads: Threads,
-    /// Copies that are handed out to nodes, or passed on.
-    pub given: Arc<AtomicUsize>,
-    /// The same for clients, who keep no node from its copies.
-    pub downloaded: Arc<AtomicUsize>,
+    /// The number of replicas being sent or relayed to other nodes.
+    pub peer_transfers: Arc<AtomicUsize>,
+    /// The number of transfers for clients. They are counted separately so that clients cannot block replication.
+    pub client_transfers: Arc<AtomicUsize>,
 }
 
-impl CopyExchange {
-    /// Hands a copy out, or passes on what a node behind this one hands out.
-    pub async fn give(&self, request: FetchRequest) -> Result<CopyStream, Failure> {
+impl ReplicaExchange {
+    /// Streams a local replica, or relays one from a node further along the path.
+    pub async fn serve_fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
         let me = self.node.me();
-        let permit = self.permit(&self.given)?;
-        let pieces = match request.path.next_after(me) {
-            _ if request.path.holder() == me => return self.own(request, permit).await,
+        let permit = self.permit(&self.peer_transfers)?;
+        let fragments = match request.path.next_after(me) {
+            _ if request.path.destination() == me => return self.serve_local(request, permit).await,
             Some(next) => match self.links.get(next) {
-                Some(link) => link.fetch(request, PIECE_TIMEOUT).await?,
+                Some(link) => link.fetch(request, FRAGMENT_TIMEOUT).await?,
                 None => return Err(self.node.fail(Reason::NoLink, format!("no link to {next}"))),
             },
             None => return Err(self.node.fail(Reason::Malformed, format!("{me} is not on the path {}", request.path))),
         };
-        Ok(until_the_end(pieces, permit))
+        Ok(with_permit(fragments, permit))
     }
 
-    async fn own(&self, request: FetchRequest, permit: Permit) -> Result<CopyStream, Failure> {
+    async fn serve_local(&self, request: FetchRequest, permit: Permit) -> Result<ReplicaStream, Failure> {
         if request.confirm_only {
             // A node that has stopped serving a partition may be about to delete it, and must not vouch for it.
-            let is_served = || self.node.membership.holders(&request.partition).contains(self.node.me());
+            let is_served = || self.node.membership.replica_nodes(&request.partition).contains(self.node.me());
             return match self.verify(request.partition).await > 0 && is_served() {
                 true => Ok(stream::empty().boxed()),
-                false => Err(self.no_copy("it has no valid replica in service")),
+                false => Err(self.no_copy("it does not serve a valid replica")),
             };
         }
-        // The permit goes with the work, which goes on when whoever asked has lost patience.
-        let (copy, permit) = self.copy_here(request.partition, permit).await?;
-        let copy = copy.ok_or_else(|| self.no_copy("it is not here"))?;
-        Ok(self.in_pieces(copy, request.offset, permit))
+        // The permit moves into the blocking task, which continues even if the requester times out.
+        let (copy, permit) = self.read_local(request.partition, permit).await?;
+        let copy = copy.ok_or_else(|| self.no_copy("the partition is not stored there"))?;
+        Ok(self.stream_fragments(copy, request.offset, permit))
     }
 
-    /// A copy from this node's own files.
-    async fn copy_here(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionCopy>, Permit), Failure> {
+    /// Reads a partition from this node's own files.
+    async fn read_local(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionReplica>, Permit), Failure> {
         let (uploads, data) = (Arc::clone(&self.uploads), self.data.clone());
         let copied = self.threads.blocking(move || {
-            let sent = uploads.copy(&id);
-            let copy = match (sent, data) {
-                (Ok(None), Some(data)) => data.copy(&id),
-                (sent, _) => sent,
+            let uploaded = uploads.copy(&id);
+            let copy = match (uploaded, data) {
+                (Ok(None), Some(data)) => data.read_replica(&id),
+                (uploaded, _) => uploaded,
             };
             (copy, permit)
         });
@@ -112,191 +112,202 @@ impl CopyExchange {
     }
 
     /// Streams a partition to a client.
-    pub async fn hand_out(&self, id: PartitionId) -> Result<CopyStream, Failure> {
-        let (copy, permit) = self.read_with(id, self.permit(&self.downloaded)?).await?;
-        Ok(self.in_pieces(copy, 0, permit))
+    pub async fn download(&self, id: PartitionId) -> Result<ReplicaStream, Failure> {
+        let (copy, permit) = self.read_with(id, self.permit(&self.client_transfers)?).await?;
+        Ok(self.stream_fragments(copy, 0, permit))
     }
 
     /// Reads a partition from this node's disk, or else from another node.
-    pub async fn read(&self, id: PartitionId) -> Result<PartitionCopy, Failure> {
+    pub async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         // Writes read one partition at a time, and must not wait for clients that download.
         self.read_with(id, self.permit(&Arc::default())?).await.map(|(copy, _)| copy)
     }
 
-    async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionCopy, Permit), Failure> {
-        match self.copy_here(id, permit).await? {
+    async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
+        match self.read_local(id, permit).await? {
             (Some(copy), permit) => Ok((copy, permit)),
             (None, permit) => Ok((self.fetch(id).await?, permit)),
         }
     }
 
     /// Returns whether a partition is placed on enough nodes and each has just verified its replica on disk.
-    /// Announcements are not evidence enough: they can be seconds old, and do not show a damaged file.
-    pub async fn is_confirmed_at_holders(&self, id: PartitionId) -> bool {
+    /// Announcements are not sufficient: they can be seconds old, and do not reveal a corrupt file.
+    pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
         let (membership, me) = (&self.node.membership, self.node.me());
         let holders = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
         let Some(holders) = holders.filter(|holders| membership.is_held_by_all(&id, holders)) else { return false };
         if holders.len() < membership.replicas_required(&holders[0]) {
             return false;
         }
-        let graph = membership.with_announcements(|said| said.graph());
+        let graph = membership.with_announcements(|announcements| announcements.graph());
         for holder in &holders {
             let path = match holder == me {
                 true => Path::try_from(vec![me.clone()]).ok(),
                 false => shortest(&graph, me, holder, &|_| false, &BTreeSet::new()),
             };
             let Some(path) = path else { return false };
-            if self.give(FetchRequest { path, partition: id, offset: 0, confirm_only: true }).await.is_err() {
+            if self.serve_fetch(FetchRequest { path, partition: id, offset: 0, confirm_only: true }).await.is_err() {
                 return false;
             }
         }
         true
     }
 
-    /// Returns whether this node may delete its replica. It must have stopped serving the partition before it asks the
-    /// holders, so two nodes that follow different placements cannot each rely on the other's replica.
+    /// Returns whether this node may delete its replica. It must stop serving the partition before it queries the
+    /// replica nodes, so that two nodes that follow different placements cannot each rely on the other's replica.
     pub async fn is_spare(&self, id: PartitionId) -> bool {
         let membership = &self.node.membership;
-        let is_released = || membership.is_held_elsewhere(&id) && !membership.holders(&id).contains(self.node.me());
-        is_released() && self.is_confirmed_at_holders(id).await && is_released()
+        let is_released =
+            || membership.is_held_elsewhere(&id) && !membership.replica_nodes(&id).contains(self.node.me());
+        is_released() && self.is_confirmed_by_replica_nodes(id).await && is_released()
     }
 
-    fn in_pieces(&self, copy: PartitionCopy, offset: u64, permit: Permit) -> CopyStream {
-        let head = copy.head().text();
+    fn stream_fragments(&self, copy: PartitionReplica, offset: u64, permit: Permit) -> ReplicaStream {
+        let head = copy.header().to_bytes();
         let file = Bytes::from(copy.into_file());
         let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let pool = self.pool.clone();
-        let pieces = stream::unfold((Some(head), begin), move |(head, begin)| {
+        let fragments = stream::unfold((Some(head), begin), move |(head, begin)| {
             let (pool, file) = (pool.clone(), file.clone());
             async move {
                 if head.is_none() && begin == file.len() {
                     return None;
                 }
-                let _turn = pool.turn(&SHARE).await;
-                let end = file.len().min(begin + PIECE_BYTES);
-                Some((Ok(CopyPiece { head, file: file.slice(begin..end) }), (None, end)))
+                let _slice = pool.time_slice(&BACKGROUND_SHARE).await;
+                let end = file.len().min(begin + FRAGMENT_BYTES);
+                Some((Ok(ReplicaFragment { head, file: file.slice(begin..end) }), (None, end)))
             }
         });
-        until_the_end(pieces.boxed(), permit)
+        with_permit(fragments.boxed(), permit)
     }
 
-    fn permit(&self, of: &Arc<AtomicUsize>) -> Result<Permit, Failure> {
-        Permit::take(of).ok_or_else(|| self.no_copy(&format!("{GIVEN_MAX} are on their way")))
+    fn permit(&self, counter: &Arc<AtomicUsize>) -> Result<Permit, Failure> {
+        Permit::try_acquire(counter).ok_or_else(|| {
+            self.no_copy(&format!("the limit of {TRANSFERS_MAX} concurrent transfers is reached; retry later"))
+        })
     }
 
-    fn no_copy(&self, why: &str) -> Failure {
-        self.node.fail(Reason::NoCopy, format!("{} cannot give a copy: {why}", self.node.me()))
+    fn no_copy(&self, cause: &str) -> Failure {
+        self.node.fail(Reason::NoCopy, format!("{} cannot provide the replica: {cause}", self.node.me()))
     }
 
-    /// Sees to it that a copy is in this node's folder: from the data set on this host, or from another node.
-    pub async fn obtain(&self, id: PartitionId) -> Result<(), Unobtainable> {
+    /// Stores a replica in this node's directory, created from the dataset on this host or fetched from another node.
+    pub async fn obtain(&self, id: PartitionId) -> Result<(), ObtainError> {
         let Some(data) = self.data.clone() else {
-            return Err(Unobtainable::Elsewhere(self.no_copy("it holds no data")));
+            return Err(ObtainError::Remote(self.no_copy("it does not store data")));
         };
-        let interrupted = |error: tokio::task::JoinError| Unobtainable::Elsewhere(self.no_copy(&error.to_string()));
-        let (here, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
+        let interrupted = |error: tokio::task::JoinError| ObtainError::Remote(self.no_copy(&error.to_string()));
+        let (local, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
         let copied = move || match uploads.copy(&id) {
-            Ok(None) => here.copy_of_sets(&id),
-            sent => sent,
+            Ok(None) => local.read_from_datasets(&id),
+            uploaded => uploaded,
         };
         let copy = match self.threads.blocking(copied).await.map_err(interrupted)? {
             Ok(Some(copy)) => copy,
-            Ok(None) => self.fetch(id).await.map_err(Unobtainable::Elsewhere)?,
+            Ok(None) => self.fetch(id).await.map_err(ObtainError::Remote)?,
             Err(error) => {
-                // Who wants the copy says so once.
-                tracing::debug!(%error, "no copy can be made from this host's files");
-                self.fetch(id).await.map_err(Unobtainable::Elsewhere)?
+                // The caller logs a warning, once, if the fetch fails too.
+                tracing::debug!(%error, "cannot create a replica from this host's files");
+                self.fetch(id).await.map_err(ObtainError::Remote)?
             }
         };
-        self.threads.blocking(move || data.copies().keep(&copy)).await.map_err(interrupted)??;
+        self.threads.blocking(move || data.replicas().store(&copy)).await.map_err(interrupted)??;
         Ok(())
     }
 
-    /// Reads this node's copy whole, and sets it aside if it is damaged. Gives its bytes; 0 if there is no whole one.
+    /// Reads this node's replica in full and quarantines it if it is corrupt. Returns its size in bytes, or 0 if there
+    /// is no intact replica.
     pub async fn verify(&self, id: PartitionId) -> u64 {
         let Some(data) = self.data.clone() else { return 0 };
-        let verified = self.threads.blocking(move || match data.copies().verify(&id) {
+        let verified = self.threads.blocking(move || match data.replicas().verify(&id) {
             Ok(bytes) => bytes,
             Err(error) => {
-                if error.is_damage() {
-                    set_aside(data.copies(), &id, &error);
+                if error.is_corruption() {
+                    quarantine(data.replicas(), &id, &error);
                 }
                 0
             }
         });
-        // Else the process ends.
+        // The task fails only if the process is exiting.
         verified.await.unwrap_or(0)
     }
 
-    /// On somebody's word: checks this node's copy, or makes one. Gives whether it made one.
+    /// Verifies this node's replica or creates one, on explicit request. Returns whether it created one.
     pub async fn replicate(&self, id: PartitionId) -> Result<bool, Failure> {
-        let _permit = self.permit(&self.downloaded)?;
+        let _permit = self.permit(&self.client_transfers)?;
         let team = self.node.membership.member().team;
         if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team != team) {
-            return Err(self.node.fail(Reason::NoCopy, format!("{id} is no partition of team {team}")));
+            return Err(self.node.fail(Reason::NoCopy, format!("partition {id} does not belong to team {team}")));
         }
         if self.node.membership.is_held_elsewhere(&id) {
-            return Err(self
-                .node
-                .fail(Reason::NoCopy, format!("{id} has all its copies, on other nodes; see replicas")));
+            return Err(self.node.fail(
+                Reason::NoCopy,
+                format!("partition {id} is already fully replicated on other nodes; see the replicas setting"),
+            ));
         }
         if self.verify(id).await > 0 {
             return Ok(false);
         }
         match self.obtain(id).await {
             Ok(()) => Ok(true),
-            Err(Unobtainable::Elsewhere(failure)) => Err(failure),
-            Err(Unobtainable::Here(error)) => Err(self.node.fail(Reason::Storage, error.to_string())),
+            Err(ObtainError::Remote(failure)) => Err(failure),
+            Err(ObtainError::Local(error)) => Err(self.node.fail(Reason::Storage, error.to_string())),
         }
     }
 
-    /// On somebody's word: removes this node's copy, once another node has sent a whole one; where one is still needed
-    /// here, that takes its place in the same step. Gives whether there was one.
+    /// Deletes this node's replica on explicit request, after fetching an intact one from another node. If this node
+    /// still needs a replica, the fetched one replaces it in the same step. Returns whether a replica existed.
     pub async fn delete(&self, id: PartitionId) -> Result<bool, Failure> {
-        let Some(data) = self.data.clone().filter(|data| data.copies().get(&id).is_some()) else { return Ok(false) };
-        let _permit = self.permit(&self.downloaded)?;
-        let last = |why| self.node.fail(Reason::NoCopy, format!("this copy of {id} may be the last, and stays: {why}"));
-        let theirs = self.fetch(id).await.map_err(last)?;
-        // Two holders that are told at the same time have each seen the other's.
+        let Some(data) = self.data.clone().filter(|data| data.replicas().get(&id).is_some()) else { return Ok(false) };
+        let _permit = self.permit(&self.client_transfers)?;
+        let last_replica_error = |cause| {
+            self.node.fail(
+                Reason::NoCopy,
+                format!("cannot delete the replica of {id} because it may be the last one: {cause}"),
+            )
+        };
+        let fetched = self.fetch(id).await.map_err(last_replica_error)?;
+        // Two nodes that receive this request concurrently have each seen the other's replica.
         let is_spare = self.is_spare(id).await;
         let done = self
             .threads
-            .blocking(move || if is_spare { data.copies().remove(&id) } else { data.copies().keep(&theirs) });
+            .blocking(move || if is_spare { data.replicas().remove(&id) } else { data.replicas().store(&fetched) });
         let failed = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
         done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         Ok(true)
     }
 
-    /// The copy of another node.
-    async fn fetch(&self, id: PartitionId) -> Result<PartitionCopy, Failure> {
+    /// Fetches a replica from another node.
+    async fn fetch(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         let mut received = None;
-        let mut last = self.no_copy("no other node that can be reached has it");
+        let mut last_failure = self.no_copy("no other reachable node has the partition");
         for path in self.sources(&id) {
             match self.fetch_over(&path, id, &mut received).await {
                 Ok(copy) => {
-                    tracing::info!(partition = %id, %path, bytes = copy.file().len(), "copied");
+                    tracing::info!(partition = %id, %path, bytes = copy.file().len(), "fetched a replica");
                     return Ok(copy);
                 }
-                Err(failure) => last = failure,
+                Err(failure) => last_failure = failure,
             }
         }
-        Err(last)
+        Err(last_failure)
     }
 
-    /// Paths to those that have it: first to who holds it, then to who has the files of its day; the shorter first.
+    /// Returns the paths to nodes that can supply a partition: nodes with a replica first, then nodes with its source
+    /// files. Within each group, shorter paths come first.
     fn sources(&self, id: &PartitionId) -> Vec<Path> {
         let me = self.node.me();
-        self.node.membership.with_announcements(|said| {
-            let graph = said.graph();
-            let knows = |said: &Announcement| {
-                said.known.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
+        self.node.membership.with_announcements(|announcements| {
+            let graph = announcements.graph();
+            let has_source_files = |announcement: &Announcement| {
+                announcement.known.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
             };
-            let others = said.iter().filter(|said| said.origin != *me);
+            let others = announcements.iter().filter(|peer| peer.origin != *me);
             let mut found: Vec<(bool, usize, Path)> = others
-                .map(|said| (said.holds.binary_search(id).is_ok() || said.copies.binary_search(id).is_ok(), said))
-                .filter(|(holds, said)| *holds || knows(said))
-                .filter_map(|(holds, said)| {
-                    let path = shortest(&graph, me, &said.origin, &|_| false, &BTreeSet::new())?;
+                .map(|peer| (peer.holds.binary_search(id).is_ok() || peer.copies.binary_search(id).is_ok(), peer))
+                .filter(|(holds, peer)| *holds || has_source_files(peer))
+                .filter_map(|(holds, peer)| {
+                    let path = shortest(&graph, me, &peer.origin, &|_| false, &BTreeSet::new())?;
                     Some((!holds, path.hops(), path))
                 })
                 .collect();
@@ -305,82 +316,88 @@ impl CopyExchange {
         })
     }
 
-    /// Goes on with what was received; a source whose file is another one begins anew.
+    /// Fetches a replica over one path, resuming after the bytes already received. If the source has a different file,
+    /// the transfer starts again.
     async fn fetch_over(
         &self,
         path: &Path,
         id: PartitionId,
         received: &mut Option<PartialCopy>,
-    ) -> Result<PartitionCopy, Failure> {
-        let next = path.next_after(self.node.me()).ok_or_else(|| self.no_copy("the path ends here"))?;
+    ) -> Result<PartitionReplica, Failure> {
+        let next = path.next_after(self.node.me()).ok_or_else(|| self.no_copy("the path has no next hop"))?;
         let link = self.links.get(next).ok_or_else(|| self.node.fail(Reason::NoLink, format!("no link to {next}")))?;
         let offset = received.as_ref().map_or(0, |received| received.file.len() as u64);
         let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
-        let mut pieces = link.fetch(request, PIECE_TIMEOUT).await?;
-        while let Some(piece) = pieces.next().await {
-            let CopyPiece { head, file } = piece?;
+        let mut fragments = link.fetch(request, FRAGMENT_TIMEOUT).await?;
+        while let Some(fragment) = fragments.next().await {
+            let ReplicaFragment { head, file } = fragment?;
             if let Some(head) = head {
-                let head = self.checked_head(&head, id)?;
-                let goes_on = received.as_ref().is_some_and(|before| before.head == head);
-                if !goes_on {
+                let head = self.parse_header(&head, id)?;
+                let is_same_file = received.as_ref().is_some_and(|before| before.head == head);
+                if !is_same_file {
                     *received = Some(PartialCopy { head, file: Vec::new() });
                     if offset > 0 {
-                        return Err(self.damaged("two nodes have different files of one partition"));
+                        return Err(self.corrupt("two nodes have different files for the same partition"));
                     }
                 }
             }
-            let Some(received) = received.as_mut() else { return Err(self.damaged("a copy began without its head")) };
+            let Some(received) = received.as_mut() else {
+                return Err(self.corrupt("replica transfer started without a header"));
+            };
             received.file.extend_from_slice(&file);
             if received.file.len() as u64 > received.head.entry().file_bytes {
                 break;
             }
         }
-        let PartialCopy { head, file } = received.take().ok_or_else(|| self.damaged("a copy had no piece"))?;
+        let PartialCopy { head, file } =
+            received.take().ok_or_else(|| self.corrupt("replica transfer contained no data"))?;
         if (file.len() as u64) < head.entry().file_bytes {
             *received = Some(PartialCopy { head, file });
-            return Err(self.damaged("a copy broke off"));
+            return Err(self.corrupt("replica transfer ended before the file was complete"));
         }
-        head.with_file(file).map_err(|error| self.damaged(&error.to_string()))
+        head.with_file(file).map_err(|error| self.corrupt(&error.to_string()))
     }
 
-    /// What is known of the copy, if it is the one that is meant.
-    fn checked_head(&self, text: &[u8], id: PartitionId) -> Result<CopyHead, Failure> {
-        let head = CopyHead::read(text).map_err(|error| self.damaged(&error.to_string()))?;
+    /// Parses a replica's header and checks that it describes the requested partition.
+    fn parse_header(&self, encoded: &[u8], id: PartitionId) -> Result<ReplicaManifest, Failure> {
+        let head = ReplicaManifest::read(encoded).map_err(|error| self.corrupt(&error.to_string()))?;
         let (entry, catalog) = (head.entry(), self.node.membership.catalog());
-        let counted = catalog.entry(&id).and_then(|entry| entry.known.stats.as_ref()).map(|stats| stats.rows);
-        if entry.id != id || counted.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
-            let said = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);
-            return Err(self.damaged(&format!("{said} came, where {id} was asked for")));
+        let expected_rows = catalog.entry(&id).and_then(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows);
+        if entry.id != id || expected_rows.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
+            let actual = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);
+            return Err(self.corrupt(&format!("requested partition {id} but received {actual}")));
         }
         Ok(head)
     }
 
-    fn damaged(&self, what: &str) -> Failure {
-        self.node.fail(Reason::Damaged, what)
+    fn corrupt(&self, message: &str) -> Failure {
+        self.node.fail(Reason::Damaged, message)
     }
 }
 
-fn until_the_end(pieces: CopyStream, permit: Permit) -> CopyStream {
-    let held = move |piece| {
+/// Holds `permit` until the stream is dropped.
+fn with_permit(fragments: ReplicaStream, permit: Permit) -> ReplicaStream {
+    let hold_permit = move |fragment| {
         let _permit = &permit;
-        piece
+        fragment
     };
-    pieces.map(held).boxed()
+    fragments.map(hold_permit).boxed()
 }
 
-/// What came of a copy so far.
+/// The part of a replica that has been received so far.
 struct PartialCopy {
-    head: CopyHead,
+    head: ReplicaManifest,
     file: Vec<u8>,
 }
 
-/// One of the copies that may be on their way.
+/// One of the [`TRANSFERS_MAX`] transfer slots, released on drop.
 struct Permit(Arc<AtomicUsize>);
 
 impl Permit {
-    fn take(given: &Arc<AtomicUsize>) -> Option<Permit> {
-        let taken = given.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < GIVEN_MAX).then_some(n + 1));
-        taken.ok().map(|_| Permit(Arc::clone(given)))
+    fn try_acquire(counter: &Arc<AtomicUsize>) -> Option<Permit> {
+        let acquired =
+            counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < TRANSFERS_MAX).then_some(n + 1));
+        acquired.ok().map(|_| Permit(Arc::clone(counter)))
     }
 }
 

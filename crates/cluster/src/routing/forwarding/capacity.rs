@@ -1,8 +1,9 @@
-//! The least loaded first. A holder's load is the time that one more piece of work would wait there: what runs or
-//! queues before it, each a service time, shared by its cores. What a query has given to a holder counts as queued
-//! there when its next partition is given, so partitions spread over holders in proportion to how fast they are free.
-//! Equal loads, as on an idle overlay, take turns from query to query, so that nobody is everybody's first choice until
-//! the next report of its load.
+//! Least-loaded forwarding: prefers the node with the shortest expected wait.
+//!
+//! The expected wait is the number of running and queued jobs, times the service time, divided by the number of cores.
+//! Partitions that a query has already assigned to a node count as queued, so partitions spread over replicas in
+//! proportion to their speed. Ties, as in an idle cluster, are broken round-robin by query number. Otherwise every
+//! query would choose the same node until its next load report.
 
 use std::borrow::Borrow;
 
@@ -10,14 +11,14 @@ use super::{Forwarding, HopCandidate, Load};
 
 pub(super) struct Capacity;
 
-/// What a scan counts on a node that has not yet told how long one takes: all such nodes alike, by their queues.
+/// The service time assumed for a node that has not reported one. Such nodes are compared by queue length only.
 const SERVICE_MS_UNKNOWN: f32 = 1.0;
 
-/// Milliseconds until one more scan would be done.
+/// Estimates the time until one more scan would finish, in milliseconds.
 fn wait_ms(load: &Load) -> f32 {
     let service = if load.service_ms > 0.0 { load.service_ms } else { SERVICE_MS_UNKNOWN };
-    let at_once = load.capacity.max(1) as f32;
-    service * (1.0 + (load.active as f32 + load.queued as f32) / at_once)
+    let cores = load.capacity.max(1) as f32;
+    service * (1.0 + (load.active as f32 + load.queued as f32) / cores)
 }
 
 impl Forwarding for Capacity {
@@ -25,14 +26,14 @@ impl Forwarding for Capacity {
         "capacity"
     }
 
-    fn holder<'a>(&self, turn: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
+    fn choose_replica<'a>(&self, query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
         let mut by_wait: Vec<&HopCandidate> = candidates.iter().collect();
-        by_load(turn, &mut by_wait);
+        sort_by_load(query_number, &mut by_wait);
         by_wait[0]
     }
 
-    fn order(&self, turn: u64, next_hops: &mut Vec<HopCandidate>) {
-        by_load(turn, next_hops);
+    fn order(&self, query_number: u64, next_hops: &mut Vec<HopCandidate>) {
+        sort_by_load(query_number, next_hops);
     }
 
     fn in_flight(&self, asynchronous: bool) -> usize {
@@ -40,10 +41,10 @@ impl Forwarding for Capacity {
     }
 }
 
-/// Sorts by load, the turn breaking ties: stable, over a list rotated by the turn.
-fn by_load<C: Borrow<HopCandidate>>(turn: u64, list: &mut [C]) {
+/// Sorts by expected wait. The list is rotated by the query number before the stable sort to break ties.
+fn sort_by_load<C: Borrow<HopCandidate>>(query_number: u64, list: &mut [C]) {
     if !list.is_empty() {
-        list.rotate_left((turn % list.len() as u64) as usize);
+        list.rotate_left((query_number % list.len() as u64) as usize);
     }
     list.sort_by(|a, b| wait_ms(&a.borrow().load).total_cmp(&wait_ms(&b.borrow().load)));
 }
@@ -57,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_wait_wins() {
+    fn prefers_shortest_expected_wait() {
         for (faster, slower) in [
             (load(0, 0, 4, 1.0), load(1, 0, 4, 1.0)),
             (load(3, 0, 4, 1.0), load(0, 9, 4, 1.0)),
@@ -67,19 +68,20 @@ mod tests {
         ] {
             assert!(wait_ms(&faster) < wait_ms(&slower), "{faster:?} and {slower:?}");
             let both = [("a", faster), ("b", slower)].map(|(id, load)| HopCandidate { node: id.into(), load, hops: 1 });
-            for turn in 0..4 {
-                assert_eq!(Capacity.holder(turn, &both), &both[0]);
+            for query_number in 0..4 {
+                assert_eq!(Capacity.choose_replica(query_number, &both), &both[0]);
                 let mut hops = vec![both[1].clone(), both[0].clone()];
-                Capacity.order(turn, &mut hops);
+                Capacity.order(query_number, &mut hops);
                 assert_eq!(hops, both);
             }
         }
     }
 
     #[test]
-    fn equals_take_turns() {
+    fn breaks_ties_round_robin() {
         let idle = ["a", "b", "c"].map(|id| HopCandidate { node: id.into(), load: load(0, 0, 4, 1.0), hops: 1 });
-        let chosen: Vec<&str> = (0..4).map(|turn| Capacity.holder(turn, &idle).node.as_str()).collect();
+        let chosen: Vec<&str> =
+            (0..4).map(|query_number| Capacity.choose_replica(query_number, &idle).node.as_str()).collect();
         assert_eq!(chosen, ["a", "b", "c", "a"]);
     }
 }

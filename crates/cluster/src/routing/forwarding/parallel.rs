@@ -1,5 +1,5 @@
-//! Everybody at once, by id, and each partition from the holder with the fewest hops. Waiting for one hop before
-//! asking the next makes no sense here, so the flag for it is ignored.
+//! Parallel forwarding: contacts all next hops concurrently, in id order, and scans each partition on the replica with
+//! the fewest hops. This strategy ignores the `asynchronous` flag.
 
 use super::{Forwarding, HopCandidate};
 
@@ -10,14 +10,11 @@ impl Forwarding for Parallel {
         "parallel"
     }
 
-    fn holder<'a>(&self, _turn: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
-        candidates
-            .iter()
-            .min_by_key(|candidate| (candidate.hops, &candidate.node))
-            .expect("the contract: there is a candidate")
+    fn choose_replica<'a>(&self, _query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
+        candidates.iter().min_by_key(|candidate| (candidate.hops, &candidate.node)).expect("candidates is never empty")
     }
 
-    fn order(&self, _turn: u64, _next_hops: &mut Vec<HopCandidate>) {}
+    fn order(&self, _query_number: u64, _next_hops: &mut Vec<HopCandidate>) {}
 
     fn in_flight(&self, _asynchronous: bool) -> usize {
         usize::MAX

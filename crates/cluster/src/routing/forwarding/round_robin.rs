@@ -1,5 +1,5 @@
-//! The start rotates from query to query: over four queries every one of up to four hops comes first once, and every
-//! replica is used in turn. Load is not looked at.
+//! Round-robin forwarding: rotates the first hop and the replica from query to query, ignoring load. Over n queries,
+//! each of n hops comes first once and each of n replicas is used once.
 
 use super::{Forwarding, HopCandidate};
 
@@ -10,13 +10,13 @@ impl Forwarding for RoundRobin {
         "round_robin"
     }
 
-    fn holder<'a>(&self, turn: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
-        &candidates[start(turn, candidates.len())]
+    fn choose_replica<'a>(&self, query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
+        &candidates[start(query_number, candidates.len())]
     }
 
-    fn order(&self, turn: u64, next_hops: &mut Vec<HopCandidate>) {
+    fn order(&self, query_number: u64, next_hops: &mut Vec<HopCandidate>) {
         if !next_hops.is_empty() {
-            let start = start(turn, next_hops.len());
+            let start = start(query_number, next_hops.len());
             next_hops.rotate_left(start);
         }
     }
@@ -26,6 +26,6 @@ impl Forwarding for RoundRobin {
     }
 }
 
-fn start(turn: u64, count: usize) -> usize {
-    (turn % count as u64) as usize
+fn start(query_number: u64, count: usize) -> usize {
+    (query_number % count as u64) as usize
 }

@@ -1,8 +1,11 @@
-//! `json`: a chunk is an array of objects, a message the arrays of its chunks one after another.
+//! The `json` encoding. A chunk is an array of objects, and a message is the concatenation of its chunks' arrays.
 //!
-//! Every column is present in every object, missing values as `null`; times are RFC 3339 (`2020-08-18T09:00:00Z`),
-//! dates `2020-08-18`; a float has as many digits as it takes to get the same float back. JSON has no infinities and no
-//! NaN: they become `null`. Intervals are strings such as `3 days 02:00:00` ([`times`]).
+//! - Every object contains every column; missing values are `null`.
+//! - Timestamps use RFC 3339 (`2020-08-18T09:00:00Z`), and dates look like `2020-08-18`.
+//! - Floats have enough digits to round-trip. JSON cannot represent infinities and NaN, so they become `null`.
+//! - Intervals are strings such as `3 days 02:00:00`.
+//!
+//! The `write` submodule serializes rows, and [`times`] handles temporal values that Arrow does not round-trip.
 
 mod times;
 mod write;
@@ -17,7 +20,7 @@ use arrow::json::reader::ReaderBuilder;
 
 use super::row_block::RowBlock;
 use super::size::{self, CHUNK_BYTES_MAX, Measure, Size};
-use super::{ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, check_counts, packing, without_panic};
+use super::{ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, catch_decode_panic, check_counts, packing};
 use crate::row_slice::BlockReader;
 use crate::{Chunk, RowSlice};
 
@@ -31,14 +34,14 @@ impl Encoding for JsonEncoding {
     }
 
     fn message(&self, chunks: &[Chunk], _schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
-        assert!(!chunks.is_empty(), "a message without a chunk");
-        let estimate: u64 = chunks.iter().map(|chunk| self.estimate(&chunk.pieces)).sum();
+        assert!(!chunks.is_empty(), "a message must contain at least one chunk");
+        let estimate: u64 = chunks.iter().map(|chunk| self.estimate(&chunk.slices)).sum();
         let mut bytes = Vec::with_capacity(estimate.min(CHUNK_BYTES_MAX) as usize);
         let mut metas = Vec::with_capacity(chunks.len());
-        let mut unpacked = BlockReader::of(chunks.iter().flat_map(|chunk| &chunk.pieces));
+        let mut reader = BlockReader::new(chunks.iter().flat_map(|chunk| &chunk.slices));
         for chunk in chunks {
             let start = bytes.len();
-            write_array(&chunk.pieces, &mut unpacked, &mut bytes)
+            write_array(&chunk.slices, &mut reader, &mut bytes)
                 .map_err(|source| EncodeError { encoding: NAME, source })?;
             metas.push(ChunkMeta {
                 index: chunk.index,
@@ -55,7 +58,7 @@ impl Encoding for JsonEncoding {
         for meta in metas {
             let length = usize::try_from(meta.bytes).unwrap_or(usize::MAX);
             let Some((array, after)) = rest.split_at_checked(length) else { break };
-            batches.push(without_panic(NAME, array, || read_array(array, schema))?);
+            batches.push(catch_decode_panic(NAME, array, || read_array(array, schema))?);
             rest = after;
         }
         check_counts(bytes, &batches, metas)?;
@@ -68,12 +71,12 @@ impl Encoding for JsonEncoding {
 }
 
 impl Measure for JsonEncoding {
-    /// The brackets.
+    /// Counts the array's two brackets.
     fn frame_bytes(&self, _: &SchemaRef) -> u64 {
         2
     }
 
-    /// Braces, and the name of each column.
+    /// Counts the braces, the separator and the name of each column.
     fn row_bytes(&self, schema: &SchemaRef) -> u64 {
         3 + schema.fields().iter().map(|field| write::name_bytes(field.name())).sum::<u64>()
     }
@@ -84,7 +87,8 @@ impl Measure for JsonEncoding {
             DataType::Int16 | DataType::UInt16 => 6,
             DataType::Int32 | DataType::UInt32 => 11,
             DataType::Int64 | DataType::UInt64 => 20,
-            // 17 digits with sign, point and exponent; a time of a year beyond 9999 with its zone and quotes.
+            // A float has up to 17 digits plus sign, point and exponent. The longest timestamp has a year after 9999, a
+            // UTC offset and quotes.
             DataType::Float32 | DataType::Float64 | DataType::Date32 => 25,
             DataType::Timestamp(..) => 42,
             _ => return None,
@@ -95,36 +99,38 @@ impl Measure for JsonEncoding {
         write::value_bytes(field, values)
     }
 
-    fn repeats_texts(&self) -> bool {
+    fn repeats_strings(&self) -> bool {
         true
     }
 
     fn size_of_block(&self, block: &RowBlock, _: usize) -> Option<Size> {
-        size::of_ordinary_block(block, self)
+        size::estimate_block(block, self)
     }
 }
 
-fn write_array(pieces: &[RowSlice], unpacked: &mut BlockReader, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
+fn write_array(slices: &[RowSlice], reader: &mut BlockReader, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
     bytes.push(b'[');
     let mut is_first = true;
-    for piece in pieces {
-        write::rows(&unpacked.batch(piece)?, &mut is_first, bytes)?;
+    for slice in slices {
+        write::rows(&reader.batch(slice)?, &mut is_first, bytes)?;
     }
     bytes.push(b']');
     Ok(())
 }
 
-/// Arrow's reader wants objects without brackets around them. Told that each value of its input is one list of objects,
-/// it reads the whole array as a single value, whose items are the rows.
+/// Parses one JSON array of objects into a batch.
+///
+/// Arrow's reader expects objects without enclosing brackets. It is therefore configured to read the array as a single
+/// list value whose items are the rows.
 fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
     let plain: Vec<Field> = schema.fields().iter().map(|field| without_dictionary(field)).collect();
     let row = Field::new("row", DataType::Struct(plain.into()), false);
     let mut decoder = ReaderBuilder::new_with_field(Field::new_list("rows", row, false)).build_decoder()?;
     let read = decoder.decode(array)?;
     if read != array.len() || decoder.len() != 1 {
-        return Err(ArrowError::JsonError(format!("{} bytes after the array", array.len() - read)));
+        return Err(ArrowError::JsonError(format!("{} unexpected bytes after the JSON array", array.len() - read)));
     }
-    let lists = decoder.flush()?.ok_or_else(|| ArrowError::JsonError("there is no array".to_owned()))?;
+    let lists = decoder.flush()?.ok_or_else(|| ArrowError::JsonError("expected a JSON array".to_owned()))?;
     let rows = lists.column(0).as_list::<i32>().value(0);
     let columns = rows
         .as_struct()
@@ -140,7 +146,8 @@ fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowErro
     RecordBatch::try_new_with_options(Arc::clone(schema) as Arc<Schema>, columns, &options)
 }
 
-/// Nullable whatever the schema says: a value that is missing against it is found when the batch is put together.
+/// Returns the field that the JSON reader should parse. It is always nullable, because nullability is checked when the
+/// batch is built.
 fn without_dictionary(field: &Field) -> Field {
     let data_type = match field.data_type() {
         DataType::Dictionary(_, values) => values.as_ref(),

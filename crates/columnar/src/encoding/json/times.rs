@@ -1,8 +1,8 @@
-//! Temporal values that Arrow's JSON writer and reader do not carry back and forth exactly.
+//! Temporal values that do not round-trip through Arrow's JSON writer and reader.
 //!
-//! - Intervals and durations: the reader rejects what the writer produces. They are sent as PostgreSQL prints them.
-//! - Instants from before a zone adopted standard time: the writer rounds the seconds of the offset away, and the reader
-//!   accepts none. They are sent in UTC.
+//! - Intervals and durations: the reader rejects the writer's output. They are sent in PostgreSQL's format.
+//! - Timestamps from before a time zone adopted standard time: the writer drops the seconds of the UTC offset, and the
+//!   reader does not accept offsets with seconds. They are sent in UTC.
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, IntervalMonthDayNanoArray, StringArray};
 use arrow::compute::cast;
@@ -10,9 +10,9 @@ use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
 use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano};
 use arrow::error::ArrowError;
 
-use crate::text::values::{formatter, has_odd_offsets, unit_nanos};
+use crate::text::values::{formatter, has_named_time_zone, unit_nanos};
 
-/// 1973-01-01 in Unix time. The last offset with seconds, that of Liberia, ended in 1972.
+/// 1973-01-01 in Unix time. The last UTC offset with a seconds part, Liberia's, was abolished in 1972.
 const WHOLE_MINUTE_OFFSETS_FROM_S: i64 = 94_694_400;
 
 /// Returns whether values of this type are sent as strings that [`parse_intervals`] reads.
@@ -20,11 +20,12 @@ pub(super) fn is_interval(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
 }
 
-/// Returns the strings that replace Arrow's: null for a row that needs none, and `None` if no row needs one.
+/// Returns strings to write instead of Arrow's output. Rows that need no replacement are null; if no row needs one,
+/// returns `None`.
 pub(super) fn replacements(values: &ArrayRef) -> Result<Option<StringArray>, ArrowError> {
     match values.data_type() {
         interval if is_interval(interval) => strings(values, |_| true).map(Some),
-        zoned @ DataType::Timestamp(unit, _) if has_odd_offsets(zoned) => {
+        zoned @ DataType::Timestamp(unit, _) if has_named_time_zone(zoned) => {
             let (counts, units_per_second) = (cast(values, &DataType::Int64)?, 1_000_000_000 / unit_nanos(*unit));
             let counts = counts.as_primitive::<Int64Type>();
             let is_early = |row| counts.value(row) < WHOLE_MINUTE_OFFSETS_FROM_S * units_per_second;
@@ -37,9 +38,10 @@ pub(super) fn replacements(values: &ArrayRef) -> Result<Option<StringArray>, Arr
     }
 }
 
-fn strings(values: &ArrayRef, is_wanted: impl Fn(usize) -> bool) -> Result<StringArray, ArrowError> {
+fn strings(values: &ArrayRef, is_selected: impl Fn(usize) -> bool) -> Result<StringArray, ArrowError> {
     let format = formatter(values)?;
-    let string = |row| (values.is_valid(row) && is_wanted(row)).then(|| format.value(row).try_to_string()).transpose();
+    let string =
+        |row| (values.is_valid(row) && is_selected(row)).then(|| format.value(row).try_to_string()).transpose();
     (0..values.len()).map(string).collect()
 }
 
@@ -55,14 +57,14 @@ pub(super) fn parse_intervals(strings: &ArrayRef, data_type: &DataType) -> Resul
     cast(&counts, data_type)
 }
 
-/// Arrow's parser knows the units, but neither `+` nor `HH:MM:SS`.
+/// Parses an interval. Arrow's parser accepts units but neither `+` nor `HH:MM:SS`, so those are rewritten first.
 fn parse_interval(text: &str) -> Result<IntervalMonthDayNano, ArrowError> {
-    let with_units = |word: &str| match word.split(':').collect::<Vec<_>>()[..] {
+    let with_units = |token: &str| match token.split(':').collect::<Vec<_>>()[..] {
         [hours, minutes, seconds] => {
             let sign = if hours.starts_with('-') { "-" } else { "" };
             format!("{hours} hours {sign}{minutes} minutes {sign}{seconds} seconds")
         }
-        _ => word.to_owned(),
+        _ => token.to_owned(),
     };
     parse_interval_month_day_nano(&text.replace('+', "").split(' ').map(with_units).collect::<Vec<_>>().join(" "))
 }

@@ -10,13 +10,13 @@ use arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 
 use super::times;
 
-/// Appends each row as an object, separated by commas. `is_first`: no row was written before these; false afterwards if
-/// there were any.
+/// Appends the rows as comma-separated objects. `is_first` must be true if no row has been written yet, and is cleared
+/// by the first row.
 pub(super) fn rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) -> Result<(), ArrowError> {
     let options = EncoderOptions::default();
     let schema = batch.schema();
     let fields = schema.fields().iter().zip(batch.columns()).enumerate();
-    let columns = fields.map(|(place, (field, column))| JsonColumn::of(place, field, column, &options));
+    let columns = fields.map(|(index, (field, column))| JsonColumn::new(index, field, column, &options));
     let mut columns = columns.collect::<Result<Vec<JsonColumn<'_>>, ArrowError>>()?;
     for row in 0..batch.num_rows() {
         if !std::mem::take(is_first) {
@@ -33,17 +33,17 @@ pub(super) fn rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) 
     Ok(())
 }
 
-/// What a column's name takes with each of its values.
+/// Returns the bytes that a column name adds to each row, including quotes, colon and separator.
 pub(super) fn name_bytes(name: &str) -> u64 {
     let mut written = Vec::new();
     escape(name, &mut written);
     written.len() as u64 + 2
 }
 
-/// What each value takes, without the column's name.
+/// Returns the encoded length of each value in bytes, excluding the column name.
 pub(super) fn value_bytes(field: &FieldRef, values: &ArrayRef) -> Result<Vec<u64>, ArrowError> {
     let options = EncoderOptions::default();
-    let mut column = JsonColumn::of(0, field, values, &options)?;
+    let mut column = JsonColumn::new(0, field, values, &options)?;
     let (mut written, name) = (Vec::new(), column.name.len());
     let bytes = (0..values.len()).map(|row| {
         written.clear();
@@ -62,13 +62,13 @@ struct JsonColumn<'a> {
 }
 
 impl<'a> JsonColumn<'a> {
-    fn of(
-        place: usize,
+    fn new(
+        index: usize,
         field: &'a FieldRef,
         values: &'a ArrayRef,
         options: &'a EncoderOptions,
     ) -> Result<JsonColumn<'a>, ArrowError> {
-        let mut name = vec![if place == 0 { b'{' } else { b',' }];
+        let mut name = vec![if index == 0 { b'{' } else { b',' }];
         escape(field.name(), &mut name);
         name.push(b':');
         let encoder = make_encoder(field, values.as_ref(), options)?;
@@ -85,9 +85,9 @@ impl<'a> JsonColumn<'a> {
     }
 }
 
-/// As a JSON text, quotes included.
+/// Appends `text` as a quoted JSON string.
 fn escape(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("a text can be written, and memory takes all of it");
+    serde_json::to_writer(out, text).expect("serializing a string to a Vec cannot fail");
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// Holds the bytes equal to those of Arrow's writer, for the batch whole and for parts of it.
+    /// Asserts that the output matches Arrow's writer byte for byte, for the whole batch and for slices of it.
     fn check(columns: Vec<(&str, ArrayRef)>) {
         let batch =
             RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, true)))
@@ -121,11 +121,11 @@ mod tests {
         }
     }
 
-    fn sometimes<T>(random: &mut fastrand::Rng, value: T) -> Option<T> {
+    fn maybe_null<T>(random: &mut fastrand::Rng, value: T) -> Option<T> {
         Some(value).filter(|_| random.u8(..) > 20)
     }
 
-    const TEXTS: [&str; 9] = [
+    const STRINGS: [&str; 9] = [
         "",
         "Deer Park",
         "O'Fallon \"North\"",
@@ -138,7 +138,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_byte_is_that_of_arrows_writer() {
+    fn output_matches_arrow_writer() {
         for seed in 0..40 {
             let mut random = fastrand::Rng::with_seed(seed);
             let random = &mut random;
@@ -146,15 +146,15 @@ mod tests {
             let mut floats = |make: &mut dyn FnMut(&mut fastrand::Rng) -> f64| -> ArrayRef {
                 let values = (0..count).map(|_| {
                     let value = make(random);
-                    sometimes(random, value)
+                    maybe_null(random, value)
                 });
                 Arc::new(Float64Array::from_iter(values))
             };
             let tenths = floats(&mut |random| f64::from(random.i32(-30_000..30_000)) / 10.0);
-            let places = floats(&mut |random| f64::from(random.i32(-180_000_000..180_000_000)) / 1e6);
+            let coordinates = floats(&mut |random| f64::from(random.i32(-180_000_000..180_000_000)) / 1e6);
             let bits = floats(&mut |random| f64::from_bits(random.u64(..)));
             let wide = floats(&mut |random| random.f64() * 10_f64.powi(random.i32(-12..16)));
-            let whole = floats(&mut |random| (random.f64() * 10_f64.powi(random.i32(0..18))).round());
+            let integral = floats(&mut |random| (random.f64() * 10_f64.powi(random.i32(0..18))).round());
             let edges = [
                 0.0,
                 -0.0,
@@ -179,13 +179,13 @@ mod tests {
                 0.5,
             ];
             let edges = floats(&mut |random| edges[random.usize(..edges.len())]);
-            let texts: DictionaryArray<Int32Type> = (0..count)
+            let strings: DictionaryArray<Int32Type> = (0..count)
                 .map(|_| {
-                    let text = TEXTS[random.usize(..TEXTS.len())];
-                    sometimes(random, text)
+                    let text = STRINGS[random.usize(..STRINGS.len())];
+                    maybe_null(random, text)
                 })
                 .collect();
-            let few: DictionaryArray<Int8Type> = (0..count).map(|_| Some(TEXTS[random.usize(..3)])).collect();
+            let few: DictionaryArray<Int8Type> = (0..count).map(|_| Some(STRINGS[random.usize(..3)])).collect();
             let seconds: Vec<i64> = (0..count)
                 .map(|_| match random.u8(0..8) {
                     0 => random.i64(-62_167_219_200..253_402_300_800),
@@ -196,21 +196,21 @@ mod tests {
             let utc = TimestampSecondArray::from(seconds.clone()).with_timezone("UTC");
             let offset = TimestampSecondArray::from(seconds.clone()).with_timezone("+00:00");
             let local = TimestampSecondArray::from(seconds);
-            let plain: StringViewArray = (0..count).map(|_| Some(TEXTS[random.usize(..TEXTS.len())])).collect();
+            let plain: StringViewArray = (0..count).map(|_| Some(STRINGS[random.usize(..STRINGS.len())])).collect();
             check(vec![
                 ("tenths", tenths),
-                ("places", places),
+                ("places", coordinates),
                 ("bits", bits),
                 ("wide", wide),
-                ("whole", whole),
+                ("whole", integral),
                 ("edges", edges),
-                ("texts \"quoted\"", Arc::new(texts)),
+                ("texts \"quoted\"", Arc::new(strings)),
                 ("few", Arc::new(few)),
                 ("utc", Arc::new(utc)),
                 ("offset", Arc::new(offset)),
                 ("local", Arc::new(local)),
                 ("plain", Arc::new(plain)),
-                ("i8", Arc::new((0..count).map(|_| sometimes(random, random.clone().i8(..))).collect::<Int8Array>())),
+                ("i8", Arc::new((0..count).map(|_| maybe_null(random, random.clone().i8(..))).collect::<Int8Array>())),
                 ("i16", Arc::new((0..count).map(|_| Some(random.i16(..))).collect::<Int16Array>())),
                 ("i32", Arc::new((0..count).map(|_| Some(random.i32(..))).collect::<Int32Array>())),
                 (
@@ -226,9 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn a_null_among_the_texts_is_written_as_arrow_does() {
-        let texts = Arc::new(StringArray::from(vec![Some("a"), None]));
-        let dictionary = DictionaryArray::<Int32Type>::try_new(vec![0, 1, 0, 1].into(), texts).unwrap();
+    fn null_dictionary_value_matches_arrow_writer() {
+        let strings = Arc::new(StringArray::from(vec![Some("a"), None]));
+        let dictionary = DictionaryArray::<Int32Type>::try_new(vec![0, 1, 0, 1].into(), strings).unwrap();
         check(vec![("t", Arc::new(dictionary))]);
         check(vec![("n", Arc::new(arrow::array::NullArray::new(3)))]);
     }

@@ -1,6 +1,6 @@
-//! A cursor over the bytes of a block: what is not there is an error, never a panic.
+//! A cursor over the bytes of a row block. Reading past the end returns an error and never panics.
 
-/// The bytes of a block that were not read yet.
+/// The unread bytes of a block.
 pub(super) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -12,19 +12,19 @@ impl<'a> Input<'a> {
         self.0.is_empty()
     }
 
-    /// How many are left.
+    /// Returns the number of unread bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
     pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or("it is cut off")?;
+        let (taken, rest) = self.0.split_at_checked(count).ok_or("the block is truncated")?;
         self.0 = rest;
         Ok(taken)
     }
 
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
-        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or("it is cut off")?;
+        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or("the block is truncated")?;
         self.0 = rest;
         Ok(*taken)
     }

@@ -1,7 +1,8 @@
-//! Makes rows of the columns that [`super::read`] found, of one block or of several as one batch.
+//! Decodes the columns that [`super::read`] parsed into one batch, from one block or several.
 //!
-//! A chunk often has rows of several blocks. Its columns are made at once, each value written where it stays: to make a
-//! batch of every block and put these together copies every value once more, and makes each array twice.
+//! A chunk often contains rows from several blocks. Each output column is built in one pass, with every value written
+//! directly to its final position. Decoding each block to a batch and concatenating them would copy every value again
+//! and allocate each array twice.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -18,38 +19,42 @@ use arrow::datatypes::{
     TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use arrow::error::ArrowError;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
 use super::integers::Integer;
 use super::read::{Block, Body, ColumnView};
 
-/// Some rows of a block.
+/// A range of rows in a block.
 pub(super) struct BlockPart<'a> {
     block: &'a Block<'a>,
     rows: Range<usize>,
-    /// The runs that reach into them, and of each how many of these rows.
+    /// The runs that overlap `rows`. `run_rows` holds the number of overlapping rows in each.
     runs: Range<usize>,
     run_rows: Cow<'a, [u32]>,
 }
 
 impl<'a> Block<'a> {
-    /// Some of its rows.
+    /// Selects a range of rows.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if the range is out of bounds.
     pub fn part(&'a self, rows: Range<usize>) -> BlockPart<'a> {
-        assert!(rows.start <= rows.end && rows.end <= self.head.rows, "rows {rows:?} of {}", self.head.rows);
-        let all = self.head.runs.as_slice();
+        assert!(
+            rows.start <= rows.end && rows.end <= self.head.rows,
+            "row range {rows:?} is out of bounds for a block of {} rows",
+            self.head.rows
+        );
+        let run_lengths = self.head.runs.as_slice();
         if rows == (0..self.head.rows) {
-            return BlockPart { block: self, rows, runs: 0..all.len(), run_rows: Cow::Borrowed(all) };
+            return BlockPart { block: self, rows, runs: 0..run_lengths.len(), run_rows: Cow::Borrowed(run_lengths) };
         }
         let (mut first, mut run_rows, mut start) = (0, Vec::new(), 0);
-        for (run, count) in all.iter().enumerate() {
+        for (run, count) in run_lengths.iter().enumerate() {
             let end = start + *count as usize;
-            let within = rows.end.min(end).saturating_sub(rows.start.max(start));
-            if within > 0 {
+            let overlap = rows.end.min(end).saturating_sub(rows.start.max(start));
+            if overlap > 0 {
                 first = if run_rows.is_empty() { run } else { first };
-                run_rows.push(in_32_bits(within));
+                run_rows.push(to_u32(overlap));
             }
             start = end;
         }
@@ -57,20 +62,20 @@ impl<'a> Block<'a> {
     }
 }
 
-/// Some rows of a block.
+/// Decodes a range of rows from an encoded block.
 pub(super) fn rows(bytes: &[u8], schema: &SchemaRef, rows: Range<usize>) -> Result<RecordBatch, String> {
-    let block = Block::find(bytes, schema)?;
+    let block = Block::parse(bytes, schema)?;
     batch(&[block.part(rows)], schema)
 }
 
-/// The rows of these parts, one after the other: each column is made at once, not put together out of batches.
+/// Decodes `parts` in order into one batch, without intermediate batches.
 pub(super) fn batch(parts: &[BlockPart<'_>], schema: &SchemaRef) -> Result<RecordBatch, String> {
     if parts.is_empty() {
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
     let rows = parts.iter().map(|part| part.rows.len()).sum();
-    let columns = schema.fields().iter().enumerate().map(|(place, field)| {
-        let column = JoinedColumn { parts, place, rows };
+    let columns = schema.fields().iter().enumerate().map(|(index, field)| {
+        let column = JoinedColumn { parts, index, rows };
         column.read(field.data_type())
     });
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
@@ -78,25 +83,25 @@ pub(super) fn batch(parts: &[BlockPart<'_>], schema: &SchemaRef) -> Result<Recor
     RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).map_err(|error| error.to_string())
 }
 
-/// One column of the parts of some blocks.
+/// One column across several block parts.
 struct JoinedColumn<'a> {
     parts: &'a [BlockPart<'a>],
-    place: usize,
-    /// Of all parts.
+    index: usize,
+    /// The total number of rows in all parts.
     rows: usize,
 }
 
 impl<'a> JoinedColumn<'a> {
-    fn found(&self) -> impl Iterator<Item = (&'a BlockPart<'a>, &'a ColumnView<'a>)> {
-        let place = self.place;
-        self.parts.iter().map(move |part| (part, &part.block.columns[place]))
+    fn views(&self) -> impl Iterator<Item = (&'a BlockPart<'a>, &'a ColumnView<'a>)> {
+        let index = self.index;
+        self.parts.iter().map(move |part| (part, &part.block.columns[index]))
     }
 
     fn read(&self, data_type: &DataType) -> Result<ArrayRef, String> {
-        if self.found().any(|(_, found)| matches!(found.body, Body::Ipc(_))) {
-            return self.read_apart(data_type);
+        if self.views().any(|(_, view)| matches!(view.body, Body::Ipc(_))) {
+            return self.read_separately(data_type);
         }
-        let text = |error: ArrowError| error.to_string();
+        let to_message = |error: ArrowError| error.to_string();
         Ok(match data_type {
             DataType::Int8 => Arc::new(self.integers::<Int8Type>()?),
             DataType::Int16 => Arc::new(self.integers::<Int16Type>()?),
@@ -106,68 +111,68 @@ impl<'a> JoinedColumn<'a> {
                 Arc::new(self.integers::<TimestampSecondType>()?.with_timezone_opt(zone.clone()))
             }
             DataType::Float64 => {
-                let values = self.values(|found, places, out| match &found.body {
+                let values = self.values(|view, range, out| match &view.body {
                     Body::Floats(bytes) => {
-                        let bits = &bytes.as_chunks::<8>().0[places];
+                        let bits = &bytes.as_chunks::<8>().0[range];
                         out.extend(bits.iter().map(|bits| f64::from_le_bytes(*bits)));
                     }
                     Body::Decimals(scale, numbers) => {
-                        numbers.part(places).append(|number: i32| f64::from(number) / scale, out);
+                        numbers.part(range).append(|number: i32| f64::from(number) / scale, out);
                     }
                     _ => {}
                 });
-                Arc::new(Float64Array::try_new(values.into(), self.nulls()).map_err(text)?)
+                Arc::new(Float64Array::try_new(values.into(), self.nulls()).map_err(to_message)?)
             }
             DataType::Dictionary(key, _) => match key.as_ref() {
-                DataType::Int8 => self.texts::<Int8Type>(data_type)?,
-                DataType::Int16 => self.texts::<Int16Type>(data_type)?,
-                DataType::Int32 => self.texts::<Int32Type>(data_type)?,
-                DataType::Int64 => self.texts::<Int64Type>(data_type)?,
-                DataType::UInt8 => self.texts::<UInt8Type>(data_type)?,
-                DataType::UInt16 => self.texts::<UInt16Type>(data_type)?,
-                DataType::UInt32 => self.texts::<UInt32Type>(data_type)?,
-                DataType::UInt64 => self.texts::<UInt64Type>(data_type)?,
-                other => return Err(format!("a dictionary with keys of {other}")),
+                DataType::Int8 => self.strings::<Int8Type>(data_type)?,
+                DataType::Int16 => self.strings::<Int16Type>(data_type)?,
+                DataType::Int32 => self.strings::<Int32Type>(data_type)?,
+                DataType::Int64 => self.strings::<Int64Type>(data_type)?,
+                DataType::UInt8 => self.strings::<UInt8Type>(data_type)?,
+                DataType::UInt16 => self.strings::<UInt16Type>(data_type)?,
+                DataType::UInt32 => self.strings::<UInt32Type>(data_type)?,
+                DataType::UInt64 => self.strings::<UInt64Type>(data_type)?,
+                other => return Err(format!("unsupported dictionary key type {other}")),
             },
-            other => return Err(format!("{other} in a form that is not its own")),
+            other => return Err(format!("invalid column encoding for type {other}")),
         })
     }
 
-    /// Every part by itself, put together by Arrow.
-    fn read_apart(&self, data_type: &DataType) -> Result<ArrayRef, String> {
-        let arrays = self.parts.iter().zip(self.found()).map(|(part, (_, found))| match &found.body {
+    /// Decodes each part separately and concatenates the arrays with Arrow.
+    fn read_separately(&self, data_type: &DataType) -> Result<ArrayRef, String> {
+        let arrays = self.parts.iter().zip(self.views()).map(|(part, (_, view))| match &view.body {
             Body::Ipc(stream) => {
-                let values = found.read_ipc(stream)?;
-                if !found.by_run {
+                let values = view.read_ipc(stream)?;
+                if !view.by_run {
                     return Ok(values.slice(part.rows.start, part.rows.len()));
                 }
-                let mut places = Vec::with_capacity(part.rows.len());
-                spread((part.runs.start as u32..).zip(part.run_rows.as_ref()), &mut places);
-                take(&values, &PrimitiveArray::<UInt32Type>::from(places), None).map_err(|error| error.to_string())
+                let mut run_indices = Vec::with_capacity(part.rows.len());
+                expand_runs((part.runs.start as u32..).zip(part.run_rows.as_ref()), &mut run_indices);
+                take(&values, &PrimitiveArray::<UInt32Type>::from(run_indices), None).map_err(|error| error.to_string())
             }
             _ => {
-                let alone = std::slice::from_ref(part);
-                JoinedColumn { parts: alone, place: self.place, rows: part.rows.len() }.read(data_type)
+                let single_part = std::slice::from_ref(part);
+                JoinedColumn { parts: single_part, index: self.index, rows: part.rows.len() }.read(data_type)
             }
         });
         let arrays = arrays.collect::<Result<Vec<ArrayRef>, String>>()?;
         match arrays.as_slice() {
-            [alone] => Ok(Arc::clone(alone)),
+            [array] => Ok(Arc::clone(array)),
             _ => concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|error| error.to_string()),
         }
     }
 
-    /// A value for each row; `read` appends those of a block's column at these places.
+    /// Returns one value per row, expanding runs. `read` appends a range of the stored values of one block's column.
     fn values<U: Clone>(&self, mut read: impl FnMut(&ColumnView<'_>, Range<usize>, &mut Vec<U>)) -> Vec<U> {
         let mut values = Vec::with_capacity(self.rows);
-        let mut of_runs = Vec::new();
-        for (part, found) in self.found() {
-            match found.by_run {
-                false => read(found, part.rows.clone(), &mut values),
+        let mut run_values = Vec::new();
+        for (part, view) in self.views() {
+            match view.by_run {
+                false => read(view, part.rows.clone(), &mut values),
                 true => {
-                    of_runs.clear();
-                    read(found, part.runs.clone(), &mut of_runs);
-                    spread(of_runs.iter().cloned().zip(part.run_rows.as_ref()), &mut values);
+                    run_values.clear();
+                    read(view, part.runs.clone(), &mut run_values);
+                    expand_runs(run_values.iter().cloned().zip(part.run_rows.as_ref()), &mut values);
                 }
             }
         }
@@ -178,61 +183,62 @@ impl<'a> JoinedColumn<'a> {
     where
         T::Native: Integer,
     {
-        let values = self.values(|found, places, out| {
-            if let Body::Integers(numbers) = &found.body {
-                numbers.part(places).append(|number: T::Native| number, out);
+        let values = self.values(|view, range, out| {
+            if let Body::Integers(numbers) = &view.body {
+                numbers.part(range).append(|number: T::Native| number, out);
             }
         });
         PrimitiveArray::try_new(values.into(), self.nulls()).map_err(|error| error.to_string())
     }
 
-    /// The texts of all blocks one after the other, also those that stand in several: to find them out costs more than
-    /// it saves.
-    fn texts<K: ArrowDictionaryKeyType>(&self, data_type: &DataType) -> Result<ArrayRef, String>
+    /// Decodes a dictionary column by concatenating the dictionaries of all blocks. Strings that occur in several
+    /// blocks are repeated, because deduplicating them costs more than it saves.
+    fn strings<K: ArrowDictionaryKeyType>(&self, data_type: &DataType) -> Result<ArrayRef, String>
     where
         K::Native: Integer,
     {
-        let (mut together, mut all_lengths) = (Vec::new(), Vec::new());
-        let mut texts_max = u64::MAX;
-        for (_, found) in self.found() {
-            if let Body::Texts { lengths, bytes, .. } = &found.body {
-                together.extend_from_slice(bytes);
+        let (mut string_bytes, mut all_lengths) = (Vec::new(), Vec::new());
+        let mut strings_max = u64::MAX;
+        for (_, view) in self.views() {
+            if let Body::Strings { lengths, bytes, .. } = &view.body {
+                string_bytes.extend_from_slice(bytes);
                 lengths.append(|length: u32| length as usize, &mut all_lengths);
-                texts_max = found.texts_max();
+                strings_max = view.strings_max();
             }
         }
-        if self.parts.len() > 1 && all_lengths.len() as u64 > texts_max {
-            return self.read_apart(data_type);
+        if self.parts.len() > 1 && all_lengths.len() as u64 > strings_max {
+            return self.read_separately(data_type);
         }
-        // Each block is read once, in turn: its keys count from the first of its own texts.
-        let mut texts_before = 0;
-        let keys = self.values(|found, places, out| {
-            if let Body::Texts { lengths, keys, .. } = &found.body {
-                keys.raised(texts_before).part(places).append(|key: K::Native| key, out);
-                texts_before += lengths.len() as i64;
+        // `values` visits each block once and in order, so a block's keys are offset by the number of strings before
+        // it.
+        let mut strings_before = 0;
+        let keys = self.values(|view, range, out| {
+            if let Body::Strings { lengths, keys, .. } = &view.body {
+                keys.shifted(strings_before).part(range).append(|key: K::Native| key, out);
+                strings_before += lengths.len() as i64;
             }
         });
-        let texts = StringArray::try_new(OffsetBuffer::from_lengths(all_lengths), together.into(), None);
-        let texts = Arc::new(texts.map_err(|error| error.to_string())?);
+        let strings = StringArray::try_new(OffsetBuffer::from_lengths(all_lengths), string_bytes.into(), None);
+        let strings = Arc::new(strings.map_err(|error| error.to_string())?);
         let keys: PrimitiveArray<K> =
             PrimitiveArray::try_new(keys.into(), self.nulls()).map_err(|error| error.to_string())?;
-        // Looks at every key again: cheap beside what a key past the end would do.
-        Ok(Arc::new(DictionaryArray::try_new(keys, texts).map_err(|error| error.to_string())?))
+        // This validates every key again, a cheap guard against an out-of-bounds key.
+        Ok(Arc::new(DictionaryArray::try_new(keys, strings).map_err(|error| error.to_string())?))
     }
 
-    /// Which values are there; `None`: all.
+    /// Returns the validity bitmap, or `None` if no part has nulls.
     fn nulls(&self) -> Option<NullBuffer> {
-        if self.found().all(|(_, found)| found.nulls.is_none()) {
+        if self.views().all(|(_, view)| view.nulls.is_none()) {
             return None;
         }
         let mut bits = BooleanBufferBuilder::new(self.rows);
-        for (part, found) in self.found() {
-            match found.nulls {
+        for (part, view) in self.views() {
+            match view.nulls {
                 None => bits.append_n(part.rows.len(), true),
-                Some(own) if !found.by_run => bits.append_packed_range(part.rows.clone(), own),
-                Some(own) => {
+                Some(validity) if !view.by_run => bits.append_packed_range(part.rows.clone(), validity),
+                Some(validity) => {
                     for (run, rows) in part.runs.clone().zip(part.run_rows.as_ref()) {
-                        bits.append_n(*rows as usize, own[run / 8] >> (run % 8) & 1 == 1);
+                        bits.append_n(*rows as usize, validity[run / 8] >> (run % 8) & 1 == 1);
                     }
                 }
             }
@@ -241,8 +247,8 @@ impl<'a> JoinedColumn<'a> {
     }
 }
 
-/// Appends each value as often as it has rows.
-fn spread<'a, T: Clone>(values: impl Iterator<Item = (T, &'a u32)>, out: &mut Vec<T>) {
+/// Appends each value once for every row of its run.
+fn expand_runs<'a, T: Clone>(values: impl Iterator<Item = (T, &'a u32)>, out: &mut Vec<T>) {
     for (value, rows) in values {
         out.extend(std::iter::repeat_n(value, *rows as usize));
     }

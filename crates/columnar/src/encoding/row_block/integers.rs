@@ -1,19 +1,20 @@
-//! Whole numbers in as few bytes as their spread needs: the least, a step, and for each how many steps above the least.
+//! Frame-of-reference encoding for integers: each value is stored as a number of steps above the minimum, in as few
+//! bytes as the range requires.
 //!
-//! Layout: least (i64), step (i64), width (u8: 0, 1, 2, 4 or 8), then `width` bytes a number, least significant first.
-//! With width 0 all are the least. Readers compute modulo the size of the type that they want, so no bytes make them
-//! fail; that numbers fit their type is the writer's business.
+//! Layout: minimum (i64), step (i64), width (u8: 0, 1, 2, 4 or 8), then `width` bytes per value, little-endian. With
+//! width 0, every value equals the minimum. Decoding uses wrapping arithmetic in the target type, so it cannot fail;
+//! the writer must ensure that the values fit their type.
 
 use std::ops::Range;
 
 use super::cursor::Input;
 
-/// A whole number of a column.
+/// An integer type that can be encoded.
 pub(super) trait Integer: Copy + Send + Sync + 'static {
     fn widened(self) -> i64;
-    /// Modulo its size.
+    /// Truncates `number` to this type.
     fn narrowed(number: i64) -> Self;
-    fn stepped(least: Self, step: Self, steps: Self) -> Self;
+    fn stepped(min: Self, step: Self, steps: Self) -> Self;
 }
 
 macro_rules! integer {
@@ -25,70 +26,70 @@ macro_rules! integer {
             fn narrowed(number: i64) -> $type {
                 number as $type
             }
-            fn stepped(least: $type, step: $type, steps: $type) -> $type {
-                least.wrapping_add(step.wrapping_mul(steps))
+            fn stepped(min: $type, step: $type, steps: $type) -> $type {
+                min.wrapping_add(step.wrapping_mul(steps))
             }
         }
     )*};
 }
 integer!(i8, i16, i32, i64, u8, u16, u32, u64);
 
-/// Seconds of an hour: the step of most times.
+/// One hour in seconds, the step between most timestamps.
 const HOUR: u64 = 3600;
 
-/// Writes numbers; those that `is_skipped` picks are of no meaning and come back as the least.
+/// Encodes `values`. Values at indices for which `is_skipped` returns true are ignored and decode as the minimum.
 pub(super) fn write<T: Integer>(values: &[T], is_skipped: Option<&dyn Fn(usize) -> bool>, out: &mut Vec<u8>) {
     let Some(is_skipped) = is_skipped else { return write_all(values, out) };
-    let least = (0..values.len()).filter(|place| !is_skipped(*place)).map(|place| values[place].widened()).min();
-    let least = T::narrowed(least.unwrap_or(0));
-    let filled = values.iter().enumerate().map(|(place, value)| if is_skipped(place) { least } else { *value });
+    let min = (0..values.len()).filter(|index| !is_skipped(*index)).map(|index| values[index].widened()).min();
+    let min = T::narrowed(min.unwrap_or(0));
+    let filled = values.iter().enumerate().map(|(index, value)| if is_skipped(index) { min } else { *value });
     write_all(&filled.collect::<Vec<T>>(), out);
 }
 
 fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
-    let (mut least, mut most) = (i64::MAX, i64::MIN);
+    let (mut min, mut max) = (i64::MAX, i64::MIN);
     for value in values {
-        least = least.min(value.widened());
-        most = most.max(value.widened());
+        min = min.min(value.widened());
+        max = max.max(value.widened());
     }
     if values.is_empty() {
-        (least, most) = (0, 0);
+        (min, max) = (0, 0);
     }
-    // The difference of any two 64-bit numbers fits into 64 bits without a sign.
-    let above = |value: &T| value.widened().wrapping_sub(least) as u64;
-    let spread = most.wrapping_sub(least) as u64;
-    let by_hour = spread >= HOUR && values.iter().all(|value| above(value) % HOUR == 0);
-    out.extend_from_slice(&least.to_le_bytes());
+    // The difference between any two `i64` values fits in a `u64`.
+    let offset = |value: &T| value.widened().wrapping_sub(min) as u64;
+    let spread = max.wrapping_sub(min) as u64;
+    let by_hour = spread >= HOUR && values.iter().all(|value| offset(value) % HOUR == 0);
+    out.extend_from_slice(&min.to_le_bytes());
     match by_hour {
         true => {
             out.extend_from_slice(&(HOUR as i64).to_le_bytes());
-            write_steps(values.iter().map(|value| above(value) / HOUR), spread / HOUR, out);
+            write_steps(values.iter().map(|value| offset(value) / HOUR), spread / HOUR, out);
         }
         false => {
             out.extend_from_slice(&1_i64.to_le_bytes());
-            write_steps(values.iter().map(above), spread, out);
+            write_steps(values.iter().map(offset), spread, out);
         }
     }
 }
 
-/// Writes numbers of a table that is in ascending order, by their places in it; a place past its end has no number, and
-/// comes back as the least. Least, greatest and step are those of the table, which is shorter than the places are many.
-pub(super) fn write_placed(table: &[i64], places: impl ExactSizeIterator<Item = usize>, out: &mut Vec<u8>) {
-    let (least, most) = (table.first().copied().unwrap_or(0), table.last().copied().unwrap_or(0));
-    let spread = most.wrapping_sub(least) as u64;
-    let mut steps: Vec<u64> = table.iter().map(|number| number.wrapping_sub(least) as u64).collect();
-    let by_hour = spread >= HOUR && steps.iter().all(|above| above % HOUR == 0);
+/// Encodes values given as `codes` into an ascending `table`. An out-of-bounds code means null and decodes as the
+/// minimum. The minimum, maximum and step are computed from the table, which is shorter than `codes`.
+pub(super) fn write_codes(table: &[i64], codes: impl ExactSizeIterator<Item = usize>, out: &mut Vec<u8>) {
+    let (min, max) = (table.first().copied().unwrap_or(0), table.last().copied().unwrap_or(0));
+    let spread = max.wrapping_sub(min) as u64;
+    let mut steps: Vec<u64> = table.iter().map(|number| number.wrapping_sub(min) as u64).collect();
+    let by_hour = spread >= HOUR && steps.iter().all(|offset| offset % HOUR == 0);
     let step = if by_hour { HOUR } else { 1 };
     if by_hour {
-        steps.iter_mut().for_each(|above| *above /= HOUR);
+        steps.iter_mut().for_each(|offset| *offset /= HOUR);
     }
-    out.extend_from_slice(&least.to_le_bytes());
+    out.extend_from_slice(&min.to_le_bytes());
     out.extend_from_slice(&(step as i64).to_le_bytes());
-    write_steps(places.map(|place| steps.get(place).copied().unwrap_or(0)), spread / step, out);
+    write_steps(codes.map(|code| steps.get(code).copied().unwrap_or(0)), spread / step, out);
 }
 
-fn write_steps(steps: impl ExactSizeIterator<Item = u64>, most: u64, out: &mut Vec<u8>) {
-    match most {
+fn write_steps(steps: impl ExactSizeIterator<Item = u64>, steps_max: u64, out: &mut Vec<u8>) {
+    match steps_max {
         0 => out.push(0),
         1..=0xff => {
             out.push(1);
@@ -109,71 +110,74 @@ fn write_steps(steps: impl ExactSizeIterator<Item = u64>, most: u64, out: &mut V
     }
 }
 
-/// Byte by byte a vector grows slowly; into room that is there, numbers go many at a time.
+/// Appends fixed-width values. Resizing first lets the copy vectorize, which is much faster than growing the vector
+/// byte by byte.
 fn write_wide<const N: usize>(numbers: impl ExactSizeIterator<Item = [u8; N]>, out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + numbers.len() * N, 0);
-    for (place, number) in out[start..].as_chunks_mut::<N>().0.iter_mut().zip(numbers) {
-        *place = number;
+    for (slot, number) in out[start..].as_chunks_mut::<N>().0.iter_mut().zip(numbers) {
+        *slot = number;
     }
 }
 
-/// Numbers in a block, not read yet.
+/// A view of encoded integers in a block.
 #[derive(Clone, Copy)]
-pub(super) struct Numbers<'a> {
-    least: i64,
+pub(super) struct EncodedIntegers<'a> {
+    min: i64,
     step: i64,
     width: u8,
     steps: &'a [u8],
     count: usize,
 }
 
-impl<'a> Numbers<'a> {
-    /// The next `count` numbers of a block.
-    pub fn take(input: &mut Input<'a>, count: usize) -> Result<Numbers<'a>, String> {
-        let (least, step) = (i64::from_le_bytes(input.array()?), i64::from_le_bytes(input.array()?));
+impl<'a> EncodedIntegers<'a> {
+    /// Parses the next `count` integers from `input` without decoding them.
+    pub fn take(input: &mut Input<'a>, count: usize) -> Result<EncodedIntegers<'a>, String> {
+        let (min, step) = (i64::from_le_bytes(input.array()?), i64::from_le_bytes(input.array()?));
         let [width] = input.array()?;
         if ![0, 1, 2, 4, 8].contains(&width) {
-            return Err(format!("numbers of {width} bytes"));
+            return Err(format!("invalid integer width of {width} bytes; expected 0, 1, 2, 4 or 8"));
         }
-        let steps = input.bytes(count.checked_mul(width.into()).ok_or("more numbers than memory")?)?;
-        Ok(Numbers { least, step, width, steps, count })
+        let steps =
+            input.bytes(count.checked_mul(width.into()).ok_or("the size of an integer column overflows usize")?)?;
+        Ok(EncodedIntegers { min, step, width, steps, count })
     }
 
-    /// How many there are.
+    /// Returns the number of values.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Some of them.
+    /// Returns a view of the values in `range`.
     ///
     /// # Panics
-    /// If there are not so many.
-    pub fn part(&self, places: Range<usize>) -> Numbers<'a> {
-        assert!(places.end <= self.count, "numbers {places:?} of {}", self.count);
+    /// Panics if the range is out of bounds.
+    pub fn part(&self, range: Range<usize>) -> EncodedIntegers<'a> {
+        assert!(range.end <= self.count, "range {range:?} is out of bounds for {} values", self.count);
         let width = usize::from(self.width);
-        Numbers { steps: &self.steps[places.start * width..places.end * width], count: places.len(), ..*self }
+        EncodedIntegers { steps: &self.steps[range.start * width..range.end * width], count: range.len(), ..*self }
     }
 
-    /// The same, each by so much greater.
-    pub fn raised(&self, by: i64) -> Numbers<'a> {
-        Numbers { least: self.least.wrapping_add(by), ..*self }
+    /// Returns a view in which every value is increased by `offset`.
+    pub fn shifted(&self, offset: i64) -> EncodedIntegers<'a> {
+        EncodedIntegers { min: self.min.wrapping_add(offset), ..*self }
     }
 
-    /// Appends the numbers, through a function that the compiler can make one loop with reading them.
-    pub fn append<T: Integer, U: Clone>(&self, made: impl Fn(T) -> U, out: &mut Vec<U>) {
-        let (least, step) = (T::narrowed(self.least), T::narrowed(self.step));
-        let number = |steps: i64| made(T::stepped(least, step, T::narrowed(steps)));
+    /// Decodes the values, applies `convert` and appends the results. The compiler fuses decoding and conversion into
+    /// one loop.
+    pub fn append<T: Integer, U: Clone>(&self, convert: impl Fn(T) -> U, out: &mut Vec<U>) {
+        let (min, step) = (T::narrowed(self.min), T::narrowed(self.step));
+        let number = |steps: i64| convert(T::stepped(min, step, T::narrowed(steps)));
         match self.width {
-            0 => out.extend(std::iter::repeat_n(made(least), self.count)),
+            0 => out.extend(std::iter::repeat_n(convert(min), self.count)),
             1 => out.extend(self.steps.iter().map(|steps| number(i64::from(*steps)))),
-            2 => out.extend(parts(self.steps).map(|steps| number(i64::from(u16::from_le_bytes(steps))))),
-            4 => out.extend(parts(self.steps).map(|steps| number(i64::from(u32::from_le_bytes(steps))))),
-            _ => out.extend(parts(self.steps).map(|steps| number(i64::from_le_bytes(steps)))),
+            2 => out.extend(fixed_width_chunks(self.steps).map(|steps| number(i64::from(u16::from_le_bytes(steps))))),
+            4 => out.extend(fixed_width_chunks(self.steps).map(|steps| number(i64::from(u32::from_le_bytes(steps))))),
+            _ => out.extend(fixed_width_chunks(self.steps).map(|steps| number(i64::from_le_bytes(steps)))),
         }
     }
 
-    /// The numbers.
+    /// Decodes all values.
     pub fn to_vec<T: Integer>(self) -> Vec<T> {
         let mut numbers = Vec::with_capacity(self.count);
         self.append(|number: T| number, &mut numbers);
@@ -181,6 +185,6 @@ impl<'a> Numbers<'a> {
     }
 }
 
-fn parts<const N: usize>(bytes: &[u8]) -> impl ExactSizeIterator<Item = [u8; N]> {
+fn fixed_width_chunks<const N: usize>(bytes: &[u8]) -> impl ExactSizeIterator<Item = [u8; N]> {
     bytes.as_chunks::<N>().0.iter().copied()
 }

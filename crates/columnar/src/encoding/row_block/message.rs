@@ -1,8 +1,8 @@
-//! `packed`: a message is some blocks, each with which of its rows are meant.
+//! The `packed` encoding. A message is a sequence of parts, each a block with a range of selected rows.
 //!
-//! Layout of each: rows left out before (u32), rows meant (u32), bytes of the block (u32), the block. The rows meant,
-//! one block's after the other's, are the rows of the message's chunks. So a block that came from another node goes on
-//! as it is, also where a chunk ends within it: its rows are cut apart by the one who reads them.
+//! Layout of a part: first selected row (u32), number of selected rows (u32), block length in bytes (u32), the block.
+//! The selected rows of all parts, in order, are the rows of the message's chunks. A block received from another node
+//! can therefore be forwarded unchanged even if a chunk ends inside it; the receiver splits the rows.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use bytes::Bytes;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
 use super::cursor::Input;
 use super::decode::{self, BlockPart};
@@ -19,19 +19,19 @@ use super::{BLOCK_ROWS_MAX, NAME, RowBlock, RowsByRun, unreadable, write};
 use crate::encoding::encoded_bytes::EncodedBytesWriter;
 use crate::encoding::size::{self, CHUNK_BYTES_MAX, Measure, ROW_BYTES_MAX, Size};
 use crate::encoding::{
-    ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, check_counts, compact, packing, without_panic,
+    ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, catch_decode_panic, check_counts, compact, packing,
 };
 use crate::{Chunk, RowSlice, schema_check};
 
-/// What stands before each block, see above.
+/// The size of the header before each block: three `u32` values.
 const PART_HEAD_BYTES: u64 = 12;
-/// What is said of a chunk beside the bytes of its message: its index, its rows, its bytes.
+/// The wire size of a chunk's metadata (index, row count and byte count), which is sent alongside the message.
 const CHUNK_META_BYTES: u64 = 32;
 
-/// Rows that came as batches are put together until there are so many: they share a block, and its texts.
+/// Consecutive batches are merged until they reach this many rows, so that they share one block and its strings.
 const LARGE_ROWS: usize = 1_000;
 
-/// What nodes send each other, and what this program's own client asks for.
+/// The encoding used between nodes and by Overlay's own client.
 pub struct PackedEncoding;
 
 impl Encoding for PackedEncoding {
@@ -44,14 +44,14 @@ impl Encoding for PackedEncoding {
     }
 
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
-        let read = without_panic(NAME, bytes, || Ok(read_chunks(bytes, metas, schema)))?;
-        let (chunks, left) = read.map_err(|reason| unreadable(bytes, reason))?;
-        let announced = metas.iter().map(|meta| meta.rows).sum::<u64>();
-        if left > 0 {
-            return Err(DecodeError::OtherCount {
-                what: "rows of the message",
-                expected: announced,
-                actual: announced + left,
+        let read = catch_decode_panic(NAME, bytes, || Ok(read_chunks(bytes, metas, schema)))?;
+        let (chunks, extra_rows) = read.map_err(|reason| unreadable(bytes, reason))?;
+        let expected_rows = metas.iter().map(|meta| meta.rows).sum::<u64>();
+        if extra_rows > 0 {
+            return Err(DecodeError::CountMismatch {
+                what: "rows in the message",
+                expected: expected_rows,
+                actual: expected_rows + extra_rows,
             });
         }
         for chunk in &chunks {
@@ -61,8 +61,8 @@ impl Encoding for PackedEncoding {
         Ok(chunks)
     }
 
-    fn passes_on(&self, chunks: &[Chunk]) -> bool {
-        segments(chunks).iter().all(|(_, segment)| segment.passes_on())
+    fn is_pass_through(&self, chunks: &[Chunk]) -> bool {
+        segments(chunks).iter().all(|(_, segment)| segment.is_pass_through())
     }
 
     fn estimate(&self, rows: &[RowSlice]) -> u64 {
@@ -71,12 +71,12 @@ impl Encoding for PackedEncoding {
 }
 
 impl Measure for PackedEncoding {
-    /// What is said of the chunk on the wire.
+    /// Returns the wire size of the chunk's metadata.
     fn frame_bytes(&self, _: &SchemaRef) -> u64 {
         CHUNK_META_BYTES
     }
 
-    /// Those of a block of their own.
+    /// Returns the overhead of giving a portion its own block.
     fn portion_bytes(&self, schema: &SchemaRef) -> u64 {
         PART_HEAD_BYTES + size::arrow_frame_bytes(schema)
     }
@@ -85,7 +85,7 @@ impl Measure for PackedEncoding {
         true
     }
 
-    /// A block that is too large has a row that is.
+    /// Returns `None` for a partial or oversized block. A block is oversized only if it contains an oversized row.
     fn size_of_block(&self, block: &RowBlock, rows: usize) -> Option<Size> {
         let bytes = block.bytes().len() as u64 + PART_HEAD_BYTES;
         let bytes_max = if rows == 1 { ROW_BYTES_MAX } else { CHUNK_BYTES_MAX };
@@ -93,41 +93,42 @@ impl Measure for PackedEncoding {
     }
 }
 
-/// Neighbouring rows that go into one block.
+/// Consecutive rows that are sent in one block.
 enum Segment<'a> {
-    /// They are these rows of a block that is there.
-    Of { block: &'a RowBlock, from: usize, to: usize },
-    /// They are put together.
+    /// Rows `from..to` of an existing block.
+    Existing { block: &'a RowBlock, from: usize, to: usize },
+    /// Batches to merge into a new block.
     Joined { batches: Vec<RecordBatch>, rows: usize },
 }
 
 impl Segment<'_> {
-    /// Half a block that is sent is less to do than to make another.
-    fn passes_on(&self) -> bool {
-        matches!(self, Segment::Of { block, from, to } if (to - from) * 2 >= block.rows())
+    /// Returns whether to forward the block unchanged. If at least half of its rows are selected, that is cheaper than
+    /// encoding a new one.
+    fn is_pass_through(&self) -> bool {
+        matches!(self, Segment::Existing { block, from, to } if (to - from) * 2 >= block.rows())
     }
 }
 
-/// The segments of these chunks, each with the place of the chunk that it begins in.
+/// Splits the chunks into segments, each paired with the index in `chunks` of the chunk in which it starts.
 fn segments(chunks: &[Chunk]) -> Vec<(usize, Segment<'_>)> {
     let mut segments: Vec<(usize, Segment<'_>)> = Vec::new();
-    let pieces = chunks.iter().enumerate().flat_map(|(at, chunk)| chunk.pieces.iter().map(move |piece| (at, piece)));
-    for (at, piece) in pieces {
-        match (piece, segments.last_mut()) {
-            (RowSlice::Packed { block: own, from, rows }, Some((_, Segment::Of { block, to, .. })))
-                if own.is_same(block) && from == to =>
+    let slices = chunks.iter().enumerate().flat_map(|(at, chunk)| chunk.slices.iter().map(move |slice| (at, slice)));
+    for (chunk_index, slice) in slices {
+        match (slice, segments.last_mut()) {
+            (RowSlice::Packed { block: slice_block, from, rows }, Some((_, Segment::Existing { block, to, .. })))
+                if slice_block.ptr_eq(block) && from == to =>
             {
                 *to += rows;
             }
             (RowSlice::Packed { block, from, rows }, _) => {
-                segments.push((at, Segment::Of { block, from: *from, to: from + rows }));
+                segments.push((chunk_index, Segment::Existing { block, from: *from, to: from + rows }));
             }
             (RowSlice::Batch(batch), Some((_, Segment::Joined { batches, rows }))) if *rows < LARGE_ROWS => {
                 batches.push(batch.clone());
                 *rows += batch.num_rows();
             }
             (RowSlice::Batch(batch), _) => {
-                segments.push((at, Segment::Joined { batches: vec![batch.clone()], rows: batch.num_rows() }));
+                segments.push((chunk_index, Segment::Joined { batches: vec![batch.clone()], rows: batch.num_rows() }));
             }
         }
     }
@@ -141,51 +142,51 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, V
         .collect();
     let segments = segments(chunks);
     let mut out = EncodedBytesWriter::default();
-    for (at, segment) in segments {
+    for (chunk_index, segment) in segments {
         let start = out.len();
         match &segment {
-            &Segment::Of { block, from, to } if segment.passes_on() => {
-                put(from, to - from, block.bytes(), &mut out);
+            &Segment::Existing { block, from, to } if segment.is_pass_through() => {
+                write_part(from, to - from, block.bytes(), &mut out);
             }
-            &Segment::Of { block, from, to } => {
+            &Segment::Existing { block, from, to } => {
                 let batch = RowSlice::Packed { block: block.clone(), from, rows: to - from }.to_batch()?;
-                let alone: Bytes = write::block(&RowsByRun::of_batch(&batch))?.into();
-                match alone.len() <= block.bytes().len() {
-                    true => put(0, to - from, &alone, &mut out),
-                    // Without runs few rows may take more than all with them.
-                    false => put(from, to - from, block.bytes(), &mut out),
+                let reencoded: Bytes = write::block(&RowsByRun::from_batch(&batch))?.into();
+                match reencoded.len() <= block.bytes().len() {
+                    true => write_part(0, to - from, &reencoded, &mut out),
+                    // Without run-end encoding, a few rows can be larger than the whole original block.
+                    false => write_part(from, to - from, block.bytes(), &mut out),
                 }
             }
             Segment::Joined { batches, rows } => {
                 let joined = compact::join(batches, schema)?;
                 for from in (0..*rows).step_by(BLOCK_ROWS_MAX) {
                     let part = joined.slice(from, BLOCK_ROWS_MAX.min(rows - from));
-                    put(0, part.num_rows(), &write::block(&RowsByRun::of_batch(&part))?.into(), &mut out);
+                    write_part(0, part.num_rows(), &write::block(&RowsByRun::from_batch(&part))?.into(), &mut out);
                 }
             }
         }
-        metas[at].bytes += (out.len() - start) as u64;
+        metas[chunk_index].bytes += (out.len() - start) as u64;
     }
     Ok((out.finish(), metas))
 }
 
-fn put(left_out: usize, rows: usize, block: &Bytes, out: &mut EncodedBytesWriter) {
-    for number in [left_out, rows, block.len()] {
-        out.put(&in_32_bits(number).to_le_bytes());
+fn write_part(first_row: usize, rows: usize, block: &Bytes, out: &mut EncodedBytesWriter) {
+    for number in [first_row, rows, block.len()] {
+        out.put(&to_u32(number).to_le_bytes());
     }
     out.share(block);
 }
 
-/// A batch for each of `metas`, and how many rows were left over.
+/// Decodes one batch per entry of `metas`. Also returns the number of rows left over.
 fn read_chunks(bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<(Vec<RecordBatch>, u64), String> {
     let parts = read_parts(bytes, schema)?;
-    let mut rest = RemainingRows { parts: &parts, at: 0 };
+    let mut rest = RemainingRows { parts: &parts, offset: 0 };
     let chunks = metas.iter().map(|meta| decode::batch(&rest.chunk(meta.rows), schema));
     let chunks = chunks.collect::<Result<Vec<_>, String>>()?;
     Ok((chunks, rest.rows()))
 }
 
-/// Blocks, and which of their rows are meant.
+/// Parses each block of a message with its range of selected rows.
 fn read_parts<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Vec<(Block<'a>, Range<usize>)>, String> {
     let mut input = Input::new(bytes);
     let mut parts = Vec::new();
@@ -196,38 +197,43 @@ fn read_parts<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Vec<(Block<'
 }
 
 fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<'a>, Range<usize>), String> {
-    let (left_out, rows, length) = (input.count()?, input.count()?, input.count()?);
-    let block = Block::find(input.bytes(length)?, schema)?;
-    match left_out.checked_add(rows).filter(|end| *end <= block.rows()) {
-        Some(end) => Ok((block, left_out..end)),
-        None => Err(format!("rows {left_out} and {rows} more of {}", block.rows())),
+    let (first_row, rows, length) = (input.count()?, input.count()?, input.count()?);
+    let block = Block::parse(input.bytes(length)?, schema)?;
+    match first_row.checked_add(rows).filter(|end| *end <= block.rows()) {
+        Some(end) => Ok((block, first_row..end)),
+        None => {
+            Err(format!("{rows} rows at offset {first_row} are out of bounds for a block of {} rows", block.rows()))
+        }
     }
 }
 
-/// The rows of a message, unpacked a few blocks at a time: for who writes them in another form, and does not mind where
-/// chunks end. All at once they take five times the message, and are out of the processor's cache before they are written.
+/// Decodes a message a few blocks at a time, ignoring chunk boundaries. It is for callers that convert the rows to
+/// another format.
+///
+/// Decoding everything up front would take five times the size of the message, and the rows would leave the CPU cache
+/// before they are written.
 #[derive(Debug)]
 pub struct PackedRows {
     unread: EncodedBytes,
-    /// As many as were announced, and not read yet.
+    /// The number of rows that the metadata declares and that have not been decoded yet.
     rows_left: u64,
 }
 
 impl PackedRows {
-    /// Of a message with these chunks.
+    /// Creates a reader for a message with the given chunk metadata.
     pub fn new(bytes: EncodedBytes, metas: &[ChunkMeta]) -> PackedRows {
         PackedRows { unread: bytes, rows_left: metas.iter().fold(0, |rows, meta| rows.saturating_add(meta.rows)) }
     }
 
-    /// Whether all was read.
+    /// Returns whether the whole message has been decoded.
     pub fn is_empty(&self) -> bool {
         self.unread.is_empty() && self.rows_left == 0
     }
 
-    /// The rows of the next blocks, as many of them as it takes to have `rows_min`, if there are so many.
+    /// Decodes blocks until there are at least `rows_min` rows or the message ends.
     ///
     /// # Errors
-    /// For damaged bytes, and for more or fewer rows than were announced.
+    /// Fails if the bytes are corrupt or the number of rows differs from the metadata.
     pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
         let bytes = &self.unread.joined();
         let read = || {
@@ -240,45 +246,46 @@ impl PackedRows {
             let parts: Vec<_> = parts.iter().map(|(block, rows)| block.part(rows.clone())).collect();
             Ok((decode::batch(&parts, schema)?, input.len()))
         };
-        let (batch, left) = without_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| unreadable(bytes, reason))?;
+        let (batch, bytes_left) =
+            catch_decode_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| unreadable(bytes, reason))?;
         let (expected, actual) = (self.rows_left, batch.num_rows() as u64);
-        if actual > expected || (left == 0 && actual < expected) {
-            return Err(DecodeError::OtherCount { what: "last rows of the message", expected, actual });
+        if actual > expected || (bytes_left == 0 && actual < expected) {
+            return Err(DecodeError::CountMismatch { what: "rows remaining in the message", expected, actual });
         }
-        *self = PackedRows { unread: bytes.slice(bytes.len() - left..).into(), rows_left: expected - actual };
+        *self = PackedRows { unread: bytes.slice(bytes.len() - bytes_left..).into(), rows_left: expected - actual };
         Ok(batch)
     }
 }
 
-/// The rows of a message that were not handed out yet.
+/// The rows of a message that have not been assigned to a chunk yet.
 struct RemainingRows<'a> {
     parts: &'a [(Block<'a>, Range<usize>)],
-    /// Rows of the first part that were.
-    at: usize,
+    /// The number of rows of the first part that are already assigned.
+    offset: usize,
 }
 
 impl<'a> RemainingRows<'a> {
     fn rows(&self) -> u64 {
-        self.parts.iter().map(|(_, rows)| rows.len() as u64).sum::<u64>() - self.at as u64
+        self.parts.iter().map(|(_, rows)| rows.len() as u64).sum::<u64>() - self.offset as u64
     }
 
-    /// The next rows; fewer if there are no more.
+    /// Takes the next `rows` rows, or fewer at the end of the message.
     fn chunk(&mut self, rows: u64) -> Vec<BlockPart<'a>> {
-        let mut wanted = usize::try_from(rows).unwrap_or(usize::MAX);
-        let mut pieces = Vec::new();
+        let mut needed = usize::try_from(rows).unwrap_or(usize::MAX);
+        let mut selected = Vec::new();
         while let [(block, rows), after @ ..] = self.parts {
-            let taken = wanted.min(rows.len() - self.at);
+            let taken = needed.min(rows.len() - self.offset);
             if taken > 0 {
-                let start = rows.start + self.at;
-                pieces.push(block.part(start..start + taken));
-                wanted -= taken;
-                self.at += taken;
+                let start = rows.start + self.offset;
+                selected.push(block.part(start..start + taken));
+                needed -= taken;
+                self.offset += taken;
             }
-            if self.at < rows.len() {
+            if self.offset < rows.len() {
                 break;
             }
-            (self.parts, self.at) = (after, 0);
+            (self.parts, self.offset) = (after, 0);
         }
-        pieces
+        selected
     }
 }

@@ -1,16 +1,20 @@
-//! Rows in few bytes, as they cross from node to node and to this program's own client.
+//! Row blocks: the compact format in which rows are sent between nodes and to Overlay's own client.
 //!
-//! A *block* holds some rows of one schema and stands alone. What stays the same over many rows is sent once a *run*
-//! (the rows of a site and what it measures on one day), numbers as small steps above the least of them, decimals as
-//! the whole number of their last digit, texts once a block. A row of the observations takes about 10 bytes that way
-//! instead of 67, which matters where it crosses three links, and the bytes can be passed on unread. What the format
-//! has no narrow form for travels as Arrow IPC inside the block, so every type can be packed.
+//! A *block* is self-contained and holds rows of one schema. It combines four techniques:
+//! - Run-end encoding: values that are constant over a *run* (the rows of one site and parameter on one day) are stored
+//!   once.
+//! - Frame of reference: integers are stored as small offsets from their minimum.
+//! - Decimals are stored as scaled integers.
+//! - Dictionary encoding: each string is stored once per block.
 //!
-//! [`write`] makes blocks, [`read`] finds their columns and proves them, [`decode`] gives the rows back, [`integers`] is the
-//! form of a column of numbers, [`message`] the encoding of chunks.
+//! An observation row takes about 10 bytes instead of 67, which matters when it crosses three links, and nodes can
+//! forward a block without decoding it. Columns of other types are embedded as Arrow IPC, so every type is supported.
 //!
-//! Invariant: rows come out equal to those that went in, to the last bit, in the schema's types. A block that was made
-//! here or that [`RowBlock::open`] took holds as many rows as it says, and reading it cannot fail for its bytes.
+//! [`write`] encodes blocks, [`read`] parses and validates them with a [`cursor`], and [`decode`] converts them to
+//! batches. [`integers`] encodes integer columns, and [`message`] implements the `packed` encoding of chunks.
+//!
+//! Invariant: decoding is bit-exact and restores the schema's types. A block that was encoded locally or accepted by
+//! [`RowBlock::open`] contains the number of rows it declares and always decodes successfully.
 
 mod cursor;
 mod decode;
@@ -33,79 +37,80 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{DecodeError, EncodeError};
 
-/// What the encoding of chunks is called.
+/// The name of the encoding.
 pub const NAME: &str = "packed";
 
-/// What a block begins with; the last byte counts versions.
+/// The magic number at the start of a block. Its last byte is the format version.
 const MAGIC: [u8; 4] = *b"ovp\x01";
 
-/// The most rows of a block. The sender divides what has more; a receiver believes no more, because a few bytes can
-/// stand for all of them.
+/// The maximum number of rows in a block. Senders split larger inputs. Receivers reject larger counts, because a few
+/// bytes can expand to that many rows.
 pub const BLOCK_ROWS_MAX: usize = 1 << 20;
 
-/// Rows on their way into a block, with what is the same for many of them kept once.
+/// The input for encoding a block, in which columns that are constant over a run hold one value per run.
 pub(crate) struct RowsByRun {
     pub schema: SchemaRef,
     pub rows: usize,
-    /// Rows of each run, all at least 1, together `rows`; empty if no column is by run.
+    /// The length of each run. Every length is at least 1, and they sum to `rows`. Empty if no column is run-end
+    /// encoded.
     pub runs: Vec<u32>,
     pub columns: Vec<BlockColumn>,
 }
 
 /// One column of [`RowsByRun`].
 pub(crate) enum BlockColumn {
-    /// A value for each row.
+    /// One value per row.
     Rows(ArrayRef),
-    /// A value for each run.
+    /// One value per run.
     Runs(ArrayRef),
-    /// Numbers of a table, named by their places.
+    /// One dictionary code per row.
     Codes(DictionaryCodes),
 }
 
-/// Numbers that were found in a table and not looked up yet: most of them never need to be.
+/// A dictionary-encoded numeric column. It can usually be written to a block without being decoded.
 pub(crate) struct DictionaryCodes {
-    /// In ascending order; those that no row has may be among them.
+    /// The dictionary in ascending order. It may contain unreferenced values.
     pub table: ArrayRef,
-    /// For each row a place in the table; its length stands for no value.
-    pub places: Vec<u16>,
+    /// One index into `table` per row. The index `table.len()` means null.
+    pub codes: Vec<u16>,
 }
 
 impl DictionaryCodes {
-    /// The numbers themselves.
+    /// Decodes the column.
     ///
     /// # Errors
-    /// A place further past the end of the table.
-    pub fn look_up(&self) -> Result<ArrayRef, ArrowError> {
-        let none = self.table.len();
-        if none == 0 {
-            // Arrow takes nothing from an empty array, not even nulls.
-            return Ok(new_null_array(self.table.data_type(), self.places.len()));
+    /// Fails if a code is greater than the length of the table.
+    pub fn decode(&self) -> Result<ArrayRef, ArrowError> {
+        let null_code = self.table.len();
+        if null_code == 0 {
+            // Arrow's `take` rejects an empty array, even if all indices are null.
+            return Ok(new_null_array(self.table.data_type(), self.codes.len()));
         }
-        let places = self.places.iter().map(|place| Some(u32::from(*place)).filter(|place| *place as usize != none));
-        take(&self.table, &places.collect::<UInt32Array>(), None)
+        let indices = self.codes.iter().map(|code| Some(u32::from(*code)).filter(|code| *code as usize != null_code));
+        take(&self.table, &indices.collect::<UInt32Array>(), None)
     }
 }
 
 impl RowsByRun {
-    /// The rows of a batch, no column by run.
-    pub fn of_batch(batch: &RecordBatch) -> RowsByRun {
+    /// Wraps a batch without run-end encoding any column.
+    pub fn from_batch(batch: &RecordBatch) -> RowsByRun {
         let columns = batch.columns().iter().map(|column| BlockColumn::Rows(Arc::clone(column))).collect();
         RowsByRun { schema: batch.schema(), rows: batch.num_rows(), runs: Vec::new(), columns }
     }
 
-    /// As a block. Errors: those of [`RowBlock::of_batch`].
+    /// Encodes the rows as a block. Fails in the same cases as [`RowBlock::from_batch`].
     pub fn pack(&self) -> Result<RowBlock, EncodeError> {
-        let bytes = write::block(self).map_err(unfit)?;
+        let bytes = write::block(self).map_err(encode_error)?;
         Ok(RowBlock { bytes: bytes.into(), schema: Arc::clone(&self.schema), rows: self.rows })
     }
 }
 
-/// Why rows are no block.
-pub(crate) fn unfit(source: ArrowError) -> EncodeError {
+/// Wraps an Arrow error that occurred while encoding a block.
+pub(crate) fn encode_error(source: ArrowError) -> EncodeError {
     EncodeError { encoding: NAME, source }
 }
 
-/// A block that was proven readable, or made here. Cheap to clone.
+/// An encoded block that was validated or created locally. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RowBlock {
     bytes: Bytes,
@@ -114,42 +119,43 @@ pub struct RowBlock {
 }
 
 impl RowBlock {
-    /// The rows of a batch.
+    /// Encodes a batch.
     ///
     /// # Errors
-    /// A type that not even Arrow IPC knows, or more than [`BLOCK_ROWS_MAX`] rows. Trying again does not help.
-    pub fn of_batch(batch: &RecordBatch) -> Result<RowBlock, EncodeError> {
-        RowsByRun::of_batch(batch).pack()
+    /// Fails if Arrow IPC does not support a column's type, or if there are more than [`BLOCK_ROWS_MAX`] rows. Retrying
+    /// does not help.
+    pub fn from_batch(batch: &RecordBatch) -> Result<RowBlock, EncodeError> {
+        RowsByRun::from_batch(batch).pack()
     }
 
-    /// Looks whether these bytes are a block of this schema, without making the rows. They must have passed their
-    /// checksum: what is looked for here is a sender at fault, not damage.
+    /// Validates that `bytes` are a block of this schema, without decoding the rows. The caller must have verified
+    /// their checksum: validation guards against a faulty sender, not against corruption.
     pub fn open(bytes: Bytes, schema: &SchemaRef) -> Result<RowBlock, DecodeError> {
-        let rows = read::prove(&bytes, schema).map_err(|reason| unreadable(&bytes, reason))?;
+        let rows = read::validate(&bytes, schema).map_err(|reason| unreadable(&bytes, reason))?;
         Ok(RowBlock { bytes, schema: Arc::clone(schema), rows })
     }
 
-    /// The bytes of a block of this schema and so many rows that was proven or made before, unchanged since by their
-    /// checksum.
+    /// Wraps a block of `rows` rows without validating it. The block must have been validated or created with this
+    /// schema earlier, and its checksum must show that it is unchanged.
     pub fn reopen(bytes: Bytes, schema: &SchemaRef, rows: usize) -> RowBlock {
         RowBlock { bytes, schema: Arc::clone(schema), rows }
     }
 
-    /// How many rows it has.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The same rows in a schema whose columns have the same names and types, but other remarks, and may be null if
-    /// they are here. None if they differ.
-    pub fn in_schema(mut self, schema: &SchemaRef) -> Option<RowBlock> {
+    /// Replaces the schema with a compatible one, or returns `None` if it is incompatible. Column names and types must
+    /// match, and nullable columns must remain nullable. Metadata may differ.
+    pub fn with_schema(mut self, schema: &SchemaRef) -> Option<RowBlock> {
         if !Arc::ptr_eq(&self.schema, schema) {
-            let is_same = |(own, other): (&FieldRef, &FieldRef)| {
+            let is_compatible = |(own, other): (&FieldRef, &FieldRef)| {
                 (own.name(), own.data_type()) == (other.name(), other.data_type())
                     && (other.is_nullable() || !own.is_nullable())
             };
             let (own, other) = (self.schema.fields(), schema.fields());
-            if own.len() != other.len() || !own.iter().zip(other).all(is_same) {
+            if own.len() != other.len() || !own.iter().zip(other).all(is_compatible) {
                 return None;
             }
             self.schema = Arc::clone(schema);
@@ -157,37 +163,37 @@ impl RowBlock {
         Some(self)
     }
 
-    /// The schema of its rows.
+    /// Returns the schema of the rows.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// The block itself.
+    /// Returns the encoded bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Whether it is not only equal, but the same bytes.
-    pub fn is_same(&self, other: &RowBlock) -> bool {
+    /// Returns whether both blocks refer to the same memory.
+    pub fn ptr_eq(&self, other: &RowBlock) -> bool {
         std::ptr::eq(self.bytes.as_ref(), other.bytes.as_ref())
     }
 
-    /// Of each column the texts that its rows have, each once; `None` for one that is not written that way.
-    pub(super) fn texts(&self) -> Result<Vec<Option<ArrayRef>>, DecodeError> {
-        let texts = read::Block::find(&self.bytes, &self.schema)
-            .and_then(|block| block.columns.iter().map(|column| column.texts().transpose()).collect());
-        texts.map_err(|reason| unreadable(&self.bytes, reason))
+    /// Returns the string dictionary of each column, or `None` for a column that is not dictionary-encoded.
+    pub(super) fn dictionaries(&self) -> Result<Vec<Option<ArrayRef>>, DecodeError> {
+        let dictionaries = read::Block::parse(&self.bytes, &self.schema)
+            .and_then(|block| block.columns.iter().map(|column| column.dictionary().transpose()).collect());
+        dictionaries.map_err(|reason| unreadable(&self.bytes, reason))
     }
 
-    /// The rows.
+    /// Decodes all rows.
     pub fn to_batch(&self) -> Result<RecordBatch, DecodeError> {
         self.rows_to_batch(0..self.rows)
     }
 
-    /// Some of the rows.
+    /// Decodes a range of rows.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if the range is out of bounds.
     pub fn rows_to_batch(&self, rows: Range<usize>) -> Result<RecordBatch, DecodeError> {
         decode::rows(&self.bytes, &self.schema, rows).map_err(|reason| unreadable(&self.bytes, reason))
     }
@@ -197,7 +203,7 @@ fn unreadable(bytes: &[u8], reason: String) -> DecodeError {
     DecodeError::Unreadable { encoding: NAME, bytes: bytes.len(), reason }
 }
 
-/// A digest of names and types: what must agree between the two ends of a block.
+/// Hashes the column names and types, on which the writer and the reader of a block must agree.
 fn columns_digest(schema: &Schema) -> u64 {
     let mut digest = Xxh3::new();
     for field in schema.fields() {
@@ -209,36 +215,36 @@ fn columns_digest(schema: &Schema) -> u64 {
     digest.digest()
 }
 
-/// How a column lies in a block: the first byte of it.
+/// The encoding of a column, stored in the column's first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ColumnEncoding {
-    /// One column as an Arrow IPC stream.
+    /// An Arrow IPC stream with one column.
     Ipc = 0,
-    /// Whole numbers.
+    /// Integers with frame-of-reference encoding.
     Integers = 1,
-    /// 64-bit floats, bit by bit.
+    /// 64-bit floats, stored unchanged.
     Floats = 2,
-    /// 64-bit floats as whole numbers of their last decimal digit.
+    /// 64-bit floats, stored as integers scaled by a power of ten.
     Decimals = 3,
-    /// Texts, each once, and for each row which one.
-    Texts = 4,
+    /// A string dictionary and one key per value.
+    Strings = 4,
 }
 
 impl ColumnEncoding {
-    fn of(byte: u8) -> Option<ColumnEncoding> {
+    fn from_byte(byte: u8) -> Option<ColumnEncoding> {
         [
             ColumnEncoding::Ipc,
             ColumnEncoding::Integers,
             ColumnEncoding::Floats,
             ColumnEncoding::Decimals,
-            ColumnEncoding::Texts,
+            ColumnEncoding::Strings,
         ]
         .into_iter()
-        .find(|form| *form as u8 == byte)
+        .find(|encoding| *encoding as u8 == byte)
     }
 }
 
-/// Set beside the form of a column that has a value a run.
+/// Flag in the encoding byte: the column has one value per run.
 const BY_RUN: u8 = 0x80;
-/// Set beside the form of a column with nulls: its validity bits come first.
+/// Flag in the encoding byte: the column has nulls, and a validity bitmap precedes its values.
 const HAS_NULLS: u8 = 0x40;

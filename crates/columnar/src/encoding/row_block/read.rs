@@ -1,8 +1,8 @@
-//! Finds the columns of a block, and proves them. Layout: see [`super::write`]; what makes rows of them is
-//! [`super::decode`].
+//! Parses and validates blocks. [`super::write`] describes the layout, and [`super::decode`] converts parsed columns to
+//! rows.
 //!
-//! Proving and reading walk the block the same way; proving only looks at what could make reading fail or lie: lengths,
-//! counts, texts that are no UTF-8, places of texts that are not there.
+//! Validation and decoding share the same parser. Validation checks only the properties that could make decoding fail
+//! or return wrong data: lengths, counts, UTF-8 validity and dictionary keys.
 
 use std::sync::Arc;
 
@@ -12,23 +12,23 @@ use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use overlay_core::plural::plural;
 
 use super::cursor::Input;
-use super::integers::Numbers;
+use super::integers::EncodedIntegers;
 use super::{BLOCK_ROWS_MAX, BY_RUN, ColumnEncoding, HAS_NULLS, MAGIC, columns_digest};
 use crate::encoding::ipc_stream::read_stream;
 
-/// What a block says before its columns.
+/// The header of a block.
 pub(super) struct Head {
     pub rows: usize,
-    /// Rows of each run.
+    /// The length of each run.
     pub runs: Vec<u32>,
 }
 
-/// A column that was found, not read.
+/// A column that has been parsed but not decoded.
 pub(super) struct ColumnView<'a> {
     data_type: &'a DataType,
     nullable: bool,
     pub by_run: bool,
-    /// Rows, or runs.
+    /// The number of stored values: one per run if `by_run` is set, otherwise one per row.
     count: usize,
     pub nulls: Option<&'a [u8]>,
     pub body: Body<'a>,
@@ -36,170 +36,180 @@ pub(super) struct ColumnView<'a> {
 
 pub(super) enum Body<'a> {
     Ipc(&'a [u8]),
-    Integers(Numbers<'a>),
+    Integers(EncodedIntegers<'a>),
     Floats(&'a [u8]),
-    Decimals(f64, Numbers<'a>),
-    Texts { lengths: Numbers<'a>, bytes: &'a [u8], keys: Numbers<'a> },
+    Decimals(f64, EncodedIntegers<'a>),
+    Strings { lengths: EncodedIntegers<'a>, bytes: &'a [u8], keys: EncodedIntegers<'a> },
 }
 
-/// A block whose columns were found, not read.
+/// A block whose columns have been parsed but not decoded.
 pub(super) struct Block<'a> {
     pub head: Head,
     pub columns: Vec<ColumnView<'a>>,
 }
 
 impl<'a> Block<'a> {
-    pub fn find(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Block<'a>, String> {
-        let (head, columns) = find(bytes, schema)?;
+    pub fn parse(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Block<'a>, String> {
+        let (head, columns) = parse_block(bytes, schema)?;
         Ok(Block { head, columns })
     }
 
-    /// How many rows it has.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.head.rows
     }
 }
 
-/// Looks at the whole block; gives its rows.
-pub(super) fn prove(bytes: &[u8], schema: &SchemaRef) -> Result<usize, String> {
-    let (head, columns) = find(bytes, schema)?;
+/// Validates a whole block and returns its number of rows.
+pub(super) fn validate(bytes: &[u8], schema: &SchemaRef) -> Result<usize, String> {
+    let (head, columns) = parse_block(bytes, schema)?;
     for column in &columns {
-        column.prove()?;
+        column.validate()?;
     }
     Ok(head.rows)
 }
 
-fn find<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<(Head, Vec<ColumnView<'a>>), String> {
+fn parse_block<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<(Head, Vec<ColumnView<'a>>), String> {
     let mut input = Input::new(bytes);
     if input.array()? != MAGIC {
-        return Err("it is no block, or of another version".to_owned());
+        return Err("not a row block, or written by another version of the format".to_owned());
     }
     let (rows, run_count) = (input.count()?, input.count()?);
     if rows > BLOCK_ROWS_MAX || run_count > rows {
-        return Err(format!("{} in {run_count} runs", plural(rows, "row")));
+        return Err(format!("invalid block header: {} in {run_count} runs", plural(rows, "row")));
     }
     if u64::from_le_bytes(input.array()?) != columns_digest(schema) {
-        return Err("its columns are others".to_owned());
+        return Err("the block's columns do not match the expected schema".to_owned());
     }
-    let runs: Vec<u32> = Numbers::take(&mut input, run_count)?.to_vec();
-    let together: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
-    if run_count > 0 && together != rows as u64 {
-        return Err(format!("{}, its runs have {together}", plural(rows, "row")));
+    let runs: Vec<u32> = EncodedIntegers::take(&mut input, run_count)?.to_vec();
+    let run_total: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
+    if run_count > 0 && run_total != rows as u64 {
+        return Err(format!("the block has {}, but its run lengths sum to {run_total}", plural(rows, "row")));
     }
     let head = Head { rows, runs };
     let columns = schema.fields().iter().map(|field| ColumnView::take(&mut input, field, &head));
     let columns = columns.collect::<Result<Vec<_>, String>>()?;
     match input.len() {
         0 => Ok((head, columns)),
-        more => Err(format!("{more} bytes more than its columns")),
+        trailing => Err(format!("{trailing} unexpected bytes after the last column")),
     }
 }
 
 impl<'a> ColumnView<'a> {
     fn take(input: &mut Input<'a>, field: &'a Field, head: &Head) -> Result<ColumnView<'a>, String> {
-        let [form] = input.array()?;
-        let by_run = form & BY_RUN != 0;
+        let [tag] = input.array()?;
+        let by_run = tag & BY_RUN != 0;
         let count = if by_run { head.runs.len() } else { head.rows };
         if by_run && head.runs.is_empty() && head.rows > 0 {
-            return Err("a column by run without runs".to_owned());
+            return Err("a column is run-end encoded, but the block has no runs".to_owned());
         }
-        let nulls = match form & HAS_NULLS != 0 {
+        let nulls = match tag & HAS_NULLS != 0 {
             true => Some(input.bytes(count.div_ceil(8))?),
             false => None,
         };
-        let form =
-            ColumnEncoding::of(form & !(BY_RUN | HAS_NULLS)).ok_or_else(|| format!("{form} is no form of a column"))?;
-        let body = match form {
+        let encoding = ColumnEncoding::from_byte(tag & !(BY_RUN | HAS_NULLS))
+            .ok_or_else(|| format!("unknown column encoding {tag}"))?;
+        let body = match encoding {
             ColumnEncoding::Ipc => {
                 let length = input.count()?;
                 Body::Ipc(input.bytes(length)?)
             }
-            ColumnEncoding::Integers => Body::Integers(Numbers::take(input, count)?),
+            ColumnEncoding::Integers => Body::Integers(EncodedIntegers::take(input, count)?),
             ColumnEncoding::Floats => Body::Floats(input.bytes(count * size_of::<f64>())?),
             ColumnEncoding::Decimals => {
                 let [digits] = input.array()?;
-                Body::Decimals(10_f64.powi(i32::from(digits)), Numbers::take(input, count)?)
+                Body::Decimals(10_f64.powi(i32::from(digits)), EncodedIntegers::take(input, count)?)
             }
-            ColumnEncoding::Texts => {
-                let texts = input.count()?;
-                // A text takes no byte if it is empty, but then there is one such.
-                if texts > count {
-                    return Err(format!("{} for {}", plural(texts, "text"), plural(count, "value")));
+            ColumnEncoding::Strings => {
+                let string_count = input.count()?;
+                // Empty strings take no bytes, so the input length does not bound this count. Check it against the
+                // number of values.
+                if string_count > count {
+                    return Err(format!(
+                        "the dictionary has {} but the column has only {}",
+                        plural(string_count, "string"),
+                        plural(count, "value")
+                    ));
                 }
-                let lengths = Numbers::take(input, texts)?;
-                let together = lengths.to_vec::<u32>().iter().map(|length| u64::from(*length)).sum::<u64>();
-                let bytes = input.bytes(usize::try_from(together).map_err(|_| "more texts than memory")?)?;
-                Body::Texts { lengths, bytes, keys: Numbers::take(input, count)? }
+                let lengths = EncodedIntegers::take(input, string_count)?;
+                let total_bytes = lengths.to_vec::<u32>().iter().map(|length| u64::from(*length)).sum::<u64>();
+                let bytes = input.bytes(
+                    usize::try_from(total_bytes)
+                        .map_err(|_| "the total length of the dictionary's strings overflows usize")?,
+                )?;
+                Body::Strings { lengths, bytes, keys: EncodedIntegers::take(input, count)? }
             }
         };
-        let found =
+        let view =
             ColumnView { data_type: field.data_type(), nullable: field.is_nullable(), by_run, count, nulls, body };
-        match found.fits() {
-            true => Ok(found),
-            false => Err(format!("{} is not written as {form:?}", field.data_type())),
+        match view.encoding_matches_type() {
+            true => Ok(view),
+            false => Err(format!("a column of type {} cannot have the encoding {encoding:?}", field.data_type())),
         }
     }
 
-    /// How many texts the keys of its type can tell apart.
-    pub fn texts_max(&self) -> u64 {
+    /// Returns the maximum number of dictionary entries that the column's key type can address.
+    pub fn strings_max(&self) -> u64 {
         match self.data_type {
             DataType::Dictionary(key, _) => match key.as_ref() {
                 DataType::Int8 => i8::MAX as u64 + 1,
                 DataType::Int16 => i16::MAX as u64 + 1,
                 DataType::UInt8 => u8::MAX as u64 + 1,
                 DataType::UInt16 => u16::MAX as u64 + 1,
-                // A block has fewer rows than any wider type has numbers.
+                // Wider key types can address more entries than a block has rows.
                 _ => u64::MAX,
             },
             _ => 0,
         }
     }
 
-    fn fits(&self) -> bool {
+    fn encoding_matches_type(&self) -> bool {
         match (&self.body, self.data_type) {
             (Body::Ipc(_), _) => true,
             (Body::Integers(_), DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64) => true,
             (Body::Integers(_), DataType::Timestamp(TimeUnit::Second, _)) => true,
             (Body::Floats(_) | Body::Decimals(..), DataType::Float64) => true,
-            (Body::Texts { .. }, DataType::Dictionary(_, texts)) => **texts == DataType::Utf8,
+            (Body::Strings { .. }, DataType::Dictionary(_, values)) => **values == DataType::Utf8,
             _ => false,
         }
     }
 
-    fn prove(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if self.nulls.is_some() && !self.nullable {
-            return Err("nulls in a column that has none".to_owned());
+            return Err("a non-nullable column contains nulls".to_owned());
         }
         match &self.body {
             Body::Ipc(stream) => self.read_ipc(stream).map(drop),
             Body::Integers(_) | Body::Floats(_) | Body::Decimals(..) => Ok(()),
-            Body::Texts { lengths, bytes, keys } => {
-                let texts = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
+            Body::Strings { lengths, bytes, keys } => {
+                let strings = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
                 let mut end = 0;
                 let lengths: Vec<u32> = lengths.to_vec();
                 if !lengths.iter().all(|length| {
                     end += *length as usize;
-                    texts.is_char_boundary(end)
+                    strings.is_char_boundary(end)
                 }) {
-                    return Err("a text ends within a character".to_owned());
+                    return Err("a string ends in the middle of a UTF-8 character".to_owned());
                 }
-                // Where every value is null there is no text, and what lies below them is 0.
-                let texts = (lengths.len() as u64).max(u64::from(self.nulls.is_some())).min(self.texts_max());
+                // If every value is null, the dictionary is empty and all keys are 0.
+                let key_limit = (lengths.len() as u64).max(u64::from(self.nulls.is_some())).min(self.strings_max());
                 match keys.to_vec::<u64>().into_iter().max() {
-                    Some(last) if last >= texts => Err(format!("text {last} of {texts}")),
+                    Some(last) if last >= key_limit => {
+                        Err(format!("dictionary key {last} is out of bounds for {key_limit} strings"))
+                    }
                     _ => Ok(()),
                 }
             }
         }
     }
 
-    /// The texts of a column that has them once each.
-    pub fn texts(&self) -> Option<Result<ArrayRef, String>> {
-        let Body::Texts { lengths, bytes, .. } = &self.body else { return None };
+    /// Decodes the string dictionary, or returns `None` if the column is not dictionary-encoded.
+    pub fn dictionary(&self) -> Option<Result<ArrayRef, String>> {
+        let Body::Strings { lengths, bytes, .. } = &self.body else { return None };
         let mut ends = Vec::with_capacity(lengths.len());
         lengths.append(|length: u32| length as usize, &mut ends);
-        let texts = StringArray::try_new(OffsetBuffer::from_lengths(ends), bytes.to_vec().into(), None);
-        Some(texts.map(|texts| Arc::new(texts) as ArrayRef).map_err(|error| error.to_string()))
+        let strings = StringArray::try_new(OffsetBuffer::from_lengths(ends), bytes.to_vec().into(), None);
+        Some(strings.map(|texts| Arc::new(texts) as ArrayRef).map_err(|error| error.to_string()))
     }
 
     pub fn read_ipc(&self, stream: &[u8]) -> Result<ArrayRef, String> {
@@ -209,10 +219,14 @@ impl<'a> ColumnView<'a> {
                 let column = batch.column(0);
                 match column.data_type() == self.data_type && (self.nullable || column.null_count() == 0) {
                     true => Ok(Arc::clone(column)),
-                    false => Err(format!("{} in Arrow IPC where {} belongs", column.data_type(), self.data_type)),
+                    false => Err(format!(
+                        "an Arrow IPC column has the wrong type or unexpected nulls: found {}, expected {}",
+                        column.data_type(),
+                        self.data_type
+                    )),
                 }
             }
-            _ => Err("a column in Arrow IPC with other rows".to_owned()),
+            _ => Err("an Arrow IPC column has the wrong number of batches, columns or rows".to_owned()),
         }
     }
 }

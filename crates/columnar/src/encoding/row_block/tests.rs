@@ -21,20 +21,20 @@ fn block(rows: &RowsByRun) -> RowBlock {
 }
 
 fn batch(columns: Vec<ArrayRef>) -> RecordBatch {
-    let named = columns.into_iter().enumerate().map(|(place, column)| (format!("c{place}"), column, true));
+    let named = columns.into_iter().enumerate().map(|(index, column)| (format!("c{index}"), column, true));
     RecordBatch::try_from_iter_with_nullable(named).expect("columns of one length")
 }
 
-/// There and back, whole and some of it; gives the bytes a value, to a hundredth.
+/// Round-trips the column and slices of it. Returns the encoded bytes per value, rounded to two decimals.
 fn check(column: impl Array + 'static) -> f64 {
     let batch = batch(vec![Arc::new(column)]);
     let rows = batch.num_rows();
     for slice in [batch.clone(), batch.slice(rows / 3, rows / 2), batch.slice(rows, 0)] {
-        let back = block(&RowsByRun::of_batch(&slice)).to_batch().expect("readable");
-        assert_eq!(back, slice);
+        let decoded = block(&RowsByRun::from_batch(&slice)).to_batch().expect("readable");
+        assert_eq!(decoded, slice);
     }
-    let bytes = packed(&RowsByRun::of_batch(&batch)).len();
-    let empty = packed(&RowsByRun::of_batch(&batch.slice(rows, 0))).len();
+    let bytes = packed(&RowsByRun::from_batch(&batch)).len();
+    let empty = packed(&RowsByRun::from_batch(&batch.slice(rows, 0))).len();
     ((bytes as f64 - empty as f64) / rows as f64 * 100.0).round() / 100.0
 }
 
@@ -43,16 +43,16 @@ fn floats(values: impl IntoIterator<Item = f64>) -> Float64Array {
 }
 
 #[test]
-fn numbers_take_what_their_spread_needs() {
+fn encoded_width_depends_on_value_range() {
     let n = 4_000_i64;
-    let least = 1_597_741_200;
-    assert_eq!(check(Int64Array::from(vec![least; n as usize])), 0.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| least + i % 256))), 1.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| least + i % 257))), 2.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| least + i * 20))), 4.0);
+    let base = 1_597_741_200;
+    assert_eq!(check(Int64Array::from(vec![base; n as usize])), 0.0);
+    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i % 256))), 1.0);
+    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i % 257))), 2.0);
+    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i * 20))), 4.0);
     assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| i << 40))), 8.0);
     assert_eq!(
-        check(TimestampSecondArray::from_iter_values((0..n).map(|i| least + i % 24 * 3600)).with_timezone("UTC")),
+        check(TimestampSecondArray::from_iter_values((0..n).map(|i| base + i % 24 * 3600)).with_timezone("UTC")),
         1.0
     );
     assert_eq!(check(Int16Array::from_iter_values((0..n).map(|i| i as i16))), 2.0);
@@ -64,10 +64,10 @@ fn numbers_take_what_their_spread_needs() {
 }
 
 #[test]
-fn every_float_comes_back_to_the_last_bit() {
+fn floats_round_trip_exactly() {
     let bits =
         |array: &ArrayRef| array.as_primitive::<Float64Type>().values().iter().map(|v| v.to_bits()).collect::<Vec<_>>();
-    let hard = [
+    let edge_cases = [
         0.0,
         -0.0,
         0.1,
@@ -94,26 +94,26 @@ fn every_float_comes_back_to_the_last_bit() {
         let mut random = Rng::with_seed(seed);
         let mut values: Vec<f64> = (0..1_200).map(|_| f64::from(random.i32(-20_000..20_000)) / 10.0).collect();
         for _ in 0..random.usize(0..3) {
-            let place = random.usize(..values.len());
-            values[place] = match random.u8(0..3) {
+            let index = random.usize(..values.len());
+            values[index] = match random.u8(0..3) {
                 0 => f64::from_bits(random.u64(..)),
-                1 => f64::from_bits(values[place].to_bits() ^ 1),
-                _ => hard[random.usize(..hard.len())],
+                1 => f64::from_bits(values[index].to_bits() ^ 1),
+                _ => edge_cases[random.usize(..edge_cases.len())],
             };
         }
         let batch = batch(vec![Arc::new(floats(values))]);
-        let back = block(&RowsByRun::of_batch(&batch)).to_batch().expect("readable");
-        assert_eq!(bits(back.column(0)), bits(batch.column(0)), "seed {seed}");
+        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        assert_eq!(bits(decoded.column(0)), bits(batch.column(0)), "seed {seed}");
     }
-    for value in hard {
+    for value in edge_cases {
         let batch = batch(vec![Arc::new(floats([value, 0.1]))]);
-        let back = block(&RowsByRun::of_batch(&batch)).to_batch().expect("readable");
-        assert_eq!(bits(back.column(0)), bits(batch.column(0)), "{value}");
+        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        assert_eq!(bits(decoded.column(0)), bits(batch.column(0)), "{value}");
     }
 }
 
 #[test]
-fn integers_at_their_ends() {
+fn extreme_integers_round_trip() {
     check(Int64Array::from(vec![i64::MIN, i64::MAX, 0, -1]));
     check(Int64Array::from(vec![i64::MIN, i64::MIN + 3600]));
     check(Int64Array::from(vec![i64::MIN, i64::MAX - 1208]));
@@ -124,36 +124,36 @@ fn integers_at_their_ends() {
 }
 
 #[test]
-fn what_lies_under_a_null_does_not_matter() {
+fn ignores_values_in_null_slots() {
     let nulls = NullBuffer::from(vec![true, false, true]);
     let wide = Int64Array::new(vec![1, i64::MAX, 3].into(), Some(nulls.clone()));
     let batch = batch(vec![Arc::new(wide), Arc::new(Float64Array::new(vec![0.5, f64::NAN, 0.1].into(), Some(nulls)))]);
-    assert_eq!(block(&RowsByRun::of_batch(&batch)).to_batch().expect("readable"), batch);
+    assert_eq!(block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable"), batch);
 }
 
-fn dictionary<K: ArrowDictionaryKeyType>(texts: &[&str], keys: &[Option<usize>]) -> DictionaryArray<K> {
+fn dictionary<K: ArrowDictionaryKeyType>(strings: &[&str], keys: &[Option<usize>]) -> DictionaryArray<K> {
     let keys: PrimitiveArray<K> = keys.iter().map(|key| key.map(K::Native::usize_as)).collect();
-    DictionaryArray::try_new(keys, Arc::new(StringArray::from(texts.to_vec()))).expect("valid keys")
+    DictionaryArray::try_new(keys, Arc::new(StringArray::from(strings.to_vec()))).expect("valid keys")
 }
 
 #[test]
-fn texts_come_back_and_only_those_that_are_used() {
-    let texts = ["unused", "Crescent City", "", "é", "Crescent City"];
+fn strings_round_trip_without_unused_dictionary_values() {
+    let strings = ["unused", "Crescent City", "", "é", "Crescent City"];
     let keys = [Some(1), Some(3), None, Some(2), Some(4), Some(1)];
-    fn one<K: ArrowDictionaryKeyType>(texts: &[&str], keys: &[Option<usize>]) {
-        let batch = batch(vec![Arc::new(dictionary::<K>(texts, keys))]);
-        let back = block(&RowsByRun::of_batch(&batch)).to_batch().expect("readable");
-        assert_eq!(back, batch);
-        assert_eq!(back.column(0).as_dictionary::<K>().values().len(), 4);
+    fn check_key_type<K: ArrowDictionaryKeyType>(strings: &[&str], keys: &[Option<usize>]) {
+        let batch = batch(vec![Arc::new(dictionary::<K>(strings, keys))]);
+        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        assert_eq!(decoded, batch);
+        assert_eq!(decoded.column(0).as_dictionary::<K>().values().len(), 4);
     }
-    one::<Int8Type>(&texts, &keys);
-    one::<Int16Type>(&texts, &keys);
-    one::<Int32Type>(&texts, &keys);
-    one::<Int64Type>(&texts, &keys);
-    one::<UInt8Type>(&texts, &keys);
-    one::<UInt16Type>(&texts, &keys);
-    one::<UInt32Type>(&texts, &keys);
-    one::<UInt64Type>(&texts, &keys);
+    check_key_type::<Int8Type>(&strings, &keys);
+    check_key_type::<Int16Type>(&strings, &keys);
+    check_key_type::<Int32Type>(&strings, &keys);
+    check_key_type::<Int64Type>(&strings, &keys);
+    check_key_type::<UInt8Type>(&strings, &keys);
+    check_key_type::<UInt16Type>(&strings, &keys);
+    check_key_type::<UInt32Type>(&strings, &keys);
+    check_key_type::<UInt64Type>(&strings, &keys);
     check(dictionary::<Int32Type>(&[], &[None, None]));
     let (first, last) = ("a", "b");
     let nulls = StringArray::from(vec![Some(first), None, Some(last)]);
@@ -161,7 +161,7 @@ fn texts_come_back_and_only_those_that_are_used() {
 }
 
 #[test]
-fn types_without_a_form_of_their_own_come_back_too() {
+fn other_types_round_trip_as_arrow_ipc() {
     check(StringViewArray::from(vec![Some("a"), None, Some("a text that does not fit into a view of its own")]));
     check(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)]));
     check(Date32Array::from(vec![Some(18_492), None]));
@@ -169,7 +169,7 @@ fn types_without_a_form_of_their_own_come_back_too() {
 }
 
 #[test]
-fn columns_by_run_come_back_row_by_row() {
+fn run_encoded_columns_expand_to_rows() {
     for seed in 0..100 {
         let mut random = Rng::with_seed(seed);
         let runs: Vec<u32> = (0..random.usize(0..20)).map(|_| random.u32(1..30)).collect();
@@ -177,7 +177,7 @@ fn columns_by_run_come_back_row_by_row() {
         let nullable = |random: &mut Rng, n: usize| {
             (0..n).map(|_| (random.u8(0..4) > 0).then(|| random.usize(0..4))).collect::<Vec<_>>()
         };
-        let of_runs: Vec<ArrayRef> = vec![
+        let run_columns: Vec<ArrayRef> = vec![
             Arc::new(floats((0..runs.len()).map(|run| 40.0 + run as f64 / 7.0))),
             Arc::new(dictionary::<Int32Type>(&["PM2.5", "PM10", "OZONE", "NO2"], &nullable(&mut random, runs.len()))),
             Arc::new(
@@ -186,28 +186,27 @@ fn columns_by_run_come_back_row_by_row() {
             Arc::new(nullable(&mut random, runs.len()).into_iter().map(|n| n.map(|n| n > 1)).collect::<BooleanArray>()),
         ];
         let by_row: ArrayRef = Arc::new(Int64Array::from_iter_values((0..rows).map(|_| random.i64(0..1_000))));
-        let places: Vec<u32> =
+        let run_indices: Vec<u32> =
             runs.iter().enumerate().flat_map(|(run, rows)| std::iter::repeat_n(run as u32, *rows as usize)).collect();
-        let places = PrimitiveArray::<UInt32Type>::from(places);
+        let run_indices = PrimitiveArray::<UInt32Type>::from(run_indices);
         let mut expected = vec![Arc::clone(&by_row)];
-        expected.extend(of_runs.iter().map(|column| take(column, &places, None).expect("places of runs")));
+        expected.extend(run_columns.iter().map(|column| take(column, &run_indices, None).expect("valid run indices")));
         let expected = batch(expected);
         let columns =
-            std::iter::once(BlockColumn::Rows(by_row)).chain(of_runs.into_iter().map(BlockColumn::Runs)).collect();
+            std::iter::once(BlockColumn::Rows(by_row)).chain(run_columns.into_iter().map(BlockColumn::Runs)).collect();
         let packed = block(&RowsByRun { schema: expected.schema(), rows, runs, columns });
         assert_eq!((packed.rows(), packed.to_batch().expect("readable")), (rows, expected), "seed {seed}");
     }
 }
 
-/// The same numbers by their places in a table and one by one: the same rows, and where some row has the ends of the
-/// table the same bytes.
+/// Encoding dictionary codes directly yields the same rows as encoding the decoded values, in no more bytes.
 #[test]
-fn numbers_of_a_table_come_back_as_if_looked_up() {
+fn dictionary_codes_round_trip_as_their_values() {
     let decimals: ArrayRef = Arc::new(floats((0..300).map(|tenth| f64::from(tenth - 20) / 10.0)));
     let tables: Vec<ArrayRef> = vec![
         Arc::clone(&decimals),
-        Arc::new(floats((0..200).map(|place| f64::from(place) / 1e6 + 40.0))),
-        // What has no decimal form is looked up.
+        Arc::new(floats((0..200).map(|index| f64::from(index) / 1e6 + 40.0))),
+        // Values without an exact decimal representation are decoded before they are written.
         Arc::new(floats([-0.5, -0.0, 0.1, 1.0 / 3.0, 7.0, f64::INFINITY, f64::NAN])),
         Arc::new(
             TimestampSecondArray::from_iter_values((0..24).map(|hour| 1_597_017_600 + 3600 * hour))
@@ -218,39 +217,44 @@ fn numbers_of_a_table_come_back_as_if_looked_up() {
         decimals.slice(7, 1),
         decimals.slice(0, 0),
     ];
-    for (at, table) in tables.iter().enumerate() {
+    for (table_index, table) in tables.iter().enumerate() {
         for seed in 0..40 {
             let mut random = Rng::with_seed(seed);
             let nulls = usize::from(table.is_empty() || random.bool());
             let from = random.usize(0..=table.len() / 2);
-            let places: Vec<u16> =
+            let codes: Vec<u16> =
                 (0..random.usize(0..90)).map(|_| random.usize(from..table.len().max(from) + nulls) as u16).collect();
-            let placed = DictionaryCodes { table: Arc::clone(table), places };
-            let looked_up = batch(vec![placed.look_up().expect("places of the table")]);
-            let (schema, rows) = (looked_up.schema(), looked_up.num_rows());
-            let placed = RowsByRun { schema, rows, runs: Vec::new(), columns: vec![BlockColumn::Codes(placed)] };
-            let bytes = packed(&placed);
-            assert_eq!(block(&placed).to_batch().expect("readable"), looked_up, "table {at} seed {seed}");
-            let as_rows = packed(&RowsByRun::of_batch(&looked_up));
-            assert!(bytes.len() <= as_rows.len(), "table {at} seed {seed}: {} and {}", bytes.len(), as_rows.len());
+            let column = DictionaryCodes { table: Arc::clone(table), codes };
+            let decoded = batch(vec![column.decode().expect("valid codes")]);
+            let (schema, rows) = (decoded.schema(), decoded.num_rows());
+            let input = RowsByRun { schema, rows, runs: Vec::new(), columns: vec![BlockColumn::Codes(column)] };
+            let bytes = packed(&input);
+            assert_eq!(block(&input).to_batch().expect("readable"), decoded, "table {table_index} seed {seed}");
+            let as_rows = packed(&RowsByRun::from_batch(&decoded));
+            assert!(
+                bytes.len() <= as_rows.len(),
+                "table {table_index} seed {seed}: {} and {}",
+                bytes.len(),
+                as_rows.len()
+            );
         }
     }
 }
 
-/// Any parts of any blocks as one batch, whatever forms their columns have.
+/// Arbitrary parts of arbitrary blocks decode to one batch, whichever encodings their columns use.
 #[test]
-fn parts_of_several_blocks_are_one_batch() {
+fn decodes_parts_of_several_blocks_as_one_batch() {
     for seed in 0..200 {
         let mut random = Rng::with_seed(seed);
         let names = |seed: usize| ["a", "é", "", "ccc", "dd"].map(|name| format!("{name}{}", seed % 3));
-        let made = |random: &mut Rng, seed: usize| {
+        let random_block = |random: &mut Rng, seed: usize| {
             let runs: Vec<u32> = (0..random.usize(1..8)).map(|_| random.u32(1..9)).collect();
             let rows = runs.iter().sum::<u32>() as usize;
             let keys = |random: &mut Rng, count: usize| {
                 (0..count).map(|_| (random.u8(0..5) > 0).then(|| random.usize(0..5))).collect::<Vec<_>>()
             };
-            let texts = names(seed);
-            let texts = texts.each_ref().map(String::as_str);
+            let strings = names(seed);
+            let strings = strings.each_ref().map(String::as_str);
             let scale = [10.0, 1e6, 3.0][random.usize(..3)];
             let columns: Vec<BlockColumn> = vec![
                 BlockColumn::Rows(Arc::new(Int16Array::from_iter(
@@ -258,10 +262,10 @@ fn parts_of_several_blocks_are_one_batch() {
                 ))),
                 BlockColumn::Rows(Arc::new(floats((0..rows).map(|row| row as f64 / scale)))),
                 BlockColumn::Runs(Arc::new(floats((0..runs.len()).map(|run| run as f64 / scale)))),
-                BlockColumn::Rows(Arc::new(dictionary::<Int32Type>(&texts, &keys(random, rows)))),
-                BlockColumn::Runs(Arc::new(dictionary::<Int32Type>(&texts, &keys(random, runs.len())))),
-                // Together they may have more texts than keys of 8 bits tell apart.
-                BlockColumn::Runs(Arc::new(dictionary::<Int8Type>(&texts, &keys(random, runs.len())))),
+                BlockColumn::Rows(Arc::new(dictionary::<Int32Type>(&strings, &keys(random, rows)))),
+                BlockColumn::Runs(Arc::new(dictionary::<Int32Type>(&strings, &keys(random, runs.len())))),
+                // The combined dictionaries may have more strings than 8-bit keys can address.
+                BlockColumn::Runs(Arc::new(dictionary::<Int8Type>(&strings, &keys(random, runs.len())))),
                 BlockColumn::Runs(Arc::new(BooleanArray::from_iter(
                     keys(random, runs.len()).iter().map(|n| n.map(|n| n > 2)),
                 ))),
@@ -272,50 +276,50 @@ fn parts_of_several_blocks_are_one_batch() {
                     keys(random, runs.len()).iter().map(|n| n.map(|n| n as i8)),
                 ))),
             ];
-            let field = |(place, column): (usize, &BlockColumn)| {
+            let field = |(index, column): (usize, &BlockColumn)| {
                 let (BlockColumn::Rows(values) | BlockColumn::Runs(values)) = column else {
-                    unreachable!("made above")
+                    unreachable!("the test creates no dictionary-code columns")
                 };
-                Field::new(format!("c{place}"), values.data_type().clone(), true)
+                Field::new(format!("c{index}"), values.data_type().clone(), true)
             };
             let schema = Arc::new(Schema::new(columns.iter().enumerate().map(field).collect::<Vec<_>>()));
             block(&RowsByRun { schema, rows, runs, columns })
         };
-        let blocks: Vec<RowBlock> = (0..random.usize(1..40)).map(|seed| made(&mut random, seed)).collect();
+        let blocks: Vec<RowBlock> = (0..random.usize(1..40)).map(|seed| random_block(&mut random, seed)).collect();
         let schema = Arc::clone(blocks[0].schema());
-        let found: Vec<read::Block<'_>> =
-            blocks.iter().map(|block| read::Block::find(block.bytes(), &schema).expect("a block")).collect();
+        let parsed: Vec<read::Block<'_>> =
+            blocks.iter().map(|block| read::Block::parse(block.bytes(), &schema).expect("a block")).collect();
         let (mut parts, mut expected) = (Vec::new(), Vec::new());
-        for (found, block) in found.iter().zip(&blocks) {
+        for (parsed, block) in parsed.iter().zip(&blocks) {
             let start = if random.bool() { 0 } else { random.usize(0..=block.rows()) };
             let end = if random.bool() { block.rows() } else { random.usize(start..=block.rows()) };
-            parts.push(found.part(start..end));
+            parts.push(parsed.part(start..end));
             expected.push(block.to_batch().expect("readable").slice(start, end - start));
         }
         let joined = decode::batch(&parts, &schema).expect("one batch");
-        let spelled_column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
-            Some(_) => arrow::compute::cast(column, &arrow::datatypes::DataType::Utf8).expect("texts"),
+        let plain_column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
+            Some(_) => arrow::compute::cast(column, &arrow::datatypes::DataType::Utf8).expect("strings"),
             None => Arc::clone(column),
         };
-        let spelled = |rows: &RecordBatch| batch(rows.columns().iter().map(spelled_column).collect());
-        let expected: Vec<RecordBatch> = expected.iter().map(spelled).collect();
+        let plain = |rows: &RecordBatch| batch(rows.columns().iter().map(plain_column).collect());
+        let expected: Vec<RecordBatch> = expected.iter().map(plain).collect();
         let expected = arrow::compute::concat_batches(&expected[0].schema(), &expected).expect("one schema");
-        assert_eq!(spelled(&joined), expected, "seed {seed}");
+        assert_eq!(plain(&joined), expected, "seed {seed}");
     }
 }
 
 #[test]
-fn rows_without_columns_keep_their_number() {
+fn preserves_row_count_without_columns() {
     let schema = Arc::new(Schema::empty());
     let rows = RowsByRun { schema: Arc::clone(&schema), rows: 7, runs: Vec::new(), columns: Vec::new() };
     assert_eq!(block(&rows).to_batch().expect("readable").num_rows(), 7);
 }
 
-/// A block is proven or refused; a proven one can be read.
+/// Returns whether the block passes validation. If it does, asserts that it decodes.
 fn open_and_read(bytes: Vec<u8>, schema: &SchemaRef) -> bool {
     match RowBlock::open(bytes.into(), schema) {
         Ok(packed) => {
-            assert_eq!(packed.to_batch().expect("it was proven").num_rows(), packed.rows());
+            assert_eq!(packed.to_batch().expect("a validated block decodes").num_rows(), packed.rows());
             true
         }
         Err(_) => false,
@@ -323,7 +327,7 @@ fn open_and_read(bytes: Vec<u8>, schema: &SchemaRef) -> bool {
 }
 
 #[test]
-fn what_was_proven_can_be_read_whatever_was_changed() {
+fn mutated_block_is_rejected_or_decodes() {
     let keys: Vec<Option<usize>> = (0..60).map(|row| (row % 7 > 0).then_some(row % 3)).collect();
     let rows = RowsByRun {
         schema: Arc::new(Schema::new(vec![
@@ -348,10 +352,10 @@ fn what_was_proven_can_be_read_whatever_was_changed() {
     let bytes = packed(&rows);
     assert!(open_and_read(bytes.clone(), &rows.schema));
     for length in 0..bytes.len() {
-        assert!(!open_and_read(bytes[..length].to_vec(), &rows.schema), "cut at {length}");
+        assert!(!open_and_read(bytes[..length].to_vec(), &rows.schema), "truncated to {length} bytes");
     }
-    assert!(!open_and_read([bytes.as_slice(), &[0]].concat(), &rows.schema), "a byte more");
-    let (mut proven, mut refused) = (0, 0);
+    assert!(!open_and_read([bytes.as_slice(), &[0]].concat(), &rows.schema), "one trailing byte");
+    let (mut accepted, mut rejected) = (0, 0);
     for seed in 0..20_000 {
         let mut random = Rng::with_seed(seed);
         let mut changed = bytes.clone();
@@ -360,47 +364,47 @@ fn what_was_proven_can_be_read_whatever_was_changed() {
             changed[at] = if random.bool() { random.u8(..) } else { changed[at] ^ 1 << random.u8(..8) };
         }
         match open_and_read(changed, &rows.schema) {
-            true => proven += 1,
-            false => refused += 1,
+            true => accepted += 1,
+            false => rejected += 1,
         }
     }
-    assert!(proven > 1_000 && refused > 1_000, "{proven} proven, {refused} refused");
+    assert!(accepted > 1_000 && rejected > 1_000, "{accepted} accepted, {rejected} rejected");
 }
 
 #[test]
-fn what_few_bytes_claim_is_not_believed() {
+fn rejects_invalid_header() {
     let batch = batch(vec![Arc::new(Int64Array::from(vec![7; 1_000]))]);
-    let good = packed(&RowsByRun::of_batch(&batch));
-    let mut claims = good.clone();
-    claims[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
-    let refused = RowBlock::open(claims.into(), &batch.schema()).expect_err("4 billion rows in 60 bytes");
-    assert!(refused.to_string().contains("4294967295 rows"), "{refused}");
+    let good = packed(&RowsByRun::from_batch(&batch));
+    let mut huge_row_count = good.clone();
+    huge_row_count[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
+    let error = RowBlock::open(huge_row_count.into(), &batch.schema()).expect_err("4 billion rows in 60 bytes");
+    assert!(error.to_string().contains("4294967295 rows"), "{error}");
     let mut other_version = good.clone();
     other_version[3] += 1;
-    let refused = RowBlock::open(other_version.into(), &batch.schema()).expect_err("another version");
-    assert!(refused.to_string().contains("another version"), "{refused}");
+    let error = RowBlock::open(other_version.into(), &batch.schema()).expect_err("another version");
+    assert!(error.to_string().contains("another version"), "{error}");
     let renamed = Arc::new(Schema::new(vec![Field::new("other", arrow::datatypes::DataType::Int64, true)]));
-    let refused = RowBlock::open(good.into(), &renamed).expect_err("another column");
-    assert!(refused.to_string().contains("its columns are others"), "{refused}");
+    let error = RowBlock::open(good.into(), &renamed).expect_err("another column");
+    assert!(error.to_string().contains("its columns are others"), "{error}");
 }
 
 #[test]
-fn a_message_is_read_some_blocks_at_a_time_and_held_to_its_count() {
+fn incremental_decoding_checks_row_count() {
     use crate::Chunk;
     use crate::encoding::Encoding;
 
     let all = batch(vec![Arc::new(Int64Array::from_iter_values(0..100))]);
-    let pieces = (0..10).map(|tenth| block(&RowsByRun::of_batch(&all.slice(tenth * 10, 10))).into()).collect();
-    let chunk = Chunk { index: 0, is_last: true, pieces };
+    let slices = (0..10).map(|tenth| block(&RowsByRun::from_batch(&all.slice(tenth * 10, 10))).into()).collect();
+    let chunk = Chunk { index: 0, is_last: true, slices };
     let (bytes, mut metas) = message::PackedEncoding.message(&[chunk], &all.schema()).expect("a message");
-    for announced in [100, 99, 101, 90] {
-        metas[0].rows = announced;
+    for declared in [100, 99, 101, 90] {
+        metas[0].rows = declared;
         let mut rows = message::PackedRows::new(bytes.clone(), &metas);
         for start in [0, 30, 60] {
             assert_eq!(rows.next_batch(&all.schema(), 25).expect("readable"), all.slice(start, 30));
         }
         assert!(!rows.is_empty());
         let last = rows.next_batch(&all.schema(), 25).ok();
-        assert_eq!(last, (announced == 100).then(|| all.slice(90, 10)), "{announced} were announced");
+        assert_eq!(last, (declared == 100).then(|| all.slice(90, 10)), "the metadata declares {declared} rows");
     }
 }

@@ -1,8 +1,9 @@
-//! Makes a block.
+//! Encodes a block.
 //!
-//! Layout: [`MAGIC`], rows (u32), runs (u32), digest of the columns (u64), the rows of each run as
-//! [`integers`](super::integers), then every column: its form with flags (u8), with nulls the validity bits of its values
-//! (one bit each, least significant first), then what its form says. All numbers begin with their least significant byte.
+//! A block starts with [`MAGIC`], the row count (u32), the run count (u32), the schema digest (u64) and the run
+//! lengths, encoded as [`integers`](super::integers). Each column follows as an encoding byte with flags (u8), a
+//! validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All numbers
+//! are little-endian.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use arrow::datatypes::{
     TimeUnit, TimestampSecondType,
 };
 use arrow::error::ArrowError;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
 use super::integers::{self, Integer};
 use super::{
@@ -24,50 +25,52 @@ use super::{
 };
 use crate::encoding::ipc_stream::write_batch;
 
-/// Decimal digits behind the point that are tried: measurements have one, places six.
+/// The decimal places to try, each with its scale factor. Measurements have one place, and coordinates have six.
 const SCALES: [(u8, f64); 2] = [(1, 10.0), (6, 1e6)];
 
 pub(super) fn block(rows: &RowsByRun) -> Result<Vec<u8>, ArrowError> {
     if rows.rows > BLOCK_ROWS_MAX {
-        let message = format!("{} rows for a block; at most {BLOCK_ROWS_MAX} fit", rows.rows);
+        let message = format!("cannot encode {} rows in one block; the limit is {BLOCK_ROWS_MAX}", rows.rows);
         return Err(ArrowError::InvalidArgumentError(message));
     }
-    // About what a row takes; a vector that has to grow now and then is no harm.
+    // The capacity is an estimate; an occasional reallocation is harmless.
     let mut out = Vec::with_capacity(1024 + rows.rows * 12 + rows.runs.len() * 64);
     out.extend_from_slice(&MAGIC);
-    out.extend_from_slice(&in_32_bits(rows.rows).to_le_bytes());
-    out.extend_from_slice(&in_32_bits(rows.runs.len()).to_le_bytes());
+    out.extend_from_slice(&to_u32(rows.rows).to_le_bytes());
+    out.extend_from_slice(&to_u32(rows.runs.len()).to_le_bytes());
     out.extend_from_slice(&columns_digest(&rows.schema).to_le_bytes());
     integers::write(&rows.runs, None, &mut out);
-    for (place, column) in rows.columns.iter().enumerate() {
+    for (index, column) in rows.columns.iter().enumerate() {
         match column {
-            BlockColumn::Rows(values) => write_column(values, 0, &rows.schema, place, &mut out)?,
-            BlockColumn::Runs(values) => write_column(values, BY_RUN, &rows.schema, place, &mut out)?,
-            BlockColumn::Codes(placed) if write_placed(placed, &mut out) => {}
-            BlockColumn::Codes(placed) => write_column(&placed.look_up()?, 0, &rows.schema, place, &mut out)?,
+            BlockColumn::Rows(values) => write_column(values, 0, &rows.schema, index, &mut out)?,
+            BlockColumn::Runs(values) => write_column(values, BY_RUN, &rows.schema, index, &mut out)?,
+            BlockColumn::Codes(codes) if try_write_codes(codes, &mut out) => {}
+            BlockColumn::Codes(codes) => write_column(&codes.decode()?, 0, &rows.schema, index, &mut out)?,
         }
     }
     Ok(out)
 }
 
-/// Writes numbers without looking them up; false, having written nothing, if they have no form for it.
+/// Writes a dictionary-encoded column without decoding it. Returns `false`, having written nothing, if that is not
+/// possible.
 ///
-/// Only the part of the table that some row has is looked at: between its ends may lie numbers that none has, and if
-/// one of those does not fit a form that the others would, they are looked up after all.
-fn write_placed(placed: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
-    let none = placed.table.len();
-    let there = placed.places.iter().map(|place| usize::from(*place)).filter(|place| *place < none);
-    let (first, last) = there.fold((none, 0), |(first, last), place| (first.min(place), last.max(place)));
-    if first == none {
+/// Only the part of the table between the smallest and largest referenced codes is examined. It may include
+/// unreferenced values. If one of those does not fit the encoding that suits the others, the caller must decode the
+/// column after all.
+fn try_write_codes(column: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
+    let null_code = column.table.len();
+    let non_null_codes = column.codes.iter().map(|code| usize::from(*code)).filter(|code| *code < null_code);
+    let (first, last) = non_null_codes.fold((null_code, 0), |(first, last), code| (first.min(code), last.max(code)));
+    if first == null_code {
         return false;
     }
-    let table = placed.table.slice(first, last - first + 1);
-    let (form, digits, numbers) = match table.data_type() {
+    let table = column.table.slice(first, last - first + 1);
+    let (encoding, digits, numbers) = match table.data_type() {
         DataType::Float64 => {
             let values = table.as_primitive::<Float64Type>().values();
-            let whole = |(digits, scale): (u8, f64)| Some((digits, whole_numbers(values, scale)?));
-            let Some((digits, whole)) = SCALES.into_iter().find_map(whole) else { return false };
-            (ColumnEncoding::Decimals, Some(digits), whole.into_iter().map(i64::from).collect::<Vec<i64>>())
+            let try_scale = |(digits, scale): (u8, f64)| Some((digits, scale_to_integers(values, scale)?));
+            let Some((digits, scaled)) = SCALES.into_iter().find_map(try_scale) else { return false };
+            (ColumnEncoding::Decimals, Some(digits), scaled.into_iter().map(i64::from).collect::<Vec<i64>>())
         }
         DataType::Int16 => (ColumnEncoding::Integers, None, widened::<Int16Type>(&table)),
         DataType::Int64 => (ColumnEncoding::Integers, None, widened::<Int64Type>(&table)),
@@ -76,18 +79,18 @@ fn write_placed(placed: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
         }
         _ => return false,
     };
-    match placed.places.iter().any(|place| usize::from(*place) >= none) {
-        false => out.push(form as u8),
+    match column.codes.iter().any(|code| usize::from(*code) >= null_code) {
+        false => out.push(encoding as u8),
         true => {
-            out.push(form as u8 | HAS_NULLS);
-            let count = placed.places.len();
-            let bits = BooleanBuffer::collect_bool(count, |row| usize::from(placed.places[row]) < none);
+            out.push(encoding as u8 | HAS_NULLS);
+            let count = column.codes.len();
+            let bits = BooleanBuffer::collect_bool(count, |row| usize::from(column.codes[row]) < null_code);
             out.extend_from_slice(&bits.inner().as_slice()[..count.div_ceil(8)]);
         }
     }
     out.extend(digits);
-    // One past the end stays past it.
-    integers::write_placed(&numbers, placed.places.iter().map(|place| usize::from(*place).wrapping_sub(first)), out);
+    // The null code remains out of bounds after the subtraction.
+    integers::write_codes(&numbers, column.codes.iter().map(|code| usize::from(*code).wrapping_sub(first)), out);
     true
 }
 
@@ -102,7 +105,7 @@ fn write_column(
     values: &ArrayRef,
     flags: u8,
     schema: &Schema,
-    place: usize,
+    index: usize,
     out: &mut Vec<u8>,
 ) -> Result<(), ArrowError> {
     match values.data_type() {
@@ -111,34 +114,36 @@ fn write_column(
         DataType::Int32 => integers::<Int32Type>(values, flags, out),
         DataType::Int64 => integers::<Int64Type>(values, flags, out),
         DataType::Timestamp(TimeUnit::Second, _) => integers::<TimestampSecondType>(values, flags, out),
-        DataType::Float64 => floats(values.as_primitive(), flags, out),
-        DataType::Dictionary(_, texts) if **texts == DataType::Utf8 && !has_null_texts(values) => {
+        DataType::Float64 => write_floats(values.as_primitive(), flags, out),
+        DataType::Dictionary(_, value_type)
+            if **value_type == DataType::Utf8 && !has_null_dictionary_values(values) =>
+        {
             downcast_dictionary_array!(
-                values => dictionary(values, flags, out),
-                _ => unreachable!("its type is that of a dictionary")
+                values => write_dictionary(values, flags, out),
+                _ => unreachable!("the data type was matched as a dictionary")
             );
         }
         _ => {
-            let alone = RecordBatch::try_new(Arc::new(schema.project(&[place])?), vec![Arc::clone(values)])?;
-            let stream = write_batch(&alone)?;
+            let single_column = RecordBatch::try_new(Arc::new(schema.project(&[index])?), vec![Arc::clone(values)])?;
+            let stream = write_batch(&single_column)?;
             out.push(ColumnEncoding::Ipc as u8 | flags);
-            out.extend_from_slice(&in_32_bits(stream.len()).to_le_bytes());
+            out.extend_from_slice(&to_u32(stream.len()).to_le_bytes());
             out.extend_from_slice(&stream);
         }
     }
     Ok(())
 }
 
-fn has_null_texts(values: &ArrayRef) -> bool {
+fn has_null_dictionary_values(values: &ArrayRef) -> bool {
     values.as_any_dictionary().values().null_count() > 0
 }
 
-/// The form, and which values are there.
-fn head(form: ColumnEncoding, flags: u8, values: &dyn Array, out: &mut Vec<u8>) {
+/// Writes the encoding byte and, if there are nulls, the validity bitmap.
+fn write_column_header(encoding: ColumnEncoding, flags: u8, values: &dyn Array, out: &mut Vec<u8>) {
     match values.nulls().filter(|nulls| nulls.null_count() > 0) {
-        None => out.push(form as u8 | flags),
+        None => out.push(encoding as u8 | flags),
         Some(nulls) => {
-            out.push(form as u8 | flags | HAS_NULLS);
+            out.push(encoding as u8 | flags | HAS_NULLS);
             let bits = nulls.inner().sliced();
             out.extend_from_slice(&bits.as_slice()[..nulls.len().div_ceil(8)]);
         }
@@ -150,88 +155,89 @@ where
     T::Native: Integer,
 {
     let values: &PrimitiveArray<T> = values.as_primitive();
-    head(ColumnEncoding::Integers, flags, values, out);
-    meaningful(values, values.values(), out);
+    write_column_header(ColumnEncoding::Integers, flags, values, out);
+    write_non_null(values, values.values(), out);
 }
 
-/// Writes the numbers of the values that are there.
-fn meaningful<T: Integer>(values: &dyn Array, numbers: &[T], out: &mut Vec<u8>) {
+/// Writes `numbers`, ignoring the positions at which `values` is null.
+fn write_non_null<T: Integer>(values: &dyn Array, numbers: &[T], out: &mut Vec<u8>) {
     match values.nulls().filter(|nulls| nulls.null_count() > 0) {
         None => integers::write(numbers, None, out),
-        Some(nulls) => integers::write(numbers, Some(&|place| nulls.is_null(place)), out),
+        Some(nulls) => integers::write(numbers, Some(&|index| nulls.is_null(index)), out),
     }
 }
 
-fn floats(values: &PrimitiveArray<Float64Type>, flags: u8, out: &mut Vec<u8>) {
+fn write_floats(values: &PrimitiveArray<Float64Type>, flags: u8, out: &mut Vec<u8>) {
     let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
     for (digits, scale) in SCALES {
-        let whole = match nulls {
-            None => whole_numbers(values.values(), scale),
+        let scaled = match nulls {
+            None => scale_to_integers(values.values(), scale),
             Some(nulls) => {
-                let shown = |(place, value): (usize, &f64)| if nulls.is_null(place) { 0.0 } else { *value };
-                whole_numbers(&values.values().iter().enumerate().map(shown).collect::<Vec<_>>(), scale)
+                let zero_if_null = |(index, value): (usize, &f64)| if nulls.is_null(index) { 0.0 } else { *value };
+                scale_to_integers(&values.values().iter().enumerate().map(zero_if_null).collect::<Vec<_>>(), scale)
             }
         };
-        if let Some(whole) = whole {
-            head(ColumnEncoding::Decimals, flags, values, out);
+        if let Some(scaled) = scaled {
+            write_column_header(ColumnEncoding::Decimals, flags, values, out);
             out.push(digits);
-            meaningful(values, &whole, out);
+            write_non_null(values, &scaled, out);
             return;
         }
     }
-    head(ColumnEncoding::Floats, flags, values, out);
+    write_column_header(ColumnEncoding::Floats, flags, values, out);
     for value in values.values() {
         out.extend_from_slice(&value.to_bits().to_le_bytes());
     }
 }
 
-/// The values as whole numbers of 1 / `scale`, if dividing these by it gives every value back to the last bit.
+/// Multiplies the values by `scale` and rounds them to integers. Returns `None` unless dividing by `scale` restores
+/// every value exactly.
 ///
-/// Rounding is done by adding a number so large that the sum has no digits behind the point left, which processors do
-/// several at a time; whatever comes of values too large for it, the comparison finds.
-fn whole_numbers(values: &[f64], scale: f64) -> Option<Vec<i32>> {
-    const LARGE: f64 = 6_755_399_441_055_744.0;
-    const AT_ONCE: usize = 512;
-    let mut whole = Vec::with_capacity(values.len());
-    for part in values.chunks(AT_ONCE) {
-        let start = whole.len();
-        // The low half of the sum's bits is the rounded number.
-        whole.extend(part.iter().map(|value| (value * scale + LARGE).to_bits() as i32));
+/// Rounding adds a constant so large that the sum has no fractional bits, an operation that vectorizes. Values that are
+/// too large for this method fail the comparison.
+fn scale_to_integers(values: &[f64], scale: f64) -> Option<Vec<i32>> {
+    const ROUNDING_BIAS: f64 = 6_755_399_441_055_744.0;
+    const BATCH_VALUES: usize = 512;
+    let mut scaled = Vec::with_capacity(values.len());
+    for part in values.chunks(BATCH_VALUES) {
+        let start = scaled.len();
+        // The low 32 bits of the sum hold the rounded value.
+        scaled.extend(part.iter().map(|value| (value * scale + ROUNDING_BIAS).to_bits() as i32));
         let differs =
-            |(whole, value): (&i32, &f64)| u64::from((f64::from(*whole) / scale).to_bits() != value.to_bits());
-        if whole[start..].iter().zip(part).map(differs).sum::<u64>() > 0 {
+            |(integer, value): (&i32, &f64)| u64::from((f64::from(*integer) / scale).to_bits() != value.to_bits());
+        if scaled[start..].iter().zip(part).map(differs).sum::<u64>() > 0 {
             return None;
         }
     }
-    Some(whole)
+    Some(scaled)
 }
 
-/// Texts: how many (u32), the bytes of each as numbers, all their bytes, then for each value the place of its text.
-/// Only texts that some value uses, in the order of their first use.
-fn dictionary<K: ArrowDictionaryKeyType>(values: &DictionaryArray<K>, flags: u8, out: &mut Vec<u8>) {
+/// Writes a string dictionary column: the number of strings (u32), their lengths as encoded integers, their bytes, and
+/// one key per value. Only referenced strings are written, in order of first use.
+fn write_dictionary<K: ArrowDictionaryKeyType>(values: &DictionaryArray<K>, flags: u8, out: &mut Vec<u8>) {
     const UNUSED: u32 = u32::MAX;
-    head(ColumnEncoding::Texts, flags, values, out);
-    let texts: &StringArray = values.values().as_string();
-    let mut places = vec![UNUSED; texts.len()];
+    write_column_header(ColumnEncoding::Strings, flags, values, out);
+    let strings: &StringArray = values.values().as_string();
+    let mut new_keys = vec![UNUSED; strings.len()];
     let mut used = Vec::new();
     let keys = values.keys();
-    let mut place_of = |key: usize| {
-        if places[key] == UNUSED {
-            places[key] = in_32_bits(used.len());
+    let mut remap = |key: usize| {
+        if new_keys[key] == UNUSED {
+            new_keys[key] = to_u32(used.len());
             used.push(key);
         }
-        places[key]
+        new_keys[key]
     };
-    // Under a null lies any key at all, also one past the end.
+    // The key of a null row is arbitrary and may be out of bounds.
     let keys: Vec<u32> = match keys.nulls().filter(|nulls| nulls.null_count() > 0) {
-        None => keys.values().iter().map(|key| place_of(key.as_usize())).collect(),
-        Some(_) => keys.iter().map(|key| key.map_or(0, |key| place_of(key.as_usize()))).collect(),
+        None => keys.values().iter().map(|key| remap(key.as_usize())).collect(),
+        Some(_) => keys.iter().map(|key| key.map_or(0, |key| remap(key.as_usize()))).collect(),
     };
-    let lengths: Vec<u32> = used.iter().map(|text| in_32_bits(texts.value(*text).len())).collect();
-    out.extend_from_slice(&in_32_bits(used.len()).to_le_bytes());
+    let lengths: Vec<u32> = used.iter().map(|index| to_u32(strings.value(*index).len())).collect();
+    out.extend_from_slice(&to_u32(used.len()).to_le_bytes());
     integers::write(&lengths, None, out);
-    for text in used {
-        out.extend_from_slice(texts.value(text).as_bytes());
+    for index in used {
+        out.extend_from_slice(strings.value(index).as_bytes());
     }
-    meaningful(values, &keys, out);
+    write_non_null(values, &keys, out);
 }

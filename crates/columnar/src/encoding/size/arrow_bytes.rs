@@ -1,4 +1,4 @@
-//! What values take as Arrow.
+//! Upper bounds on the size of values in Arrow format.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, OffsetSizeTrait};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, FieldRef, SchemaRef};
 
-/// What a value takes as Arrow, if that is the same for all of its type.
+/// Returns the size in bytes of one value, or `None` if the type has a variable width.
 pub(in crate::encoding) fn arrow_fixed_bytes(data_type: &DataType) -> Option<u64> {
     match data_type {
         DataType::Null => Some(0),
@@ -16,7 +16,7 @@ pub(in crate::encoding) fn arrow_fixed_bytes(data_type: &DataType) -> Option<u64
     }
 }
 
-/// What each value takes as Arrow, with everything that lies within it.
+/// Returns the size in bytes of each value, including nested values.
 pub(in crate::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
     if let Some(bytes) = arrow_fixed_bytes(values.data_type()) {
         return vec![bytes; values.len()];
@@ -26,7 +26,7 @@ pub(in crate::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
         DataType::LargeUtf8 => lengths(values.as_string::<i64>().offsets()),
         DataType::Binary => lengths(values.as_binary::<i32>().offsets()),
         DataType::LargeBinary => lengths(values.as_binary::<i64>().offsets()),
-        // Of a view the lowest four bytes are the length.
+        // The low four bytes of a view hold the length.
         DataType::Utf8View => values.as_string_view().views().iter().map(|view| 17 + u64::from(*view as u32)).collect(),
         DataType::BinaryView => {
             values.as_binary_view().views().iter().map(|view| 17 + u64::from(*view as u32)).collect()
@@ -46,25 +46,25 @@ pub(in crate::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
             items(values.as_map().offsets(), &entries)
         }
         DataType::FixedSizeList(_, size) => {
-            let each = arrow_value_bytes(values.as_fixed_size_list().values());
+            let item_bytes = arrow_value_bytes(values.as_fixed_size_list().values());
             match usize::try_from(*size) {
-                Ok(size @ 1..) => each.chunks(size).map(|items| 1 + items.iter().sum::<u64>()).collect(),
+                Ok(size @ 1..) => item_bytes.chunks(size).map(|items| 1 + items.iter().sum::<u64>()).collect(),
                 _ => vec![1; values.len()],
             }
         }
         DataType::Struct(_) => {
             let mut bytes = vec![1; values.len()];
             for column in values.as_struct().columns() {
-                bytes.iter_mut().zip(arrow_value_bytes(column)).for_each(|(sum, own)| *sum += own);
+                bytes.iter_mut().zip(arrow_value_bytes(column)).for_each(|(sum, field_bytes)| *sum += field_bytes);
             }
             bytes
         }
-        // Rare, and not divided by the writer: each row brings all of it.
+        // The IPC writer does not slice these rare types, so each row is charged for the whole array.
         _ => vec![values.get_array_memory_size() as u64; values.len()],
     }
 }
 
-/// What a dictionary's key takes.
+/// Returns the size in bytes of a dictionary key.
 pub(super) fn key_bytes(key: &DataType) -> u64 {
     key.primitive_width().unwrap_or(8) as u64
 }
@@ -74,13 +74,13 @@ fn lengths<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>) -> Vec<u64> {
 }
 
 fn items<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>, values: &ArrayRef) -> Vec<u64> {
-    let each = arrow_value_bytes(values);
-    let of_list = |ends: &[O]| each[ends[0].as_usize()..ends[1].as_usize()].iter().sum::<u64>();
-    offsets.windows(2).map(|ends| 1 + size_of::<O>() as u64 + of_list(ends)).collect()
+    let item_bytes = arrow_value_bytes(values);
+    let list_bytes = |ends: &[O]| item_bytes[ends[0].as_usize()..ends[1].as_usize()].iter().sum::<u64>();
+    offsets.windows(2).map(|ends| 1 + size_of::<O>() as u64 + list_bytes(ends)).collect()
 }
 
-/// What an Arrow stream says of a chunk beside its values: a place and padding for each of its buffers, and a message
-/// of its own for each dictionary.
+/// Returns the overhead of a chunk in an Arrow stream: metadata and padding for each buffer, and a separate message for
+/// each dictionary.
 pub(in crate::encoding) fn arrow_frame_bytes(schema: &SchemaRef) -> u64 {
     fn buffers(data_type: &DataType) -> u64 {
         match data_type {

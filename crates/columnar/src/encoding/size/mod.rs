@@ -1,14 +1,17 @@
-//! What rows take in a message, known before they are encoded, and where they are divided so that every part fits.
+//! Bounds the encoded size of rows before they are encoded, and splits them so that every part fits in a message.
 //!
-//! Every gRPC library refuses messages above 4 MiB unless told otherwise, and so a client of another language would
-//! lose its answer in the middle. Rows say nothing about bytes: one may have texts of a megabyte. So rows are measured
-//! when they arrive, and divided into *portions*; a chunk takes as many of these, or of their rows, as fit.
+//! gRPC libraries reject messages above 4 MiB by default, so a larger message would abort the result for a client in
+//! another language. A row count does not bound the size, because one row can hold megabytes of strings. Rows are
+//! therefore measured on arrival and split into *portions*. A chunk takes as many portions, or rows of a portion, as
+//! fit.
 //!
-//! A portion has no more than [`PORTION_BYTES`], unless its first row has so much that less than [`BESIDE_ROW_BYTES`]
-//! are left; then it has these beside. So what many rows share, say a long name of an agency, goes along once a portion
-//! and not once a row, however long it is.
+//! A portion has at most [`PORTION_BYTES`] or, if that is more, the size of its first row plus [`EXTRA_PORTION_BYTES`].
+//! A value that many rows share, such as a long agency name, is thus sent once per portion instead of once per row,
+//! however long it is.
 //!
-//! Invariant: rows never take more in their encoding than their [`Size`] says.
+//! Invariant: the encoded size of rows never exceeds their [`Size`].
+//!
+//! [`arrow_bytes`] measures Arrow values, and [`row_sizes`] splits a batch by the sizes of its rows.
 
 mod arrow_bytes;
 mod row_sizes;
@@ -29,62 +32,64 @@ pub(super) use arrow_bytes::arrow_frame_bytes;
 use arrow_bytes::key_bytes;
 use row_sizes::SizedRows;
 
-/// A row that takes more in its encoding is refused. What is left of 4 MiB is for what goes with it: its neighbours,
-/// the schema, the footer.
+/// The maximum encoded size of a row; larger rows are rejected. The rest of the 4 MiB message limit is reserved for
+/// neighboring rows, the schema and the footer.
 pub const ROW_BYTES_MAX: u64 = 3 << 20;
-/// What a portion may have beside its first row, however large that is.
-const BESIDE_ROW_BYTES: u64 = 256 << 10;
-/// The most that a chunk takes, and the chunks of one message together.
-pub const CHUNK_BYTES_MAX: u64 = ROW_BYTES_MAX + BESIDE_ROW_BYTES;
-/// What a portion aims at. Smaller: more to keep account of. Larger: a chunk that ends within one counts more of it
-/// than it has. It is what a batch of the table's rows takes.
+/// The bytes that a portion may hold in addition to its first row, however large that row is.
+const EXTRA_PORTION_BYTES: u64 = 256 << 10;
+/// The maximum encoded size of a chunk, and of all chunks of one message together.
+pub const CHUNK_BYTES_MAX: u64 = ROW_BYTES_MAX + EXTRA_PORTION_BYTES;
+/// The target size of a portion, about that of one batch of table rows. Smaller portions need more bookkeeping. Larger
+/// ones overestimate the size of a chunk that ends inside a portion.
 pub const PORTION_BYTES: u64 = 640 << 10;
-/// Rows of a block that take no more each, by its longest texts, are not looked at one by one.
+/// A block's rows are not measured individually if their bound, computed from the block's longest strings, is at most
+/// this size.
 const ORDINARY_ROW_BYTES: u64 = 2 << 10;
-/// Where no text is, a word for it may be.
+/// The size of `null`, which may be written in place of a string.
 const NULL_BYTES: u64 = 4;
-/// Of a column's name in an error.
+/// The maximum length of a column name in an error message.
 const NAME_CHARS_MAX: usize = 80;
 
-/// The most that any rows of a portion take in a message.
+/// An upper bound on the encoded size of any subset of a portion's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
-    /// They go as they are, in one piece: few take as much as all, and the next chunk in the same message adds nothing.
+    /// The rows are sent unchanged as one unit. A subset costs as much as all of them, and another chunk of them in the
+    /// same message costs nothing.
     Whole(u64),
-    /// They are written anew.
+    /// The rows are re-encoded.
     Rows {
-        /// However few they are.
+        /// The fixed overhead in bytes, independent of the number of rows.
         frame: u64,
-        /// Of every row.
-        each: u64,
-        /// What some rows have beyond that, or share: of all together.
-        others: u64,
-        /// The same of one row.
-        others_of_row: u64,
+        /// The fixed bytes per row.
+        per_row: u64,
+        /// The total bytes of variable-width and shared values in all rows.
+        variable_total: u64,
+        /// The maximum bytes of variable-width and shared values in one row.
+        variable_row_max: u64,
     },
 }
 
 impl Size {
-    /// Of rows that nobody measured: nothing, so that only their number divides them.
-    pub const UNKNOWN: Size = Size::Rows { frame: 0, each: 0, others: 0, others_of_row: 0 };
+    /// The size of unmeasured rows. It is zero, so only the row count limits their chunks.
+    pub const UNKNOWN: Size = Size::Rows { frame: 0, per_row: 0, variable_total: 0, variable_row_max: 0 };
 
-    /// So many of the rows.
-    pub fn of(self, rows: u64) -> u64 {
+    /// Returns the upper bound in bytes for `rows` rows.
+    pub fn bytes_for(self, rows: u64) -> u64 {
         match self {
             Size::Whole(bytes) => bytes,
-            Size::Rows { frame, each, others, others_of_row } => {
-                let others = others.min(rows.saturating_mul(others_of_row));
-                frame.saturating_add(rows.saturating_mul(each)).saturating_add(others)
+            Size::Rows { frame, per_row, variable_total, variable_row_max } => {
+                let others = variable_total.min(rows.saturating_mul(variable_row_max));
+                frame.saturating_add(rows.saturating_mul(per_row)).saturating_add(others)
             }
         }
     }
 
-    /// How many of the rows take no more than so many bytes.
-    pub fn fitting(self, rows: u64, bytes: u64) -> u64 {
+    /// Returns how many of `rows` rows fit in `bytes`, by binary search.
+    pub fn rows_that_fit(self, rows: u64, bytes: u64) -> u64 {
         let (mut fits, mut too_many) = (0, rows + 1);
         while fits + 1 < too_many {
             let middle = fits + (too_many - fits) / 2;
-            match self.of(middle) <= bytes {
+            match self.bytes_for(middle) <= bytes {
                 true => fits = middle,
                 false => too_many = middle,
             }
@@ -93,7 +98,7 @@ impl Size {
     }
 }
 
-/// Rows of a result that fit into one chunk together.
+/// Result rows that fit in one chunk, with a bound on their encoded size.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Portion {
     pub rows: RowSlice,
@@ -118,56 +123,56 @@ impl From<RowBlock> for Portion {
     }
 }
 
-/// What an encoding makes of values, in bytes. It may say too much, never too little. The values are Arrow's own unless
-/// it says otherwise.
+/// Upper bounds on the sizes that an encoding produces, in bytes. Implementations may overestimate but must never
+/// underestimate. The default methods describe Arrow's format.
 pub trait Measure {
-    /// What a chunk takes beside its rows.
+    /// Returns the overhead per chunk.
     fn frame_bytes(&self, schema: &SchemaRef) -> u64 {
         arrow_frame_bytes(schema)
     }
 
-    /// What a row takes beside its values.
+    /// Returns the overhead per row.
     fn row_bytes(&self, schema: &SchemaRef) -> u64 {
-        // A bit for each, whether it is there.
+        // One validity bit per column.
         schema.fields().len().div_ceil(8) as u64
     }
 
-    /// What a value takes, if its type says so.
+    /// Returns the size of one value, or `None` if it varies.
     fn fixed_bytes(&self, data_type: &DataType) -> Option<u64> {
         arrow_bytes::arrow_fixed_bytes(data_type)
     }
 
-    /// What each of these values takes.
+    /// Returns the size of each value.
     fn value_bytes(&self, _field: &FieldRef, values: &ArrayRef) -> Result<Vec<u64>, ArrowError> {
         Ok(arrow_bytes::arrow_value_bytes(values))
     }
 
-    /// Whether a text that many rows have is written for each of them.
-    fn repeats_texts(&self) -> bool {
+    /// Returns whether a dictionary string is written again for every row that references it.
+    fn repeats_strings(&self) -> bool {
         false
     }
 
-    /// What rows that came together take in a chunk beside themselves.
+    /// Returns the overhead per portion in a chunk.
     fn portion_bytes(&self, _schema: &SchemaRef) -> u64 {
         0
     }
 
-    /// Whether a block goes as it is, also where some of its rows are not wanted.
+    /// Returns whether blocks are forwarded unchanged, even if only some of their rows are selected.
     fn sends_blocks(&self) -> bool {
         false
     }
 
-    /// What so many rows of a block take, if that can be told without looking at each.
+    /// Returns the size of `rows` rows of a block, or `None` if they must be measured individually.
     fn size_of_block(&self, block: &RowBlock, rows: usize) -> Option<Size>;
 }
 
-/// Rows that cannot be delivered; trying again does not help.
+/// Rows cannot be delivered to the client. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum TooLarge {
-    /// One of them does not fit into a message.
+    /// A single row does not fit in a message.
     #[error(
-        "a row of the answer takes {bytes} bytes as {encoding}, {column_bytes} of them in column {column}; at most {max} \
-         can be delivered: leave the column out, or ask for a part of it",
+        "a result row takes {bytes} bytes as {encoding}, {column_bytes} of them in column {column}; the limit is \
+             {max} bytes: omit the column or select only part of its value",
         max = ROW_BYTES_MAX
     )]
     Row { bytes: u64, encoding: &'static str, column_bytes: u64, column: String },
@@ -177,33 +182,33 @@ pub enum TooLarge {
     NotEncoded(#[from] EncodeError),
 }
 
-/// Divides rows for an encoding. To be called where computing is in order.
+/// Splits rows into portions for an encoding. This is CPU-intensive, so do not call it on an I/O thread.
 ///
 /// # Errors
-/// A row above [`ROW_BYTES_MAX`]; no row of these is to be delivered then.
+/// Fails if a row exceeds [`ROW_BYTES_MAX`]. None of the rows may then be delivered.
 pub fn portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Vec<Portion>, TooLarge> {
-    let unread = match &rows {
+    let block_size = match &rows {
         RowSlice::Packed { block, rows: count, .. } => encoding.size_of_block(block, *count),
         RowSlice::Batch(_) => None,
     };
-    if let Some(size) = unread {
+    if let Some(size) = block_size {
         return Ok(vec![Portion { rows, size }]);
     }
     let batch = rows.to_batch()?;
     let portions = SizedRows::new(&batch, encoding)?.parts(PORTION_BYTES).into_iter().map(|part| {
-        let own = batch.slice(part.rows.start, part.rows.len());
-        let size = match part.size.of(1) > ROW_BYTES_MAX {
-            true => Size::Whole(row_bytes(&own, encoding)?),
+        let slice = batch.slice(part.rows.start, part.rows.len());
+        let size = match part.size.bytes_for(1) > ROW_BYTES_MAX {
+            true => Size::Whole(row_bytes(&slice, encoding)?),
             false => part.size,
         };
-        Ok(Portion { rows: own.into(), size })
+        Ok(Portion { rows: slice.into(), size })
     });
     portions.collect()
 }
 
-/// What a single row takes, found out by encoding it: measuring may have counted too much.
+/// Returns the exact size of a single row by encoding it, because the measured bound may be an overestimate.
 fn row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, TooLarge> {
-    let chunk = Chunk { index: 0, pieces: vec![row.clone().into()], is_last: true };
+    let chunk = Chunk { index: 0, slices: vec![row.clone().into()], is_last: true };
     let bytes = encoding.chunk(&chunk, &row.schema())?.len() as u64;
     if bytes <= ROW_BYTES_MAX {
         return Ok(bytes);
@@ -218,37 +223,43 @@ fn row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, TooLarge
     Err(TooLarge::Row { bytes, encoding: encoding.name(), column_bytes, column })
 }
 
-/// Divides rows for an encoding: none of the parts has much more than so many bytes, unless a single row does.
+/// Splits a batch into row ranges whose encoded size is not much above `bytes_max`, unless a single row is larger.
 ///
 /// # Errors
-/// None that is not a fault of ours.
+/// Fails only because of an internal bug.
 pub fn parts(batch: &RecordBatch, encoding: &dyn Encoding, bytes_max: u64) -> Result<Vec<Range<usize>>, ArrowError> {
     let parts = SizedRows::new(batch, encoding)?.parts(bytes_max);
     Ok(parts.into_iter().map(|part| part.rows).collect())
 }
 
-/// What the rows of a block take at most, by the longest of its texts; `None` if that is much, or nobody can say.
-pub(super) fn of_ordinary_block(block: &RowBlock, encoding: &dyn Encoding) -> Option<Size> {
-    let (mut each, mut others, mut others_of_row) = (encoding.row_bytes(block.schema()), 0, 0);
-    for (field, texts) in block.schema().fields().iter().zip(block.texts().ok()?) {
-        let Some(texts) = texts else {
-            each += encoding.fixed_bytes(field.data_type())?;
+/// Bounds the size of a block's rows from its longest strings. Returns `None` if the bound is unknown or exceeds
+/// [`ORDINARY_ROW_BYTES`] per row.
+pub(super) fn estimate_block(block: &RowBlock, encoding: &dyn Encoding) -> Option<Size> {
+    let (mut per_row, mut variable_total, mut variable_row_max) = (encoding.row_bytes(block.schema()), 0, 0);
+    for (field, dictionary) in block.schema().fields().iter().zip(block.dictionaries().ok()?) {
+        let Some(strings) = dictionary else {
+            per_row += encoding.fixed_bytes(field.data_type())?;
             continue;
         };
         let plain = Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8));
-        let bytes = encoding.value_bytes(&plain, &texts).ok()?;
+        let bytes = encoding.value_bytes(&plain, &strings).ok()?;
         let longest = bytes.iter().copied().max().unwrap_or(0).max(NULL_BYTES);
-        match encoding.repeats_texts() {
-            true => each += longest,
+        match encoding.repeats_strings() {
+            true => per_row += longest,
             false => {
-                each += match field.data_type() {
+                per_row += match field.data_type() {
                     DataType::Dictionary(key, _) => key_bytes(key),
                     _ => return None,
                 };
-                others += bytes.iter().sum::<u64>();
-                others_of_row += longest;
+                variable_total += bytes.iter().sum::<u64>();
+                variable_row_max += longest;
             }
         }
     }
-    (each + others_of_row <= ORDINARY_ROW_BYTES).then_some(Size::Rows { frame: 0, each, others, others_of_row })
+    (per_row + variable_row_max <= ORDINARY_ROW_BYTES).then_some(Size::Rows {
+        frame: 0,
+        per_row,
+        variable_total,
+        variable_row_max,
+    })
 }

@@ -1,4 +1,4 @@
-//! Rows whose bytes are known one by one, and how they are divided.
+//! Measures each row of a batch and splits the batch by size.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,32 +8,32 @@ use arrow::datatypes::Field;
 use arrow::error::ArrowError;
 
 use super::arrow_bytes::key_bytes;
-use super::{BESIDE_ROW_BYTES, ROW_BYTES_MAX, Size};
+use super::{EXTRA_PORTION_BYTES, ROW_BYTES_MAX, Size};
 use crate::encoding::Encoding;
 
-/// Rows whose bytes are known one by one.
+/// The encoded size of each row of a batch.
 pub(super) struct SizedRows {
     rows: usize,
-    /// Of a part.
+    /// The fixed overhead per part, in bytes.
     frame: u64,
-    /// Of every row.
-    each: u64,
-    varied: Vec<VaryingSize>,
+    /// The fixed bytes per row.
+    per_row: u64,
+    variable_columns: Vec<VaryingSize>,
 }
 
-/// What is not the same in every row of a column.
+/// The sizes of a column whose values vary in size.
 enum VaryingSize {
     ByRow(Vec<u64>),
-    /// Texts of a dictionary, each counted once a part.
+    /// Dictionary values, each counted once per part.
     Shared {
         keys: Vec<usize>,
         bytes: Vec<u64>,
-        /// For each the number of the last part that has it.
+        /// For each value, the number of the last part in which it was counted.
         counted: Vec<u32>,
     },
 }
 
-/// Some rows, one after the other.
+/// A range of rows and its size bound.
 pub(super) struct SizedPart {
     pub rows: Range<usize>,
     pub size: Size,
@@ -41,41 +41,47 @@ pub(super) struct SizedPart {
 
 impl SizedRows {
     pub fn new(batch: &RecordBatch, encoding: &dyn Encoding) -> Result<SizedRows, ArrowError> {
-        let (mut each, mut varied) = (encoding.row_bytes(&batch.schema()), Vec::new());
+        let (mut per_row, mut variable_columns) = (encoding.row_bytes(&batch.schema()), Vec::new());
         for (field, values) in batch.schema().fields().iter().zip(batch.columns()) {
             if let Some(bytes) = encoding.fixed_bytes(field.data_type()) {
-                each += bytes;
+                per_row += bytes;
                 continue;
             }
-            match values.as_any_dictionary_opt().filter(|_| !encoding.repeats_texts()) {
-                None => varied.push(VaryingSize::ByRow(encoding.value_bytes(field, values)?)),
+            match values.as_any_dictionary_opt().filter(|_| !encoding.repeats_strings()) {
+                None => variable_columns.push(VaryingSize::ByRow(encoding.value_bytes(field, values)?)),
                 Some(dictionary) => {
-                    each += key_bytes(dictionary.keys().data_type());
+                    per_row += key_bytes(dictionary.keys().data_type());
                     if dictionary.values().is_empty() {
                         continue;
                     }
                     let plain = Arc::new(Field::new(field.name(), dictionary.values().data_type().clone(), true));
                     let bytes = encoding.value_bytes(&plain, dictionary.values())?;
                     let counted = vec![0; bytes.len()];
-                    varied.push(VaryingSize::Shared { keys: dictionary.normalized_keys(), bytes, counted });
+                    variable_columns.push(VaryingSize::Shared { keys: dictionary.normalized_keys(), bytes, counted });
                 }
             }
         }
-        Ok(SizedRows { rows: batch.num_rows(), frame: encoding.portion_bytes(&batch.schema()), each, varied })
+        Ok(SizedRows {
+            rows: batch.num_rows(),
+            frame: encoding.portion_bytes(&batch.schema()),
+            per_row,
+            variable_columns,
+        })
     }
 
-    /// What a row adds to the part of this number beyond what each has, and what it would take alone.
+    /// Adds a row to part number `part`. Returns the variable bytes that it adds to the part, and those that it would
+    /// need on its own.
     fn add(&mut self, row: usize, part: u32) -> (u64, u64) {
-        let (mut added, mut alone) = (0, 0);
-        for varied in &mut self.varied {
-            match varied {
+        let (mut added, mut standalone) = (0, 0);
+        for column in &mut self.variable_columns {
+            match column {
                 VaryingSize::ByRow(bytes) => {
                     added += bytes[row];
-                    alone += bytes[row];
+                    standalone += bytes[row];
                 }
                 VaryingSize::Shared { keys, bytes, counted } => {
                     let key = keys[row];
-                    alone += bytes[key];
+                    standalone += bytes[key];
                     if counted[key] != part {
                         counted[key] = part;
                         added += bytes[key];
@@ -83,37 +89,37 @@ impl SizedRows {
                 }
             }
         }
-        (added, alone)
+        (added, standalone)
     }
 
-    /// None of them has more bytes, unless its first row leaves less than [`BESIDE_ROW_BYTES`]: then it has these
-    /// beside.
+    /// Splits the rows into parts. A part has at most `bytes_max` bytes or, if that is more, the size of its first row
+    /// plus [`EXTRA_PORTION_BYTES`].
     pub fn parts(mut self, bytes_max: u64) -> Vec<SizedPart> {
-        let (frame, each) = (self.frame, self.each);
+        let (frame, per_row) = (self.frame, self.per_row);
         let (mut parts, mut number): (Vec<SizedPart>, u32) = (Vec::new(), 1);
-        // Of the part that is open.
-        let (mut start, mut others, mut others_of_row, mut first) = (0, 0, 0, 0);
-        let close = |rows: Range<usize>, others, others_of_row| SizedPart {
+        // The state of the current part.
+        let (mut start, mut others, mut others_of_row, mut first_row_bytes) = (0, 0, 0, 0);
+        let close = |rows: Range<usize>, variable_total, variable_row_max| SizedPart {
             rows,
-            size: Size::Rows { frame, each, others, others_of_row },
+            size: Size::Rows { frame, per_row, variable_total, variable_row_max },
         };
         for row in 0..self.rows {
-            let (mut added, alone) = self.add(row, number);
-            let bytes = (row + 1 - start) as u64 * each + others + added;
-            let is_too_much = bytes > bytes_max && bytes - first > BESIDE_ROW_BYTES;
-            // One that may be too large for a message is to be looked at alone.
-            let is_giant = frame + first.max(alone + each) > ROW_BYTES_MAX;
-            if row > start && (is_too_much || is_giant) {
+            let (mut added, standalone) = self.add(row, number);
+            let bytes = (row + 1 - start) as u64 * per_row + others + added;
+            let is_full = bytes > bytes_max && bytes - first_row_bytes > EXTRA_PORTION_BYTES;
+            // A row that may exceed the message limit gets its own part, so that it can be measured exactly.
+            let may_be_oversized = frame + first_row_bytes.max(standalone + per_row) > ROW_BYTES_MAX;
+            if row > start && (is_full || may_be_oversized) {
                 parts.push(close(start..row, others, others_of_row));
                 number += 1;
                 (start, others, others_of_row) = (row, 0, 0);
                 added = self.add(row, number).0;
             }
             if row == start {
-                first = added + each;
+                first_row_bytes = added + per_row;
             }
             others += added;
-            others_of_row = others_of_row.max(alone);
+            others_of_row = others_of_row.max(standalone);
         }
         parts.push(close(start..self.rows, others, others_of_row));
         parts

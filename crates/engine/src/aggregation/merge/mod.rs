@@ -1,8 +1,11 @@
-//! Brings the partial states of all zones together: one row a group.
+//! Merges the partial aggregates of all zones into one row per group.
 //!
-//! Keys are numbered as they are first seen, each column for itself; a group is a pair of a number before and the next
-//! key's. What is added up gives the same bits in any order; the groups come out in the order in which they were first
-//! seen.
+//! Each key column assigns ids to its values in order of first appearance. Groups are built one key at a time: a group
+//! is a pair of a group over the preceding keys and an id of the next key. Aggregate values are bit-identical for any
+//! input order. Groups are returned in order of first appearance.
+//!
+//! - `pairs` assigns group ids to such pairs.
+//! - `regroup` rolls groups up to fewer keys.
 
 mod pairs;
 mod regroup;
@@ -19,76 +22,77 @@ use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{OpenState, StateKind, exact_cast, of_numbers};
-use pairs::{Pairs, places_needed};
+use super::{BoundState, StateKind, exact_cast, from_numbers};
+use pairs::{Pairs, slots_needed};
 
 pub use regroup::{ResultColumn, ValuesTotal};
 
-/// Of a hash table of keys: an entry, its byte of control, and an eighth that stays free.
+/// The bytes per entry in a hash table of keys: the entry, its control byte, and the eighth of the table that stays
+/// free.
 const KEY_ENTRY_BYTES: usize = 29;
 
-/// What a state ends as.
+/// The final aggregate that is computed from a partial state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Total {
     Count,
-    /// Of floats.
+    /// The sum of floats.
     Sum,
-    /// Of floats.
+    /// The mean of floats.
     Mean,
-    /// Of whole numbers; an error if it does not fit into 64 bits.
-    WholeSum,
+    /// The sum of integers. It is an error if the sum does not fit in 64 bits.
+    IntegerSum,
     Min,
     Max,
 }
 
 impl Total {
-    /// One that a state of this kind can end as, for who merges states and looks at no total.
-    pub fn of(state: &OpenState) -> Total {
+    /// Returns a total that is compatible with `state`, for callers that only merge states and never finalize them.
+    pub fn for_state(state: &BoundState) -> Total {
         match state.kind {
             StateKind::Count => Total::Count,
             StateKind::Sum if state.is_float => Total::Sum,
-            StateKind::Sum => Total::WholeSum,
+            StateKind::Sum => Total::IntegerSum,
             StateKind::Min => Total::Min,
             StateKind::Max => Total::Max,
         }
     }
 
-    /// The state that it needs.
+    /// Returns the kind of state that this total is computed from.
     pub fn state(self) -> StateKind {
         match self {
             Total::Count => StateKind::Count,
-            Total::Sum | Total::Mean | Total::WholeSum => StateKind::Sum,
+            Total::Sum | Total::Mean | Total::IntegerSum => StateKind::Sum,
             Total::Min => StateKind::Min,
             Total::Max => StateKind::Max,
         }
     }
 }
 
-/// The groups so far.
+/// A hash aggregation over partial states.
 #[derive(Debug)]
 pub struct Merge {
     keys: Vec<DistinctKeys>,
-    /// For each key after the first, the group of each pair.
+    /// The group ids for each key after the first.
     pairs: Vec<Pairs>,
     totals: Vec<Column>,
     groups: usize,
 }
 
-/// The values of one key, numbered.
+/// The distinct values of one key column, each with an id.
 #[derive(Debug)]
 enum DistinctKeys {
-    Texts {
+    Strings {
         ids: HashMap<Arc<str>, u32>,
-        texts: Vec<Option<Arc<str>>>,
-        /// The number of NULL.
+        strings: Vec<Option<Arc<str>>>,
+        /// The id of NULL.
         null: Option<u32>,
-        /// All of them, once groups are asked for.
-        spelled: OnceLock<ArrayRef>,
-        /// What the texts take, here and there.
-        text_bytes: usize,
-        /// The dictionary that was read last, and the numbers of those of its texts that were met: zones of a partition
-        /// share one.
-        known: Option<(ArrayRef, Vec<Option<u32>>)>,
+        /// All strings as an Arrow array, built when groups are first read.
+        array: OnceLock<ArrayRef>,
+        /// The bytes that the strings occupy in `strings` and `array` together.
+        string_bytes: usize,
+        /// The most recent input dictionary, and the ids of the entries seen so far. The zones of a partition share one
+        /// dictionary.
+        last_dictionary: Option<(ArrayRef, Vec<Option<u32>>)>,
     },
     Numbers {
         ids: HashMap<Option<i64>, u32>,
@@ -96,7 +100,7 @@ enum DistinctKeys {
     },
 }
 
-/// One total, by group.
+/// The accumulators of one aggregate, indexed by group.
 #[derive(Debug)]
 enum Column {
     Counts(Vec<i64>),
@@ -104,21 +108,21 @@ enum Column {
         is_mean: bool,
         sums: Vec<(i64, ExactFloatSum)>,
     },
-    Wholes(Vec<(i64, i128)>),
+    Integers(Vec<(i64, i128)>),
     Extremes {
         is_min: bool,
-        found: Vec<Option<i64>>,
+        extremes: Vec<Option<i64>>,
     },
-    /// Of groups by fewer keys; nothing is added to them.
-    Texts(Vec<Option<Arc<str>>>),
+    /// The minimum or maximum string of each rolled-up group. States are never added to this column.
+    Strings(Vec<Option<Arc<str>>>),
 }
 
-/// The number of a value, the next one if it is new.
-fn number_of<K: Eq + std::hash::Hash + Clone>(ids: &mut HashMap<K, u32>, values: &mut Vec<K>, value: K) -> u32 {
+/// Returns the id of `value`, assigning the next id if the value is new.
+fn intern<K: Eq + std::hash::Hash + Clone>(ids: &mut HashMap<K, u32>, values: &mut Vec<K>, value: K) -> u32 {
     match ids.entry(value) {
-        Entry::Occupied(known) => *known.get(),
+        Entry::Occupied(entry) => *entry.get(),
         Entry::Vacant(new) => {
-            // As many as there are rows at the most, and a node holds fewer than 2^32.
+            // There is at most one id per row, and a node stores fewer than 2^32 rows.
             let id = values.len() as u32;
             values.push(new.key().clone());
             *new.insert(id)
@@ -127,15 +131,15 @@ fn number_of<K: Eq + std::hash::Hash + Clone>(ids: &mut HashMap<K, u32>, values:
 }
 
 impl DistinctKeys {
-    fn of(data_type: &DataType) -> DistinctKeys {
+    fn new(data_type: &DataType) -> DistinctKeys {
         match data_type {
-            DataType::Dictionary(..) => DistinctKeys::Texts {
+            DataType::Dictionary(..) => DistinctKeys::Strings {
                 ids: HashMap::default(),
-                texts: Vec::new(),
+                strings: Vec::new(),
                 null: None,
-                spelled: OnceLock::new(),
-                text_bytes: 0,
-                known: None,
+                array: OnceLock::new(),
+                string_bytes: 0,
+                last_dictionary: None,
             },
             _ => DistinctKeys::Numbers { ids: HashMap::default(), numbers: Vec::new() },
         }
@@ -145,44 +149,45 @@ impl DistinctKeys {
         match self {
             DistinctKeys::Numbers { ids, numbers } => {
                 let column = column.as_primitive::<Int64Type>();
-                // The day is the same in all groups of a zone.
+                // Remember the last value, because all groups of a zone have the same date.
                 let mut last = None;
                 let ids = column.iter().map(|number| match last {
                     Some((same, id)) if same == number => id,
-                    _ => last.insert((number, number_of(ids, numbers, number))).1,
+                    _ => last.insert((number, intern(ids, numbers, number))).1,
                 });
                 Ok(ids.collect())
             }
-            DistinctKeys::Texts { ids, texts, null, known, text_bytes, .. } => {
-                let unread = || ArrowError::ComputeError("a key is no dictionary of texts".to_owned());
-                let column = column.as_any_dictionary_opt().ok_or_else(unread)?;
+            DistinctKeys::Strings { ids, strings, null, last_dictionary, string_bytes, .. } => {
+                let type_error = || ArrowError::ComputeError("group key is not a string dictionary".to_owned());
+                let column = column.as_any_dictionary_opt().ok_or_else(type_error)?;
                 let dictionary = column.values();
-                let spelled = dictionary.as_string_opt::<i32>().ok_or_else(unread)?;
-                let (_, met) = match known {
+                let entries = dictionary.as_string_opt::<i32>().ok_or_else(type_error)?;
+                let (_, entry_ids) = match last_dictionary {
                     Some(known) if Arc::ptr_eq(&known.0, dictionary) => known,
-                    _ => known.insert((Arc::clone(dictionary), vec![None; dictionary.len()])),
+                    _ => last_dictionary.insert((Arc::clone(dictionary), vec![None; dictionary.len()])),
                 };
                 let nulls = column.nulls();
-                let places = match dictionary.is_empty() {
-                    // There is nothing that a place could mean, and all rows are NULL.
+                let codes = match dictionary.is_empty() {
+                    // An empty dictionary has no valid codes, so all rows are NULL.
                     true => vec![0; column.len()],
                     false => column.normalized_keys(),
                 };
-                let rows = places.into_iter().enumerate().map(|(row, place)| {
-                    if nulls.is_some_and(|nulls| nulls.is_null(row)) || spelled.is_null(place) {
+                let rows = codes.into_iter().enumerate().map(|(row, code)| {
+                    if nulls.is_some_and(|nulls| nulls.is_null(row)) || entries.is_null(code) {
                         return *null.get_or_insert_with(|| {
-                            texts.push(None);
-                            texts.len() as u32 - 1
+                            strings.push(None);
+                            strings.len() as u32 - 1
                         });
                     }
-                    *met[place].get_or_insert_with(|| match ids.entry_ref(spelled.value(place)) {
-                        EntryRef::Occupied(known) => *known.get(),
+                    *entry_ids[code].get_or_insert_with(|| match ids.entry_ref(entries.value(code)) {
+                        EntryRef::Occupied(entry) => *entry.get(),
                         EntryRef::Vacant(new) => {
-                            let text: Arc<str> = Arc::from(spelled.value(place));
-                            // With two counts here, with an offset there.
-                            *text_bytes += 2 * text.len() + 20;
-                            texts.push(Some(Arc::clone(&text)));
-                            let id = texts.len() as u32 - 1;
+                            let text: Arc<str> = Arc::from(entries.value(code));
+                            // The string is stored twice: in an `Arc` with two reference counts, and in the array with
+                            // an offset.
+                            *string_bytes += 2 * text.len() + 20;
+                            strings.push(Some(Arc::clone(&text)));
+                            let id = strings.len() as u32 - 1;
                             *new.insert_with_key(text, id)
                         }
                     })
@@ -194,71 +199,72 @@ impl DistinctKeys {
 
     fn len(&self) -> usize {
         match self {
-            DistinctKeys::Texts { texts, .. } => texts.len(),
+            DistinctKeys::Strings { strings, .. } => strings.len(),
             DistinctKeys::Numbers { numbers, .. } => numbers.len(),
         }
     }
 
     fn is_null(&self, id: u32) -> bool {
         match self {
-            DistinctKeys::Texts { null, .. } => *null == Some(id),
+            DistinctKeys::Strings { null, .. } => *null == Some(id),
             DistinctKeys::Numbers { numbers, .. } => numbers[id as usize].is_none(),
         }
     }
 
-    /// The text with this number, if it is one.
-    fn text(&self, id: u32) -> Option<&Arc<str>> {
+    /// Returns the string with this id, or `None` for NULL or a numeric key.
+    fn string(&self, id: u32) -> Option<&Arc<str>> {
         match self {
-            DistinctKeys::Texts { texts, .. } => texts[id as usize].as_ref(),
+            DistinctKeys::Strings { strings, .. } => strings[id as usize].as_ref(),
             DistinctKeys::Numbers { .. } => None,
         }
     }
 
-    /// The values with these numbers.
+    /// Returns the values with these ids as an array of `data_type`.
     fn values(&self, ids: &[u32], data_type: &DataType) -> Result<ArrayRef, ArrowError> {
         match self {
-            DistinctKeys::Texts { texts, null, spelled, .. } => {
-                let spelled = spelled.get_or_init(|| {
+            DistinctKeys::Strings { strings, null, array, .. } => {
+                let entries = array.get_or_init(|| {
                     Arc::new(StringArray::from_iter_values(
-                        texts.iter().map(|text| text.as_deref().unwrap_or_default()),
+                        strings.iter().map(|text| text.as_deref().unwrap_or_default()),
                     ))
                 });
-                let is_text = |id: &u32| Some(*id) != *null;
-                let places: Int32Array = ids.iter().map(|id| Some(*id as i32).filter(|_| is_text(id))).collect();
-                exact_cast(&DictionaryArray::try_new(places, Arc::clone(spelled))?, data_type)
+                let is_valid = |id: &u32| Some(*id) != *null;
+                let codes: Int32Array = ids.iter().map(|id| Some(*id as i32).filter(|_| is_valid(id))).collect();
+                exact_cast(&DictionaryArray::try_new(codes, Arc::clone(entries))?, data_type)
             }
             DistinctKeys::Numbers { numbers, .. } => {
                 let numbers: Int64Array = ids.iter().map(|id| numbers[*id as usize]).collect();
-                of_numbers(&(Arc::new(numbers) as ArrayRef), data_type)
+                from_numbers(&(Arc::new(numbers) as ArrayRef), data_type)
             }
         }
     }
 
-    fn memory_bytes(&self, more: usize) -> usize {
+    fn memory_bytes(&self, additional: usize) -> usize {
         match self {
-            // Beside the texts a pointer of two words in either place. Asked after each zone, so nothing is gone
-            // through here.
-            DistinctKeys::Texts { ids, texts, known, text_bytes, .. } => {
-                let met = known.as_ref().map_or(0, |(_, met)| met.capacity() * 8);
-                text_bytes
-                    + bytes_needed(texts, more)
-                    + places_needed(ids.len(), ids.capacity(), more) * KEY_ENTRY_BYTES
-                    + met
+            // The vector and the hash table each add a two-word pointer per string. This runs after every zone, so it
+            // must not iterate over the strings.
+            DistinctKeys::Strings { ids, strings, last_dictionary, string_bytes, .. } => {
+                let cache_bytes = last_dictionary.as_ref().map_or(0, |(_, cache_bytes)| cache_bytes.capacity() * 8);
+                string_bytes
+                    + bytes_needed(strings, additional)
+                    + slots_needed(ids.len(), ids.capacity(), additional) * KEY_ENTRY_BYTES
+                    + cache_bytes
             }
             DistinctKeys::Numbers { ids, numbers } => {
-                bytes_needed(numbers, more) + places_needed(ids.len(), ids.capacity(), more) * KEY_ENTRY_BYTES
+                bytes_needed(numbers, additional)
+                    + slots_needed(ids.len(), ids.capacity(), additional) * KEY_ENTRY_BYTES
             }
         }
     }
 }
 
 impl Column {
-    fn of(total: Total) -> Column {
+    fn new(total: Total) -> Column {
         match total {
             Total::Count => Column::Counts(Vec::new()),
             Total::Sum | Total::Mean => Column::Floats { is_mean: total == Total::Mean, sums: Vec::new() },
-            Total::WholeSum => Column::Wholes(Vec::new()),
-            Total::Min | Total::Max => Column::Extremes { is_min: total == Total::Min, found: Vec::new() },
+            Total::IntegerSum => Column::Integers(Vec::new()),
+            Total::Min | Total::Max => Column::Extremes { is_min: total == Total::Min, extremes: Vec::new() },
         }
     }
 
@@ -266,49 +272,50 @@ impl Column {
         match self {
             Column::Counts(counts) => counts.resize(groups, 0),
             Column::Floats { sums, .. } => sums.resize(groups, Default::default()),
-            Column::Wholes(sums) => sums.resize(groups, Default::default()),
-            Column::Extremes { found, .. } => found.resize(groups, None),
-            Column::Texts(found) => found.resize(groups, None),
+            Column::Integers(sums) => sums.resize(groups, Default::default()),
+            Column::Extremes { extremes, .. } => extremes.resize(groups, None),
+            Column::Strings(found) => found.resize(groups, None),
         }
     }
 
-    /// Adds the states of some rows, each to its group; takes the columns that are its own.
+    /// Adds each row's state to its group. Consumes only this aggregate's columns from `columns`.
     fn add<'a>(&mut self, groups: &[u32], mut columns: impl Iterator<Item = &'a ArrayRef>) -> Result<(), ArrowError> {
-        let mut next = || columns.next().ok_or_else(|| ArrowError::SchemaError("a state lacks a column".to_owned()));
+        let mut next =
+            || columns.next().ok_or_else(|| ArrowError::SchemaError("partial state is missing a column".to_owned()));
         let rows = groups.iter().map(|group| *group as usize).enumerate();
         match self {
             Column::Counts(counts) => {
-                let added = counts_of(next()?)?;
+                let added = count_values(next()?)?;
                 for (row, group) in rows {
-                    counts[group] = counts[group].checked_add(added[row]).ok_or_else(too_much)?;
+                    counts[group] = counts[group].checked_add(added[row]).ok_or_else(overflow_error)?;
                 }
             }
             Column::Floats { sums, .. } => {
-                let (count, high, low) = (counts_of(next()?)?, whole(next()?)?, whole(next()?)?);
-                let beyond = present(next()?)?.as_primitive::<Float64Type>().values();
+                let (count, high, low) = (count_values(next()?)?, integer_values(next()?)?, integer_values(next()?)?);
+                let inexact_sums = non_null(next()?)?.as_primitive::<Float64Type>().values();
                 for (row, group) in rows {
-                    let units = joined(high[row], low[row]);
-                    sums[group].0 = sums[group].0.checked_add(count[row]).ok_or_else(too_much)?;
-                    sums[group].1.add(ExactFloatSum { units, beyond: beyond[row] });
+                    let units = from_halves(high[row], low[row]);
+                    sums[group].0 = sums[group].0.checked_add(count[row]).ok_or_else(overflow_error)?;
+                    sums[group].1.add(ExactFloatSum { units, inexact: inexact_sums[row] });
                 }
             }
-            Column::Wholes(sums) => {
-                let (count, high, low) = (counts_of(next()?)?, whole(next()?)?, whole(next()?)?);
+            Column::Integers(sums) => {
+                let (count, high, low) = (count_values(next()?)?, integer_values(next()?)?, integer_values(next()?)?);
                 for (row, group) in rows {
-                    let (sum, added) = (&mut sums[group], joined(high[row], low[row]));
-                    sum.0 = sum.0.checked_add(count[row]).ok_or_else(too_much)?;
-                    sum.1 = sum.1.checked_add(added).ok_or_else(too_much)?;
+                    let (sum, added) = (&mut sums[group], from_halves(high[row], low[row]));
+                    sum.0 = sum.0.checked_add(count[row]).ok_or_else(overflow_error)?;
+                    sum.1 = sum.1.checked_add(added).ok_or_else(overflow_error)?;
                 }
             }
-            Column::Extremes { is_min, found } => {
+            Column::Extremes { is_min, extremes } => {
                 let values = next()?.as_primitive::<Int64Type>();
                 for (row, group) in rows.filter(|(row, _)| values.is_valid(*row)) {
                     let value = values.value(row);
-                    let best = found[group].get_or_insert(value);
+                    let best = extremes[group].get_or_insert(value);
                     *best = if *is_min { value.min(*best) } else { value.max(*best) };
                 }
             }
-            Column::Texts(_) => {}
+            Column::Strings(_) => {}
         }
         Ok(())
     }
@@ -323,125 +330,127 @@ impl Column {
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Float64Array>())
             }
-            Column::Wholes(sums) => {
+            Column::Integers(sums) => {
                 let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
                     (0, _) => Ok(None),
                     (_, Ok(sum)) => Ok(Some(sum)),
-                    _ => Err(ArrowError::ArithmeticOverflow(format!("the sum {sum} does not fit into 64 bits"))),
+                    _ => Err(ArrowError::ArithmeticOverflow(format!("sum {sum} is out of range for type bigint"))),
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Result<Int64Array, _>>()?)
             }
-            Column::Extremes { found, .. } => {
-                of_numbers(&(Arc::new(found[groups].iter().copied().collect::<Int64Array>()) as ArrayRef), data_type)?
-            }
-            Column::Texts(found) => {
+            Column::Extremes { extremes, .. } => from_numbers(
+                &(Arc::new(extremes[groups].iter().copied().collect::<Int64Array>()) as ArrayRef),
+                data_type,
+            )?,
+            Column::Strings(found) => {
                 exact_cast(&found[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
             }
         })
     }
 
-    /// The states of all groups, as they were added.
+    /// Returns the states of all groups in the format that `add` accepts.
     fn states(&self) -> Vec<ArrayRef> {
-        let whole = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
+        let int64_array = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
         let sums = |sums: &mut dyn Iterator<Item = (i64, i128)>| {
             let (counts, (high, low)): (_, (_, _)) = sums.map(|(count, sum)| (count, halves(sum))).unzip();
-            vec![whole(counts), whole(high), whole(low)]
+            vec![int64_array(counts), int64_array(high), int64_array(low)]
         };
         match self {
-            Column::Counts(counts) => vec![whole(counts.clone())],
-            Column::Wholes(of_groups) => sums(&mut of_groups.iter().copied()),
+            Column::Counts(counts) => vec![int64_array(counts.clone())],
+            Column::Integers(of_groups) => sums(&mut of_groups.iter().copied()),
             Column::Floats { sums: of_groups, .. } => {
                 let mut columns = sums(&mut of_groups.iter().map(|(count, sum)| (*count, sum.units)));
-                columns.push(Arc::new(Float64Array::from_iter_values(of_groups.iter().map(|(_, sum)| sum.beyond))));
+                columns.push(Arc::new(Float64Array::from_iter_values(of_groups.iter().map(|(_, sum)| sum.inexact))));
                 columns
             }
-            Column::Extremes { found, .. } => vec![Arc::new(found.iter().copied().collect::<Int64Array>())],
-            Column::Texts(_) => Vec::new(),
+            Column::Extremes { extremes, .. } => vec![Arc::new(extremes.iter().copied().collect::<Int64Array>())],
+            Column::Strings(_) => Vec::new(),
         }
     }
 
-    fn memory_bytes(&self, more: usize) -> usize {
+    fn memory_bytes(&self, additional: usize) -> usize {
         match self {
-            Column::Counts(counts) => bytes_needed(counts, more),
-            Column::Floats { sums, .. } => bytes_needed(sums, more),
-            Column::Wholes(sums) => bytes_needed(sums, more),
-            Column::Extremes { found, .. } => bytes_needed(found, more),
-            // The texts themselves belong to the keys.
-            Column::Texts(found) => bytes_needed(found, more),
+            Column::Counts(counts) => bytes_needed(counts, additional),
+            Column::Floats { sums, .. } => bytes_needed(sums, additional),
+            Column::Integers(sums) => bytes_needed(sums, additional),
+            Column::Extremes { extremes, .. } => bytes_needed(extremes, additional),
+            // The strings themselves are counted with the keys.
+            Column::Strings(found) => bytes_needed(found, additional),
         }
     }
 }
 
-/// What a table takes while so many more are added.
-fn bytes_needed<T>(table: &Vec<T>, more: usize) -> usize {
-    places_needed(table.len(), table.capacity(), more) * size_of::<T>()
+/// Returns the peak size of `table` in bytes while `additional` elements are added.
+fn bytes_needed<T>(table: &Vec<T>, additional: usize) -> usize {
+    slots_needed(table.len(), table.capacity(), additional) * size_of::<T>()
 }
 
-/// A column of a state without a gap; another node may say anything.
-fn present(column: &ArrayRef) -> Result<&ArrayRef, ArrowError> {
+/// Checks that a state column has no NULLs. States from other nodes are not trusted.
+fn non_null(column: &ArrayRef) -> Result<&ArrayRef, ArrowError> {
     match column.null_count() {
         0 => Ok(column),
-        gaps => Err(ArrowError::ComputeError(format!("{gaps} partial states lack a number"))),
+        nulls => Err(ArrowError::ComputeError(format!("{nulls} partial states contain an unexpected NULL"))),
     }
 }
 
-fn whole(column: &ArrayRef) -> Result<&[i64], ArrowError> {
-    Ok(present(column)?.as_primitive::<Int64Type>().values())
+fn integer_values(column: &ArrayRef) -> Result<&[i64], ArrowError> {
+    Ok(non_null(column)?.as_primitive::<Int64Type>().values())
 }
 
-fn counts_of(column: &ArrayRef) -> Result<&[i64], ArrowError> {
-    let counts = whole(column)?;
+fn count_values(column: &ArrayRef) -> Result<&[i64], ArrowError> {
+    let counts = integer_values(column)?;
     match counts.iter().find(|count| **count < 0) {
         None => Ok(counts),
-        Some(count) => Err(ArrowError::ComputeError(format!("a partial state counts {count} values"))),
+        Some(count) => Err(ArrowError::ComputeError(format!("partial state has negative count {count}"))),
     }
 }
 
-/// There are not so many rows, nor numbers of 64 bits, on any node: somebody says what is not.
-fn too_much() -> ArrowError {
-    ArrowError::ArithmeticOverflow("partial states add up to more than there can be".to_owned())
+/// Returns the error for an overflow while merging. No node stores enough rows to cause one, so a state must be
+/// invalid.
+fn overflow_error() -> ArrowError {
+    ArrowError::ArithmeticOverflow("invalid partial states: merged count or sum is out of range".to_owned())
 }
 
-/// A sum from its upper and its lower half.
-fn joined(high: i64, low: i64) -> i128 {
+/// Reassembles a sum from its upper and lower 64 bits.
+fn from_halves(high: i64, low: i64) -> i128 {
     i128::from(high) << 64 | i128::from(low as u64)
 }
 
-/// The upper and the lower half of a sum: the inverse of [`joined`].
+/// Splits a sum into its upper and lower 64 bits. The inverse of `from_halves`.
 pub fn halves(sum: i128) -> (i64, i64) {
     ((sum >> 64) as i64, sum as i64)
 }
 
 impl Merge {
-    /// For states of this schema: so many keys, then the columns of these totals.
+    /// Creates a merge for states with the given schema: `keys` key columns, followed by the columns of `totals`.
     pub fn new(states: &SchemaRef, keys: usize, totals: &[Total]) -> Merge {
         let keys: Vec<DistinctKeys> =
-            states.fields().iter().take(keys).map(|field| DistinctKeys::of(field.data_type())).collect();
+            states.fields().iter().take(keys).map(|field| DistinctKeys::new(field.data_type())).collect();
         let pairs = keys.iter().skip(1).map(|_| Pairs::default()).collect();
-        let mut totals: Vec<Column> = totals.iter().map(|total| Column::of(*total)).collect();
-        // Without keys there is a group even of no rows.
+        let mut totals: Vec<Column> = totals.iter().map(|total| Column::new(*total)).collect();
+        // An aggregate without keys has one group even if there are no rows.
         let groups = usize::from(keys.is_empty());
         totals.iter_mut().for_each(|total| total.grow(groups));
         Merge { keys, pairs, totals, groups }
     }
 
-    /// Adds the states of a zone.
+    /// Adds the partial states of a zone.
     ///
     /// # Errors
-    /// For a batch that is not of the schema.
+    /// Fails if the batch does not match the schema.
     pub fn add(&mut self, states: &RecordBatch) -> Result<(), ArrowError> {
         let mut columns = states.columns().iter();
         let mut groups = vec![0; states.num_rows()];
-        for (place, (keys, column)) in self.keys.iter_mut().zip(&mut columns).enumerate() {
+        for (index, (keys, column)) in self.keys.iter_mut().zip(&mut columns).enumerate() {
             let ids = keys.ids(column)?;
-            if place == 0 {
+            if index == 0 {
                 groups = ids;
                 self.groups = keys.len();
                 continue;
             }
-            let pairs = &mut self.pairs[place - 1];
+            let pairs = &mut self.pairs[index - 1];
             for (group, id) in groups.iter_mut().zip(ids) {
-                *group = pairs.number(*group, id);
+                *group = pairs.intern(*group, id);
             }
             self.groups = pairs.parts.len();
         }
@@ -452,33 +461,33 @@ impl Merge {
         Ok(())
     }
 
-    /// How many groups there are.
+    /// Returns the number of groups.
     pub fn len(&self) -> usize {
         self.groups
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no groups.
     pub fn is_empty(&self) -> bool {
         self.groups == 0
     }
 
-    /// These groups as rows with these columns: the keys, then the totals.
+    /// Returns the final rows of `groups`: the keys, followed by the totals.
     ///
     /// # Errors
-    /// For a sum that its column has no place for.
+    /// Fails if a sum is out of range for its column.
     pub fn rows(&self, groups: Range<usize>, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
         let mut columns = self.key_columns(groups.clone(), schema)?;
         let types = schema.fields().iter().skip(self.keys.len()).map(|field| field.data_type());
-        for (total, wanted) in self.totals.iter().zip(types) {
-            columns.push(total.finish(groups.clone(), wanted)?);
+        for (total, data_type) in self.totals.iter().zip(types) {
+            columns.push(total.finish(groups.clone(), data_type)?);
         }
         RecordBatch::try_new(Arc::clone(schema), columns)
     }
 
-    /// All groups as the states of one zone would be: what other nodes, and another merge, can add.
+    /// Returns all groups as partial states, which another merge or node can add like those of a single zone.
     ///
     /// # Errors
-    /// For more texts than the column has codes.
+    /// Fails if a key has more distinct strings than its dictionary type can index.
     pub fn states(&self, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
         let mut columns = self.key_columns(0..self.groups, schema)?;
         columns.extend(self.totals.iter().flat_map(Column::states));
@@ -486,25 +495,25 @@ impl Merge {
     }
 
     fn key_columns(&self, groups: Range<usize>, schema: &SchemaRef) -> Result<Vec<ArrayRef>, ArrowError> {
-        // From the last key to the first: each pair names its group of the keys before.
+        // Walk from the last key to the first. Each pair refers to its group over the preceding keys.
         let mut ids: Vec<Vec<u32>> = Vec::with_capacity(self.keys.len());
-        let mut places: Vec<u32> = groups.map(|group| group as u32).collect();
+        let mut group_ids: Vec<u32> = groups.map(|group| group as u32).collect();
         for Pairs { parts, .. } in self.pairs.iter().rev() {
-            ids.push(places.iter().map(|place| parts[*place as usize].1).collect());
-            places.iter_mut().for_each(|place| *place = parts[*place as usize].0);
+            ids.push(group_ids.iter().map(|group| parts[*group as usize].1).collect());
+            group_ids.iter_mut().for_each(|group| *group = parts[*group as usize].0);
         }
         if !self.keys.is_empty() {
-            ids.push(places);
+            ids.push(group_ids);
         }
         let keys = self.keys.iter().zip(ids.iter().rev()).zip(schema.fields());
         keys.map(|((keys, ids), field)| keys.values(ids, field.data_type())).collect()
     }
 
-    /// What the groups take in memory while so many states are added, at a good guess: to be reserved before.
-    pub fn memory_bytes(&self, more: usize) -> usize {
-        let pairs = self.pairs.iter().map(|pairs| pairs.memory_bytes(more));
-        let keys = self.keys.iter().map(|keys| keys.memory_bytes(more));
-        let totals = self.totals.iter().map(|total| total.memory_bytes(more));
+    /// Estimates the peak memory in bytes while `additional` states are added. Reserve this amount before adding them.
+    pub fn memory_bytes(&self, additional: usize) -> usize {
+        let pairs = self.pairs.iter().map(|pairs| pairs.memory_bytes(additional));
+        let keys = self.keys.iter().map(|keys| keys.memory_bytes(additional));
+        let totals = self.totals.iter().map(|total| total.memory_bytes(additional));
         keys.chain(pairs).chain(totals).sum()
     }
 }
@@ -515,12 +524,17 @@ mod tests {
 
     use super::*;
 
-    /// The state of a mean without keys: so many values, which come to so many tenths.
+    /// Returns the state of a mean without keys, for `count` values that sum to `tenths / 10`.
     fn state(count: Option<i64>, tenths: i64) -> RecordBatch {
-        let whole = |name, number: Option<i64>| (name, Arc::new(Int64Array::from(vec![number])) as ArrayRef);
+        let integer = |name, number: Option<i64>| (name, Arc::new(Int64Array::from(vec![number])) as ArrayRef);
         let beyond = ("beyond", Arc::new(Float64Array::from(vec![0.0])) as ArrayRef);
-        RecordBatch::try_from_iter([whole("count", count), whole("high", Some(tenths)), whole("low", Some(0)), beyond])
-            .unwrap()
+        RecordBatch::try_from_iter([
+            integer("count", count),
+            integer("high", Some(tenths)),
+            integer("low", Some(0)),
+            beyond,
+        ])
+        .unwrap()
     }
 
     fn merged(states: &[RecordBatch]) -> Result<Merge, ArrowError> {
@@ -530,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_asked_for_before_tables_double() {
+    fn memory_estimate_covers_table_growth() {
         let states = |from: i64| {
             let numbers = Arc::new(Int64Array::from_iter_values(from..from + 100)) as ArrayRef;
             RecordBatch::try_from_iter([("key", Arc::clone(&numbers)), ("count", numbers)]).unwrap()
@@ -538,24 +552,24 @@ mod tests {
         let mut merge = Merge::new(&states(0).schema(), 1, &[Total::Count]);
         merge.add(&states(0)).unwrap();
         for from in (100..5_000).step_by(100) {
-            let asked = merge.memory_bytes(100);
+            let estimate = merge.memory_bytes(100);
             merge.add(&states(from)).unwrap();
-            assert!(merge.memory_bytes(0) <= asked, "after {from} groups");
+            assert!(merge.memory_bytes(0) <= estimate, "after {from} groups");
         }
     }
 
     #[test]
-    fn states_that_somebody_made_up_are_refused() {
+    fn rejects_invalid_states() {
         let schema = Arc::new(Schema::new(vec![Field::new("mean", DataType::Float64, true)]));
-        let right = merged(&[state(Some(1), 174), state(Some(1), 176)]).unwrap().rows(0..1, &schema).unwrap();
-        assert_eq!(right.column(0).as_primitive::<Float64Type>().value(0), 17.5);
-        for (made_up, words) in [
+        let valid = merged(&[state(Some(1), 174), state(Some(1), 176)]).unwrap().rows(0..1, &schema).unwrap();
+        assert_eq!(valid.column(0).as_primitive::<Float64Type>().value(0), 17.5);
+        for (invalid, expected) in [
             (vec![state(Some(-1), 0)], "counts -1 values"),
             (vec![state(None, 0)], "lack a number"),
             (vec![state(Some(i64::MAX), 0), state(Some(1), 0)], "more than there can be"),
         ] {
-            let refused = merged(&made_up).map(|merge| merge.len()).unwrap_err().to_string();
-            assert!(refused.contains(words), "{refused}");
+            let error = merged(&invalid).map(|merge| merge.len()).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

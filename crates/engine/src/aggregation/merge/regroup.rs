@@ -1,64 +1,68 @@
-//! Groups by fewer keys than holders grouped by.
+//! Rolls groups up to fewer keys than the scanning nodes grouped by.
 //!
-//! `count(DISTINCT site)` and `min(site_name)` ask which values a group has. So holders group by those columns as well, and
-//! what is asked for follows from which groups there are: it needs no state of its own, and a value that two holders
-//! have is one value.
+//! Aggregates such as `count(DISTINCT site)` and `min(site_name)` depend only on the set of values in a group. Scanning
+//! nodes therefore group by those columns as *extra keys*, and the aggregates are derived from the groups that exist.
+//! They need no state of their own, and a value that occurs on two nodes is counted once.
 
 use arrow::error::ArrowError;
 
 use super::{Column, DistinctKeys, Merge, Total};
 
-/// What becomes of a column of the result.
+/// The source of a result column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResultColumn {
-    /// It follows from the next state.
+    /// Computed from the next partial state.
     State(Total),
-    /// It follows from the values of this further key, counted from 0.
+    /// Computed from the values of the extra key with this zero-based index.
     Values(usize, ValuesTotal),
 }
 
-/// What the values of a further key come to; NULL is none.
+/// An aggregate over the values of an extra key. NULLs are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValuesTotal {
-    /// How many different ones there are.
+    /// The number of distinct values.
     Count,
-    /// The least text, byte by byte.
+    /// The minimum string in byte order.
     Min,
-    /// The greatest.
+    /// The maximum string in byte order.
     Max,
 }
 
 impl Merge {
-    /// The groups by the first so many keys, with these columns. All other keys are further ones.
+    /// Regroups by the first `keys` keys and computes `columns`. The remaining keys are the extra keys.
     ///
     /// # Errors
-    /// For sums and counts that are more than there can be.
-    pub fn by_fewer_keys(mut self, keys: usize, wanted: &[ResultColumn]) -> Result<Merge, ArrowError> {
+    /// Fails if a sum or count overflows.
+    pub fn roll_up(mut self, keys: usize, columns: &[ResultColumn]) -> Result<Merge, ArrowError> {
         if keys == self.keys.len() {
             return Ok(self);
         }
-        let (groups, values) = self.taken_apart(keys);
+        let (groups, values) = self.split_groups(keys);
         let count = self.count_by(keys);
         let mut states = std::mem::take(&mut self.totals).into_iter();
-        for column in wanted {
+        for column in columns {
             let column = match *column {
                 ResultColumn::State(total) => {
-                    let mut merged = Column::of(total);
+                    let mut merged = Column::new(total);
                     merged.grow(count);
                     if let Some(state) = states.next() {
                         merged.add(&groups, state.states().iter())?;
                     }
                     merged
                 }
-                ResultColumn::Values(place, total) => {
-                    let key = &self.keys[keys + place];
-                    let found = groups.iter().copied().zip(values[place].iter().copied());
-                    let found = found.filter(|(_, value)| !key.is_null(*value));
+                ResultColumn::Values(index, total) => {
+                    let key = &self.keys[keys + index];
+                    let pairs = groups.iter().copied().zip(values[index].iter().copied());
+                    let pairs = pairs.filter(|(_, value)| !key.is_null(*value));
                     match total {
-                        // With a single further key no value comes twice.
-                        ValuesTotal::Count => Column::Counts(counted(found, count, values.len() > 1)),
-                        ValuesTotal::Min => Column::Texts(best(found, count, key, |text, best| text < best)),
-                        ValuesTotal::Max => Column::Texts(best(found, count, key, |text, best| text > best)),
+                        // With a single extra key, each value occurs only once per group.
+                        ValuesTotal::Count => Column::Counts(count_distinct(pairs, count, values.len() > 1)),
+                        ValuesTotal::Min => {
+                            Column::Strings(extreme_strings(pairs, count, key, |text, best| text < best))
+                        }
+                        ValuesTotal::Max => {
+                            Column::Strings(extreme_strings(pairs, count, key, |text, best| text > best))
+                        }
                     }
                 }
             };
@@ -70,22 +74,23 @@ impl Merge {
         Ok(self)
     }
 
-    /// What [`Merge::by_fewer_keys`] takes beside the groups while it works, at the most: to be reserved before.
-    pub fn bytes_for_fewer_keys(&self, keys: usize, wanted: &[ResultColumn]) -> usize {
-        /// A sum as a state, which is the widest of all, and once more as a total.
+    /// Returns an upper bound on the additional bytes that [`Merge::roll_up`] needs. Reserve this amount before calling
+    /// it.
+    pub fn roll_up_bytes(&self, keys: usize, columns: &[ResultColumn]) -> usize {
+        /// The size of a sum, which is the widest state, stored once as a state and once as a total.
         const STATE_BYTES: usize = 32 + 48;
-        /// A count, or a text that is shared.
+        /// The size of a count or of a pointer to a shared string.
         const VALUES_BYTES: usize = 16;
         if keys == self.keys.len() {
             return 0;
         }
-        // Of each group its numbers by key, and a pair of them to be sorted.
-        let numbers = (self.keys.len() - keys + 3) * size_of::<u32>();
-        let one_state = if self.totals.is_empty() { 0 } else { STATE_BYTES };
-        self.groups * (numbers + one_state) + self.count_by(keys) * wanted.len() * VALUES_BYTES
+        // Each group needs its key ids, plus one pair of ids for sorting.
+        let id_bytes = (self.keys.len() - keys + 3) * size_of::<u32>();
+        let state_bytes = if self.totals.is_empty() { 0 } else { STATE_BYTES };
+        self.groups * (id_bytes + state_bytes) + self.count_by(keys) * columns.len() * VALUES_BYTES
     }
 
-    /// How many groups the first so many keys make.
+    /// Returns the number of groups over the first `keys` keys.
     fn count_by(&self, keys: usize) -> usize {
         match keys {
             0 => 1,
@@ -94,18 +99,18 @@ impl Merge {
         }
     }
 
-    /// Of each group its group by the first so many keys; and for each further key its value's number.
-    fn taken_apart(&self, keys: usize) -> (Vec<u32>, Vec<Vec<u32>>) {
+    /// Returns, for each group, its parent group over the first `keys` keys and the value id of each extra key.
+    fn split_groups(&self, keys: usize) -> (Vec<u32>, Vec<Vec<u32>>) {
         let mut groups: Vec<u32> = (0..self.groups as u32).collect();
         let mut values = Vec::with_capacity(self.keys.len() - keys);
-        for place in (keys..self.keys.len()).rev() {
-            let Some(before) = place.checked_sub(1) else {
-                // The groups of the first key are its values.
+        for index in (keys..self.keys.len()).rev() {
+            let Some(previous) = index.checked_sub(1) else {
+                // For the first key, group ids equal value ids.
                 let all = vec![0; groups.len()];
                 values.push(std::mem::replace(&mut groups, all));
                 break;
             };
-            let parts = &self.pairs[before].parts;
+            let parts = &self.pairs[previous].parts;
             values.push(groups.iter().map(|group| parts[*group as usize].1).collect());
             groups.iter_mut().for_each(|group| *group = parts[*group as usize].0);
         }
@@ -114,35 +119,35 @@ impl Merge {
     }
 }
 
-fn counted(found: impl Iterator<Item = (u32, u32)>, groups: usize, may_repeat: bool) -> Vec<i64> {
+fn count_distinct(pairs: impl Iterator<Item = (u32, u32)>, groups: usize, may_repeat: bool) -> Vec<i64> {
     let mut counts = vec![0; groups];
     let mut add = |(group, _): (u32, u32)| counts[group as usize] += 1;
     match may_repeat {
-        false => found.for_each(&mut add),
+        false => pairs.for_each(&mut add),
         true => {
-            let mut found: Vec<(u32, u32)> = found.collect();
-            found.sort_unstable();
-            found.dedup();
-            found.into_iter().for_each(&mut add);
+            let mut pairs: Vec<(u32, u32)> = pairs.collect();
+            pairs.sort_unstable();
+            pairs.dedup();
+            pairs.into_iter().for_each(&mut add);
         }
     }
     counts
 }
 
-/// Of each group the text that comes before all others.
-fn best(
-    found: impl Iterator<Item = (u32, u32)>,
+/// Returns each group's first string in the order defined by `is_before`.
+fn extreme_strings(
+    pairs: impl Iterator<Item = (u32, u32)>,
     groups: usize,
     key: &DistinctKeys,
     is_before: impl Fn(&str, &str) -> bool,
 ) -> Vec<Option<std::sync::Arc<str>>> {
-    let mut texts = vec![None; groups];
-    for (group, value) in found {
-        let Some(text) = key.text(value) else { continue };
-        let best = &mut texts[group as usize];
+    let mut strings = vec![None; groups];
+    for (group, value) in pairs {
+        let Some(text) = key.string(value) else { continue };
+        let best = &mut strings[group as usize];
         if best.as_ref().is_none_or(|best: &std::sync::Arc<str>| is_before(text, best)) {
             *best = Some(std::sync::Arc::clone(text));
         }
     }
-    texts
+    strings
 }

@@ -1,9 +1,10 @@
-//! Reads one leaf: assigns its partitions, runs the scans, accepts their zones, asks again for what is missing.
+//! Reads one leaf: assigns its partitions to replicas, runs the scans, accepts their zones and retries missing ones.
 //!
-//! An attempt is one assignment. Between attempts only unanswered zones are asked for, from a holder or over a path
-//! that has not failed for that partition yet; when there is none left, nor one that may come back in a moment, what is
-//! missing stays missing: the reader then fails, or with `allow_partial` records it and ends. It never ends normally
-//! over a gap in silence.
+//! Each attempt uses one assignment. A retry requests only the outstanding zones, using a replica or path that has not
+//! yet failed for that partition. If none remains and none is expected to recover shortly, the reader fails, or with
+//! `allow_partial` records the gap and finishes. It never omits data silently.
+//!
+//! The `query` submodule defines the reader's inputs and errors.
 
 mod query;
 
@@ -21,64 +22,64 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::plural::plural;
 use overlay_core::{Link, NodeId, PartitionId};
-use overlay_scheduler::cancellation::{Stop, StopReason};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::meter::Usage;
 
 use super::coverage::{Gap, LeafEnd, PartitionOutcome};
 use super::scan_relay::ScanStream;
-use super::zone_deduplication::{Acceptance, Interest};
-use crate::message::{BranchFailure, How, PartialStage, ScanMessage, ScanRequest, ZoneAnswer, ZonePayload};
+use super::zone_deduplication::{Interest, ZoneTracker};
+use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
 
 pub use query::{LeafSpec, Overview, PinnedPartition, PinnedTable, QueryContext, ReadError};
 
-/// How long a reader waits for nodes that were behind one that is gone: they look for another way after a second, and
-/// more where the first that they ask do not take them.
-const RETURN_MAX: Duration = Duration::from_secs(4);
-const RETURN_PAUSE: Duration = Duration::from_millis(100);
+/// The maximum time to wait for nodes that were cut off by a failed node. They look for another route after one second,
+/// and take longer if the first nodes that they contact decline the link.
+const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(4);
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One execution of one leaf.
 pub struct Reader {
     context: Arc<QueryContext>,
     spec: LeafSpec,
-    /// Whether rows of this node are wanted in blocks as well.
+    /// Whether local rows are also returned as encoded blocks.
     is_packing: bool,
-    acceptance: Acceptance,
+    acceptance: ZoneTracker,
     tried: FailedPaths,
     attempt: u32,
-    /// Zones accepted before the running attempt.
+    /// The number of zones accepted before the current attempt.
     zones_before: u64,
     running: Option<ScanStream>,
-    /// How each partition of the running attempt was asked for.
-    asked: BTreeMap<PartitionId, Order>,
+    /// The order through which each partition was requested in the current attempt.
+    requested: BTreeMap<PartitionId, Order>,
     skipped: BTreeSet<PartitionId>,
-    /// Rows of these came damaged in the running attempt.
-    damaged: BTreeSet<PartitionId>,
+    /// The partitions for which corrupt rows arrived in the current attempt.
+    corrupt: BTreeSet<PartitionId>,
     gaps: BTreeMap<PartitionId, Gap>,
     work: Vec<NodeWork>,
-    /// What the answers of the running attempt say of nodes that did not come to their end yet.
+    /// The work reported so far in zone results, for nodes that have not yet sent their final totals.
     unfinished: BTreeMap<NodeId, NodeWork>,
     released: VecDeque<RowSlice>,
-    /// For nodes that may find a way back.
+    /// The time spent waiting for nodes to reconnect.
     waited: Duration,
     ended: bool,
 }
 
-/// What came of the start of an attempt.
+/// The outcome of starting an attempt.
 #[derive(PartialEq, Eq)]
 enum Start {
-    /// It runs, or there is nothing left to do.
+    /// The attempt is running, or nothing is left to do.
     Done,
-    /// What is missing may be had in a moment.
+    /// The missing partitions may become reachable shortly.
     Wait,
 }
 
 impl Reader {
-    /// Nothing is sent before the first call of [`Reader::next`].
+    /// Creates a reader. No request is sent until [`Reader::next`] is first called.
     pub fn new(context: Arc<QueryContext>, spec: LeafSpec) -> Reader {
         let expected = spec.partitions.iter().map(|partition| (partition.id, partition.stats.as_ref().map(|s| s.rows)));
         Reader {
-            acceptance: Acceptance::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
+            acceptance: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
             context,
             spec,
             is_packing: false,
@@ -86,9 +87,9 @@ impl Reader {
             attempt: 0,
             zones_before: 0,
             running: None,
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             skipped: BTreeSet::new(),
-            damaged: BTreeSet::new(),
+            corrupt: BTreeSet::new(),
             gaps: BTreeMap::new(),
             work: Vec::new(),
             unfinished: BTreeMap::new(),
@@ -98,17 +99,17 @@ impl Reader {
         }
     }
 
-    /// The rows of this node in blocks as well, as those of others come: for who passes them on.
+    /// Returns local rows as encoded blocks, like remote rows. Useful if the caller forwards them.
     pub fn packing(mut self) -> Reader {
         self.is_packing = true;
         self
     }
 
-    /// The next batch; `None` when every partition has its outcome.
+    /// Returns the next batch, or `None` once every partition has an outcome.
     pub async fn next(&mut self) -> Option<Result<RowSlice, ReadError>> {
         loop {
-            if let Some(arrived) = self.released.pop_front() {
-                return Some(Ok(arrived));
+            if let Some(rows) = self.released.pop_front() {
+                return Some(Ok(rows));
             }
             if self.ended {
                 return None;
@@ -121,23 +122,23 @@ impl Reader {
         }
     }
 
-    /// Takes one message, or starts the next attempt, or concludes.
+    /// Processes one message, starts the next attempt, or finishes the leaf.
     async fn step(&mut self) -> Result<(), ReadError> {
         if self.acceptance.satisfied() {
-            return self.conclude(None);
+            return self.finish(None);
         }
         let context = Arc::clone(&self.context);
         let Some(running) = &mut self.running else {
             if self.start()? == Start::Wait {
-                self.waited += RETURN_PAUSE;
-                // It is asked for at the next attempt, which also sees the end.
-                let _ = tokio::time::timeout(RETURN_PAUSE, context.stop.raised()).await;
+                self.waited += RECONNECT_POLL_INTERVAL;
+                // The result can be ignored, because the next attempt checks for cancellation.
+                let _ = tokio::time::timeout(RECONNECT_POLL_INTERVAL, context.stop.cancelled()).await;
             }
             return Ok(());
         };
         let message = tokio::select! {
             biased;
-            reason = context.stop.raised() => return self.conclude(Some(reason)),
+            reason = context.stop.cancelled() => return self.finish(Some(reason)),
             message = running.next() => message,
         };
         match message {
@@ -145,8 +146,8 @@ impl Reader {
                 let mut answers = answers.into_iter();
                 while let Some(answer) = answers.next() {
                     let more = match answer.payload {
-                        ZonePayload::Packed { answers, .. } | ZonePayload::Block { answers, .. } => {
-                            answers.saturating_sub(1) as usize
+                        ZonePayload::Packed { result_count, .. } | ZonePayload::Block { result_count, .. } => {
+                            result_count.saturating_sub(1) as usize
                         }
                         _ => 0,
                     };
@@ -155,17 +156,17 @@ impl Reader {
             }
             Some(ScanMessage::Failed(failure)) => {
                 if let Some(load) = failure.load {
-                    context.overview.replied(&failure.node, load);
+                    context.overview.record_load(&failure.node, load);
                 }
-                if failure.code.is_of_query() {
+                if failure.code.is_caused_by_query() {
                     let BranchFailure { code, message, node, route, .. } = failure;
                     return Err(ReadError::Query { code, message, node, route });
                 }
-                self.note_failure(&failure);
+                self.record_failure(&failure);
             }
             Some(ScanMessage::Done { work, skipped, load }) => {
                 if let Some(load) = load {
-                    context.overview.replied(&work.node, load);
+                    context.overview.record_load(&work.node, load);
                 }
                 self.settle(&work);
                 if work.rows_scanned > 0 || work.bytes_scanned > 0 || skipped.is_empty() {
@@ -181,30 +182,30 @@ impl Reader {
     fn start(&mut self) -> Result<Start, ReadError> {
         let ended = |()| Start::Done;
         if let Some(reason) = self.context.stop.reason() {
-            return self.conclude(Some(reason)).map(ended);
+            return self.finish(Some(reason)).map(ended);
         }
         let missing = self.acceptance.missing();
         if missing.is_empty() {
-            return self.conclude(None).map(ended);
+            return self.finish(None).map(ended);
         }
         let time_left = self.context.deadline.since((self.context.relay.clock)());
-        let wanted: Vec<PartitionId> = missing.keys().copied().collect();
-        let assignment = self.context.assignment(&wanted, &self.tried);
+        let partitions: Vec<PartitionId> = missing.keys().copied().collect();
+        let assignment = self.context.assignment(&partitions, &self.tried);
         for id in &assignment.unassigned {
-            self.gaps.entry(*id).or_insert_with(|| no_holder(&*self.context.overview, id));
+            self.gaps.entry(*id).or_insert_with(|| no_replica_gap(&*self.context.overview, id));
         }
         if assignment.orders.is_empty() {
-            if self.waited < RETURN_MAX.min(time_left / 2) && self.may_return(&assignment.unassigned) {
+            if self.waited < RECONNECT_WAIT_MAX.min(time_left / 2) && self.may_reconnect(&assignment.unassigned) {
                 return Ok(Start::Wait);
             }
-            return self.conclude(None).map(ended);
+            return self.finish(None).map(ended);
         }
-        self.context.overview.ordered(&assignment.orders);
-        self.asked.clear();
+        self.context.overview.record_orders(&assignment.orders);
+        self.requested.clear();
         for order in &assignment.orders {
             for id in &order.partitions {
                 let single = Order { path: order.path.clone(), partitions: vec![*id] };
-                self.asked.insert(*id, single);
+                self.requested.insert(*id, single);
             }
         }
         let request = ScanRequest {
@@ -222,51 +223,53 @@ impl Reader {
             scan: Arc::clone(&self.spec.scan),
             limit: self.acceptance.rows_left(),
         };
-        // A flag of its own: dropping this attempt's stream ends this attempt's jobs, not the query.
+        // Use a separate token, so that dropping the stream cancels this attempt's jobs but not the query.
         let output = if self.is_packing { Output::Packed } else { Output::Batches };
-        self.running = Some(self.context.relay.run(request, Stop::default(), output));
+        self.running = Some(self.context.relay.run(request, CancelToken::default(), output));
         Ok(Start::Done)
     }
 
-    /// Whether some of these may be had in a moment. Who takes what there is does not wait for it.
-    fn may_return(&self, missing: &[PartitionId]) -> bool {
-        let gone = |id: &PartitionId| self.gaps.get(id).and_then(|gap| gap.node.as_ref());
-        !self.context.allow_partial && missing.iter().any(|id| self.context.overview.may_return(id, gone(id)))
+    /// Returns whether any missing partition may become reachable shortly. A query that allows partial results does not
+    /// wait.
+    fn may_reconnect(&self, missing: &[PartitionId]) -> bool {
+        let failed_node = |id: &PartitionId| self.gaps.get(id).and_then(|gap| gap.node.as_ref());
+        !self.context.allow_partial && missing.iter().any(|id| self.context.overview.may_reconnect(id, failed_node(id)))
     }
 
-    /// Counts an answer's work until its node tells all of its own; a reader that is satisfied early never hears that.
-    fn note_work(&mut self, answer: &ZoneAnswer) {
-        let asked = self.asked.get(&answer.partition);
-        let links = asked.map_or(0, |order| order.path.nodes().len().saturating_sub(1) as u64);
-        // Rows are said with every part, and count once.
-        let counts = answer.last && answer.how == How::Scanned;
+    /// Meters the work of one zone result. A node sends its totals last, so a reader that finishes early never receives
+    /// them.
+    fn record_work(&mut self, result: &ZoneResult) {
+        let requested = self.requested.get(&result.partition);
+        let links = requested.map_or(0, |order| order.path.nodes().len().saturating_sub(1) as u64);
+        // Every part of a zone repeats the number of scanned rows, so count only the last.
+        let counts = result.last && result.access == ZoneAccess::Scanned;
         let spent = Usage {
-            cpu: answer.cpu,
-            bytes_sent: answer.payload.bytes_sent() * links,
-            rows_scanned: if counts { answer.rows_scanned } else { 0 },
+            cpu: result.cpu,
+            bytes_sent: result.payload.bytes_sent() * links,
+            rows_scanned: if counts { result.rows_scanned } else { 0 },
         };
         self.context.meter.add(spent);
-        let work = self.unfinished.entry(answer.node.clone()).or_insert_with(|| NodeWork {
-            node: answer.node.clone(),
-            route: asked.map(|order| order.path.nodes().to_vec()).unwrap_or_default(),
+        let work = self.unfinished.entry(result.node.clone()).or_insert_with(|| NodeWork {
+            node: result.node.clone(),
+            route: requested.map(|order| order.path.nodes().to_vec()).unwrap_or_default(),
             cpu: Duration::ZERO,
             rows_scanned: 0,
             bytes_scanned: 0,
             bytes_sent: 0,
         });
-        work.cpu += answer.cpu;
+        work.cpu += result.cpu;
         work.rows_scanned += spent.rows_scanned;
-        work.bytes_scanned += answer.bytes_scanned;
-        // Rows of this node are sent by nobody.
-        work.bytes_sent += if links > 0 { answer.payload.bytes_sent() } else { 0 };
+        work.bytes_scanned += result.bytes_scanned;
+        // Local rows do not cross the network.
+        work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
     }
 
-    /// A node has told all of its work: what its answers did not say is metered now.
+    /// Meters the difference between a node's final totals and the work already reported in its zone results.
     fn settle(&mut self, work: &NodeWork) {
-        let known = self.unfinished.remove(&work.node);
+        let metered = self.unfinished.remove(&work.node);
         let links = work.route.len().saturating_sub(1) as u64;
         let (cpu, sent, rows) =
-            known.map_or_else(Default::default, |known| (known.cpu, known.bytes_sent, known.rows_scanned));
+            metered.map_or_else(Default::default, |known| (known.cpu, known.bytes_sent, known.rows_scanned));
         self.context.meter.add(Usage {
             cpu: work.cpu.saturating_sub(cpu),
             bytes_sent: work.bytes_sent.saturating_sub(sent) * links,
@@ -274,96 +277,98 @@ impl Reader {
         });
     }
 
-    /// Takes answers that share a payload, most often one.
-    fn accept(&mut self, answers: Vec<ZoneAnswer>) -> Result<(), ReadError> {
-        let mut is_wanted = false;
-        for answer in &answers {
-            // What cannot be is not billed.
-            is_wanted |= self.acceptance.interest(answer, self.attempt)? == Interest::Wanted;
-            self.note_work(answer);
+    /// Accepts zone results that share one payload. Usually there is only one.
+    fn accept(&mut self, results: Vec<ZoneResult>) -> Result<(), ReadError> {
+        let mut is_needed = false;
+        for result in &results {
+            // Validate first, so that invalid results are not charged.
+            is_needed |= self.acceptance.interest(result, self.attempt)? == Interest::Needed;
+            self.record_work(result);
         }
-        if !is_wanted {
+        if !is_needed {
             return Ok(());
         }
-        // Groups of several zones in one block are merged.
+        // Partial aggregates of several zones in one block have already been merged.
         let is_merged =
-            answers.len() > 1 && matches!(self.spec.scan.stage.as_deref(), Some(PartialStage::Aggregate(_)));
+            results.len() > 1 && matches!(self.spec.scan.stage.as_deref(), Some(PartialStage::Aggregate(_)));
         if is_merged {
-            self.acceptance.check_apart(&answers, self.attempt)?;
+            self.acceptance.check_no_overlap(&results, self.attempt)?;
         }
-        match self.open(&answers) {
+        match self.read_payload(&results) {
             Ok(rows) => {
-                let of = |answer: &ZoneAnswer| (answer.node.clone(), answer.partition);
-                let merged: Vec<_> = answers.iter().filter(|_| is_merged).map(of).collect();
-                let mut at = 0;
-                for answer in answers {
-                    // Fits: together the answers have as many rows as came.
-                    let count = answer.rows as usize;
-                    let own = rows.as_ref().filter(|_| count > 0).map(|rows| rows.slice(at, count));
-                    at += count;
-                    for rows in self.acceptance.offer(answer, own, self.attempt)? {
+                let origin = |result: &ZoneResult| (result.node.clone(), result.partition);
+                let merged: Vec<_> = results.iter().filter(|_| is_merged).map(origin).collect();
+                let mut offset = 0;
+                for result in results {
+                    // The cast is safe because the row counts sum to the number of rows received.
+                    let count = result.rows as usize;
+                    let zone_rows = rows.as_ref().filter(|_| count > 0).map(|rows| rows.slice(offset, count));
+                    offset += count;
+                    for rows in self.acceptance.offer(result, zone_rows, self.attempt)? {
                         self.release(rows);
                     }
                 }
-                self.acceptance.check_whole(&merged)?;
+                self.acceptance.check_complete(&merged)?;
             }
-            // The zones stay open, so they are asked for again.
+            // The zones remain outstanding, so the next attempt requests them again.
             Err(message) => {
-                for answer in answers {
-                    let order = self.asked.get(&answer.partition);
+                for result in results {
+                    let order = self.requested.get(&result.partition);
                     let route = order.map_or_else(Vec::new, |order| order.path.nodes().to_vec());
-                    let (node, code, message) = (Some(answer.node), FailureKind::DataLoss, message.clone());
-                    self.damaged.insert(answer.partition);
-                    self.gaps.insert(answer.partition, Gap { node, route, code, message });
+                    let (node, code, message) = (Some(result.node), FailureKind::DataLoss, message.clone());
+                    self.corrupt.insert(result.partition);
+                    self.gaps.insert(result.partition, Gap { node, route, code, message });
                 }
             }
         }
         Ok(())
     }
 
-    /// Zones that came in one block leave together again.
+    /// Queues rows for the consumer, rejoining zones that arrived in the same block.
     fn release(&mut self, rows: RowSlice) {
         match self.released.back_mut() {
-            Some(before) if let Some(joined) = before.joined(&rows) => *before = joined,
+            Some(previous) if let Some(joined) = previous.joined(&rows) => *previous = joined,
             _ => self.released.push_back(rows),
         }
     }
 
-    /// The rows of answers that share a payload, after its checksum; never more or fewer than their headers say. Packed
-    /// rows stay packed.
-    fn open(&self, answers: &[ZoneAnswer]) -> Result<Option<RowSlice>, String> {
-        let [answer, others @ ..] = answers else { return Ok(None) };
-        let wrong = |error: String| format!("zone {}: {error}", answer.zone);
-        let rows = answers.iter().try_fold(0_u64, |rows, answer| rows.checked_add(answer.rows));
-        let other_rows = || wrong("the rows are not those of its header".into());
-        let batch = match &answer.payload {
+    /// Returns the rows of results that share one payload, after verifying the checksum and the row counts in their
+    /// headers. Encoded rows stay encoded.
+    fn read_payload(&self, results: &[ZoneResult]) -> Result<Option<RowSlice>, String> {
+        let [first, others @ ..] = results else { return Ok(None) };
+        let zone_error = |error: String| format!("zone {}: {error}", first.zone);
+        let rows = results.iter().try_fold(0_u64, |rows, result| rows.checked_add(result.rows));
+        let mismatch = || zone_error("rows do not match the zone header".into());
+        let batch = match &first.payload {
             ZonePayload::Batch(batch) => batch.clone(),
-            ZonePayload::Packed { answers: expected, .. } | ZonePayload::Block { answers: expected, .. } => {
-                let is_alone = |answer: &ZoneAnswer| matches!(answer.payload, ZonePayload::None);
-                if answers.len() != *expected as usize || !others.iter().all(is_alone) {
-                    return Err(wrong(format!(
-                        "its rows are shared with {} of {expected}",
-                        plural(answers.len(), "answer")
+            ZonePayload::Packed { result_count: expected, .. } | ZonePayload::Block { result_count: expected, .. } => {
+                let has_no_payload = |result: &ZoneResult| matches!(result.payload, ZonePayload::None);
+                if results.len() != *expected as usize || !others.iter().all(has_no_payload) {
+                    return Err(zone_error(format!(
+                        "payload is shared by {}, expected {expected}",
+                        plural(results.len(), "zone result")
                     )));
                 }
-                let block = self.block(&answer.payload).map_err(wrong)?;
+                let block = self.block(&first.payload).map_err(zone_error)?;
                 if Some(block.rows() as u64) != rows {
-                    return Err(other_rows());
+                    return Err(mismatch());
                 }
                 return Ok(Some(block.into()));
             }
-            ZonePayload::None if answer.rows == 0 => return Ok(None),
+            ZonePayload::None if first.rows == 0 => return Ok(None),
             ZonePayload::None if self.spec.schema.fields().is_empty() => {
-                let options = RecordBatchOptions::new().with_row_count(usize::try_from(answer.rows).ok());
+                let options = RecordBatchOptions::new().with_row_count(usize::try_from(first.rows).ok());
                 RecordBatch::try_new_with_options(Arc::clone(&self.spec.schema), Vec::new(), &options)
                     .map_err(|error| error.to_string())?
             }
-            ZonePayload::None => return Err(wrong(format!("{} without data", plural(answer.rows, "row")))),
+            ZonePayload::None => {
+                return Err(zone_error(format!("header reports {} but has no payload", plural(first.rows, "row"))));
+            }
         };
         if Some(batch.num_rows() as u64) != rows || batch.schema().fields() != self.spec.schema.fields() {
-            return Err(other_rows());
+            return Err(mismatch());
         }
-        // Metadata may differ on the way; the plan promised this schema.
+        // Schema metadata may change in transit, so restore the schema that the plan declares.
         RecordBatch::try_new_with_options(
             Arc::clone(&self.spec.schema),
             batch.columns().to_vec(),
@@ -373,38 +378,38 @@ impl Reader {
         .map_err(|error| error.to_string())
     }
 
-    /// The block of a payload; one from another node after a look whether it is as it was sent, and readable.
+    /// Returns the block in a payload. Verifies the checksum and structure of a block from another node.
     fn block(&self, payload: &ZonePayload) -> Result<RowBlock, String> {
         let block = match payload {
             ZonePayload::Packed { bytes, xxh3, .. } if checksum(bytes) != *xxh3 => {
-                return Err("the checksum does not fit".into());
+                return Err("checksum mismatch".into());
             }
             ZonePayload::Packed { bytes, .. } => {
                 Some(RowBlock::open(bytes.clone(), &self.spec.schema).map_err(|error| error.to_string())?)
             }
-            ZonePayload::Block { block, .. } => block.clone().in_schema(&self.spec.schema),
+            ZonePayload::Block { block, .. } => block.clone().with_schema(&self.spec.schema),
             ZonePayload::None | ZonePayload::Batch(_) => None,
         };
-        block.ok_or_else(|| "its columns are others".into())
+        block.ok_or_else(|| "columns do not match the expected schema".into())
     }
 
-    fn note_failure(&mut self, failure: &BranchFailure) {
+    fn record_failure(&mut self, failure: &BranchFailure) {
         for id in &failure.partitions {
-            if self.asked.contains_key(id) {
-                // Who used up the time is told, not the one that later finds none left.
+            if self.requested.contains_key(id) {
+                // Report the node that used up the deadline, not a later one that had no time left.
                 if self.gaps.get(id).is_none_or(|gap| gap.code != FailureKind::DeadlineExceeded) {
                     self.gaps.insert(*id, Gap::from_failure(failure));
                 }
                 self.skipped.remove(id);
                 if failure.code == FailureKind::FailedPrecondition {
-                    self.tried.refused(*id, failure.node.clone());
+                    self.tried.mark_rejected(*id, failure.node.clone());
                 }
             }
         }
         if let [.., from, to] = failure.route.as_slice()
             && failure.code == FailureKind::Unavailable
         {
-            self.tried.broke(Link::between(from, to));
+            self.tried.mark_broken(Link::between(from, to));
         }
     }
 
@@ -412,24 +417,25 @@ impl Reader {
         self.running = None;
         self.acceptance.end_attempt();
         let missing: Vec<PartitionId> = self.acceptance.missing().into_keys().collect();
-        // Skipped for a limit that then was not reached: nobody failed, so the same holder may be asked again.
-        let is_excused = |id: &PartitionId| self.skipped.contains(id) && !self.damaged.contains(id);
-        // But where nothing new came and nobody failed, all count: else they were skipped and asked for for ever.
-        let stuck = self.acceptance.accepted_zones() == self.zones_before && missing.iter().all(is_excused);
-        let unanswered = missing.iter().filter(|id| stuck || !is_excused(id));
-        let unanswered: Vec<Order> = unanswered.filter_map(|id| self.asked.get(id).cloned()).collect();
+        // A partition skipped for a limit that was not reached is not a failure, so the same replica may be used again.
+        let was_only_skipped = |id: &PartitionId| self.skipped.contains(id) && !self.corrupt.contains(id);
+        // If the attempt made no progress and nothing failed, treat all as failed. Otherwise they could be skipped and
+        // requested forever.
+        let stuck = self.acceptance.accepted_zones() == self.zones_before && missing.iter().all(was_only_skipped);
+        let unanswered = missing.iter().filter(|id| stuck || !was_only_skipped(id));
+        let unanswered: Vec<Order> = unanswered.filter_map(|id| self.requested.get(id).cloned()).collect();
         self.tried.record(&unanswered);
         self.zones_before = self.acceptance.accepted_zones();
         self.skipped.clear();
-        self.damaged.clear();
+        self.corrupt.clear();
         self.attempt += 1;
     }
 
-    fn conclude(&mut self, stopped: Option<StopReason>) -> Result<(), ReadError> {
+    fn finish(&mut self, stopped: Option<CancelReason>) -> Result<(), ReadError> {
         self.running = None;
         self.acceptance.end_attempt();
         self.ended = true;
-        if stopped == Some(StopReason::Cancelled) {
+        if stopped == Some(CancelReason::Cancelled) {
             return Err(ReadError::Cancelled);
         }
         let satisfied = self.acceptance.satisfied();
@@ -438,7 +444,7 @@ impl Reader {
             false => self.acceptance.missing().into_keys().map(|id| (id, self.gap(&id, stopped))).collect(),
         };
         if !missing.is_empty() && !self.context.allow_partial {
-            // The time of a hop is over a little before that of the query, and is the same end.
+            // A hop's deadline expires slightly before the query's, and is reported in the same way.
             let late = missing.iter().any(|(_, gap)| gap.code == FailureKind::DeadlineExceeded);
             return Err(match stopped.is_some() || late {
                 true => ReadError::Expired(missing),
@@ -451,7 +457,7 @@ impl Reader {
         }
         outcomes.extend(missing.into_iter().map(|(id, gap)| (id, PartitionOutcome::Missing(gap))));
         let work = self.all_work();
-        self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Ended, outcomes, work);
+        self.context.sink.finish_leaf(self.spec.scan.leaf, LeafEnd::Ended, outcomes, work);
         Ok(())
     }
 
@@ -467,14 +473,14 @@ impl Reader {
         work
     }
 
-    fn gap(&self, id: &PartitionId, stopped: Option<StopReason>) -> Gap {
+    fn gap(&self, id: &PartitionId, stopped: Option<CancelReason>) -> Gap {
         if let Some(gap) = self.gaps.get(id) {
             return gap.clone();
         }
-        let path = self.asked.get(id).map(|order| order.path.nodes().to_vec()).unwrap_or_default();
+        let path = self.requested.get(id).map(|order| order.path.nodes().to_vec()).unwrap_or_default();
         let (code, message) = match stopped {
-            Some(_) => (FailureKind::DeadlineExceeded, "had not answered when the time was over"),
-            None => (FailureKind::Unavailable, "did not answer for all of it"),
+            Some(_) => (FailureKind::DeadlineExceeded, "did not respond before the deadline"),
+            None => (FailureKind::Unavailable, "did not return all zones"),
         };
         Gap { node: path.last().cloned(), route: path, code, message: message.into() }
     }
@@ -485,28 +491,31 @@ impl Drop for Reader {
         if !self.ended {
             let outcomes = self.read_outcomes();
             let work = self.all_work();
-            self.context.sink.ended(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
+            self.context.sink.finish_leaf(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
         }
     }
 }
 
-fn no_holder(overview: &dyn Overview, id: &PartitionId) -> Gap {
-    match overview.last_holder(id) {
+fn no_replica_gap(overview: &dyn Overview, id: &PartitionId) -> Gap {
+    match overview.last_replica_node(id) {
         Some((node, route)) => {
-            // One that is there had to leave the day out, and says why in its log. One that was heard a moment ago may
-            // be gone.
+            // A reachable node failed to load the partition and has logged the reason. A node that is still marked
+            // alive may already be down, so check the link graph too.
             let snapshot = overview.snapshot();
-            let is_there = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
+            let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
                 && (node == snapshot.reader || snapshot.graph.reachable(&snapshot.reader).contains(&node));
-            let message =
-                if is_there { "is there, but does not hold it" } else { "held it last and cannot be reached" };
+            let message = if is_reachable {
+                "is reachable but no longer stores the partition"
+            } else {
+                "stored the last known replica and is unreachable"
+            };
             Gap { node: Some(node), route, code: FailureKind::Unavailable, message: message.into() }
         }
         None => Gap {
             node: None,
             route: Vec::new(),
             code: FailureKind::Unavailable,
-            message: "no node that can be reached holds it".into(),
+            message: "no reachable node stores the partition".into(),
         },
     }
 }

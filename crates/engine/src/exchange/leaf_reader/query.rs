@@ -1,4 +1,4 @@
-//! What a reader is told of its query and its leaf, and why it may not be able to give all rows.
+//! The inputs of a leaf reader (the query context and the leaf specification) and its errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use overlay_core::moment::Moment;
 use overlay_core::plural::{agree, plural};
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, NodeId, PartitionId, Team};
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::meter::Meter;
 
 use crate::exchange::coverage::{CoverageSink, Gap};
@@ -26,33 +26,36 @@ use crate::message::{NodeInstance, ScanPath, ZoneScan};
 #[derive(Debug, Clone)]
 pub struct PinnedPartition {
     pub id: PartitionId,
-    /// `None` while nobody has counted.
+    /// The statistics, or `None` if they have not been computed yet.
     pub stats: Option<PartitionStats>,
 }
 
-/// A table as a query is pinned to it. Cheap to clone.
+/// The snapshot of a table that a query is pinned to. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct PinnedTable {
-    /// What it is called where it is asked.
+    /// The name by which queries refer to the table.
     pub name: Arc<str>,
-    /// Of a data set that was added: the number of this version.
+    /// The version number, if the dataset was added at run time.
     pub version: Option<u32>,
     /// The pinned manifest.
     pub partitions: Arc<Vec<PinnedPartition>>,
-    /// Days that the data set has and of which there are no partitions, to be pruned as if there were.
-    pub left_out: Arc<Vec<PinnedPartition>>,
+    /// Placeholders for the dataset's days that have no partition. They are pruned like real partitions.
+    pub unassigned: Arc<Vec<PinnedPartition>>,
 }
 
 impl PinnedTable {
-    /// Of a day that is left out nothing is known but its times, so only conditions on time show that a leaf does not
-    /// need it.
-    pub fn new(name: &str, partitions: Vec<PinnedPartition>, left_out: impl IntoIterator<Item = Date>) -> PinnedTable {
-        let unread = |date: Date| PinnedPartition {
+    /// Creates a pinned table. Only the time range of an unassigned day is known, so only a time filter can prune it.
+    pub fn new(
+        name: &str,
+        partitions: Vec<PinnedPartition>,
+        unassigned: impl IntoIterator<Item = Date>,
+    ) -> PinnedTable {
+        let placeholder = |date: Date| PinnedPartition {
             id: PartitionId { date, digest: 0 },
-            stats: Some(PartitionStats::of_day(date)),
+            stats: Some(PartitionStats::for_date(date)),
         };
-        let left_out = Arc::new(left_out.into_iter().map(unread).collect());
-        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), left_out }
+        let unassigned = Arc::new(unassigned.into_iter().map(placeholder).collect());
+        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), unassigned }
     }
 
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
@@ -60,58 +63,60 @@ impl PinnedTable {
         self.name.is_empty()
     }
 
-    /// Whether a range query means it. `NAME@2` is that version, also while it is the current one.
-    pub fn is_called(&self, name: &str) -> bool {
+    /// Returns whether `name` in a range query refers to this table. `NAME@2` matches version 2, even if that is the
+    /// current version.
+    pub fn matches_name(&self, name: &str) -> bool {
         *self.name == *name || self.version.is_some_and(|version| format!("{}@{version}", self.name) == name)
     }
 }
 
-/// Who is alive, what they hold and which links are up, whenever an assignment is made.
+/// The view of the cluster used for assignment: live nodes, their partitions and working links.
 pub trait Overview: Send + Sync {
-    /// The state of now.
+    /// Returns the current state of the cluster.
     fn snapshot(&self) -> Snapshot;
 
-    /// A node told with its reply how busy it is.
-    fn replied(&self, _node: &NodeId, _load: Load) {}
+    /// Records the load that a node reported in a response.
+    fn record_load(&self, _node: &NodeId, _load: Load) {}
 
-    /// These orders are on their way.
-    fn ordered(&self, _orders: &[Order]) {}
+    /// Records that `orders` are being sent.
+    fn record_orders(&self, _orders: &[Order]) {}
 
-    /// Whether one that holds the partition may be well and only behind others, among them `gone`: then it finds
-    /// another way within seconds.
-    fn may_return(&self, _id: &PartitionId, _gone: Option<&NodeId>) -> bool {
+    /// Returns whether a node that stores the partition may be healthy but cut off by other nodes, including `failed`.
+    /// Such a node finds another route within seconds.
+    fn may_reconnect(&self, _id: &PartitionId, _failed: Option<&NodeId>) -> bool {
         false
     }
 
-    /// Who is known to have held the partition last, with the way there: names a hole that nobody can fill.
-    fn last_holder(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)>;
+    /// Returns the last node known to store the partition and the route to it. Used to explain why a partition is
+    /// missing.
+    fn last_replica_node(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)>;
 }
 
-/// Everything about a query that its leaves need; made before planning and then only read.
+/// The per-query state shared by all leaves. It is created before planning and is read-only afterwards.
 pub struct QueryContext {
     pub query: QueryId,
     pub team: Option<Team>,
-    /// Which of the team's clients asks.
+    /// Identifies the client within its team.
     pub client: u64,
-    /// The team's weight; 0: work is done in the order of its arrival.
+    /// The team's weight. With weight 0, work runs in arrival order.
     pub weight: u32,
     pub leader: NodeInstance,
     pub relay: Arc<ScanRelay>,
     pub overview: Arc<dyn Overview>,
-    /// What there is to read, by data set.
+    /// The readable tables, indexed by dataset.
     pub tables: Arc<Vec<PinnedTable>>,
     pub forwarding: Arc<dyn Forwarding>,
     pub asynchronous: bool,
-    /// Which query of the Leader this is; strategies rotate by it.
+    /// The query's sequence number on the Leader, by which forwarding strategies rotate.
     pub turn: u64,
     pub allow_partial: bool,
-    /// Raised when the query is cancelled or its time is over.
-    pub stop: Stop,
-    /// When the query's time is over, on the hop's clock.
+    /// Signalled when the query is cancelled or its deadline passes.
+    pub stop: CancelToken,
+    /// The query's deadline on the relay's clock.
     pub deadline: Moment,
     pub sink: Arc<CoverageSink>,
     pub scan_path: ScanPath,
-    /// Told what the nodes spend.
+    /// Accumulates the resources that nodes use for the query.
     pub meter: Arc<Meter>,
 }
 
@@ -122,40 +127,41 @@ impl fmt::Debug for QueryContext {
 }
 
 impl QueryContext {
-    /// Who would scan these partitions now, and over which path; `tried` is what has failed.
-    pub fn assignment(&self, wanted: &[PartitionId], tried: &FailedPaths) -> Assignment {
-        assign(&self.overview.snapshot(), wanted, &*self.forwarding, self.asynchronous, self.turn, tried)
+    /// Assigns each partition to a replica and a path in the current cluster state, avoiding the failed paths in
+    /// `tried`.
+    pub fn assignment(&self, partitions: &[PartitionId], tried: &FailedPaths) -> Assignment {
+        assign(&self.overview.snapshot(), partitions, &*self.forwarding, self.asynchronous, self.turn, tried)
     }
 }
 
-/// What one leaf reads.
+/// Describes the data that one leaf reads.
 #[derive(Debug, Clone)]
 pub struct LeafSpec {
-    /// What holders are told.
+    /// The scan that is sent to the scanning nodes.
     pub scan: Arc<ZoneScan>,
-    /// Whose table is read.
+    /// The dataset to read.
     pub dataset: DatasetId,
     /// The partitions that were not pruned.
     pub partitions: Vec<PinnedPartition>,
-    /// Of what holders give: the scan's columns, or what its stage makes of them.
+    /// The schema that scanning nodes return: the projected columns, or the output of the scan's stage.
     pub schema: SchemaRef,
-    /// None where there is a stage.
+    /// The row limit. Always `None` if the scan has a stage.
     pub limit: Option<u64>,
 }
 
-/// Why a leaf cannot give all its rows.
+/// The reason that a leaf cannot return all of its rows.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Partitions that nobody gave all of, with the reasons.
+    /// Partitions that were not received completely, each with the reason.
     #[error("{}", describe_gaps(.0))]
     Missing(Vec<(PartitionId, Gap)>),
-    /// A reply that contradicts the manifest or itself. Never a partial answer.
+    /// A response contradicts the manifest or itself. This never yields a partial result.
     #[error("COVERAGE_VIOLATION: {0}")]
     Violation(#[from] Violation),
-    /// The query's time is over; these partitions had not been answered by then.
-    #[error("the query's time was over before it ended; {}", describe_gaps(.0))]
+    /// The deadline passed before these partitions were received.
+    #[error("query deadline exceeded; {}", describe_gaps(.0))]
     Expired(Vec<(PartitionId, Gap)>),
-    /// The query itself is at fault, or the engine fails on it; see [`FailureKind::is_of_query`].
+    /// The query is invalid or the engine failed to execute it. See [`FailureKind::is_caused_by_query`].
     #[error("{message}")]
     Query { code: FailureKind, message: String, node: NodeId, route: Vec<NodeId> },
     /// The query was cancelled.
@@ -168,12 +174,12 @@ fn describe_gaps(gaps: &[(PartitionId, Gap)]) -> String {
     let mut by_cause: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for (id, gap) in gaps {
         let route = overlay_core::ids::names(&gap.route, " → ");
-        let node = gap.node.as_ref().map_or_else(|| "nobody".to_owned(), NodeId::to_string);
-        let place = if route.is_empty() { node } else { format!("{node} (route {route})") };
-        by_cause.entry((place, gap.message.clone())).or_default().push(id.date.to_string());
+        let node = gap.node.as_ref().map_or_else(|| "unknown node".to_owned(), NodeId::to_string);
+        let source = if route.is_empty() { node } else { format!("{node} (route {route})") };
+        by_cause.entry((source, gap.message.clone())).or_default().push(id.date.to_string());
     }
-    for ((place, message), dates) in by_cause {
-        text.push_str(&format!("; {place}: {message}: {}", dates.join(" ")));
+    for ((source, message), dates) in by_cause {
+        text.push_str(&format!("; {source}: {message}: {}", dates.join(" ")));
     }
     text
 }

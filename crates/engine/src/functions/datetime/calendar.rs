@@ -53,7 +53,7 @@ impl FromStr for TimeField {
     type Err = DataFusionError;
 
     fn from_str(name: &str) -> Result<TimeField> {
-        // `EXTRACT('hour' FROM ...)` passes its quotes on.
+        // `EXTRACT('hour' FROM ...)` passes the field name with its quotes.
         let unquoted = ['\'', '"'].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote));
         Ok(match unquoted.unwrap_or(name).to_ascii_lowercase().as_str() {
             "microsecond" | "microseconds" | "us" => TimeField::Clock(1),
@@ -78,7 +78,7 @@ impl FromStr for TimeField {
             "timezone" => TimeField::Offset,
             "timezone_hour" => TimeField::OffsetHour,
             "timezone_minute" => TimeField::OffsetMinute,
-            _ => return plan_err!("unknown date field {name:?}; use hour, day, week, month, year, dow, doy or epoch"),
+            _ => return plan_err!("unit {name:?} not recognized; use hour, day, week, month, year, dow, doy or epoch"),
         })
     }
 }
@@ -94,8 +94,8 @@ impl TimeField {
         matches!(self, TimeField::Epoch | TimeField::Offset | TimeField::OffsetHour | TimeField::OffsetMinute)
     }
 
-    /// Returns the field of an instant in a zone.
-    pub fn of_time(self, instant: i64, zone: ZoneRules) -> Result<f64> {
+    /// Extracts the field from an instant in a time zone.
+    pub fn extract_from_time(self, instant: i64, zone: ZoneRules) -> Result<f64> {
         let offset = zone.offset_at(instant);
         let local = instant + offset;
         let date = civil(local)?.date();
@@ -122,8 +122,8 @@ impl TimeField {
         Ok(number as f64)
     }
 
-    /// Returns the field of an interval. For `epoch`, a year has 365.25 days and a month 30.
-    pub fn of_interval(self, CalendarInterval { months, days, micros }: CalendarInterval) -> Result<f64> {
+    /// Extracts the field from an interval. For `epoch`, a year has 365.25 days and a month has 30.
+    pub fn extract_from_interval(self, CalendarInterval { months, days, micros }: CalendarInterval) -> Result<f64> {
         let (years, months) = (months / 12, months % 12);
         Ok(match self {
             TimeField::Clock(unit) => clock_field(micros, unit),
@@ -138,11 +138,12 @@ impl TimeField {
                 let days = f64::from(years) * 365.25 + f64::from(months) * 30.0 + f64::from(days);
                 days * 86_400.0 + micros as f64 / SECOND as f64
             }
-            _ => return exec_err!("an interval has no such field; use day, hour, minute, second or epoch"),
+            _ => return exec_err!("unit not supported for intervals; use day, hour, minute, second or epoch"),
         })
     }
 
-    /// Truncates an instant in a zone. Units below a day keep its offset, so a repeated hour remains two hours.
+    /// Truncates an instant in a time zone. Units below a day preserve the UTC offset, so the two occurrences of a
+    /// repeated hour stay distinct.
     pub fn truncate(self, instant: i64, zone: ZoneRules) -> Result<i64> {
         let local = zone.to_local(instant);
         let date = civil(local)?.date();
@@ -157,7 +158,7 @@ impl TimeField {
             TimeField::Decade => first_of(date.year().div_euclid(10) * 10, 1),
             TimeField::Century => first_of((date.year() - 1).div_euclid(100) * 100 + 1, 1),
             TimeField::Millennium => first_of((date.year() - 1).div_euclid(1000) * 1000 + 1, 1),
-            _ => return exec_err!("date_trunc takes a unit such as hour, day, week, month or year"),
+            _ => return exec_err!("unit not supported by date_trunc; use hour, day, week, month or year"),
         };
         Ok(zone.to_instant(midnight(start.ok_or_else(out_of_range)?)))
     }
@@ -174,8 +175,8 @@ fn clock_field(micros: i64, unit: i64) -> f64 {
 
 impl CalendarInterval {
     /// Splits a difference of two times into days and the rest, as PostgreSQL's subtraction does.
-    pub fn of_difference(micros: i64) -> CalendarInterval {
-        // 64 bits of microseconds are fewer than 2^27 days.
+    pub fn from_difference(micros: i64) -> CalendarInterval {
+        // A 64-bit number of microseconds is less than 2^27 days.
         CalendarInterval { months: 0, days: (micros / DAY) as i32, micros: micros % DAY }
     }
 
@@ -194,8 +195,8 @@ impl CalendarInterval {
         in_range(instant.checked_add(self.micros))
     }
 
-    /// Returns the start of the bucket of this width that contains `time`. One bucket starts at `origin`, or with a
-    /// width in months at the first of its month.
+    /// Returns the start of the bucket of this width that contains `time`. Buckets are aligned to `origin` or, if the
+    /// width is in months, to the first day of its month.
     pub fn bucket(self, time: i64, origin: i64) -> Result<i64> {
         let width = in_range(i64::from(self.days).checked_mul(DAY))? + in_range(Some(self.micros))?;
         match (self.months, width) {
@@ -207,7 +208,7 @@ impl CalendarInterval {
                 let date = NaiveDate::from_ymd_opt(start.div_euclid(12), start.rem_euclid(12) as u32 + 1, 1);
                 in_range(date.map(midnight))
             }
-            _ => exec_err!("the width of a bucket must be positive, and must not mix months with shorter units"),
+            _ => exec_err!("bucket width must be greater than zero and cannot mix months with shorter units"),
         }
     }
 }
@@ -222,7 +223,7 @@ pub fn midnight(date: NaiveDate) -> i64 {
     NaiveDateTime::from(date).and_utc().timestamp_micros()
 }
 
-/// Checks the result of a calculation; `None` stands for an overflow.
+/// Checks that a computed time is in the supported range. `None` represents an overflow.
 pub fn in_range(time: Option<i64>) -> Result<i64> {
     time.filter(|time| (-TIME_MAX..TIME_MAX).contains(time)).ok_or_else(out_of_range)
 }

@@ -12,10 +12,11 @@ use datafusion::common::Result;
 use datafusion::logical_expr::ColumnarValue;
 use overlay_columnar::dictionary_column::Distinct;
 
-/// With fewer rows per distinct time, every row is evaluated.
+/// The minimum number of rows per distinct time for which deduplication is used.
 const ROWS_PER_TIME_MIN: usize = 4;
 
-/// Applies a row-wise function. Only a call with constants and one column of seconds without nulls is shortened.
+/// Applies a row-wise function. Deduplicates only if the arguments are constants and one column of timestamps in
+/// seconds without NULLs.
 pub fn evaluate(args: &[ColumnarValue], function: impl Fn(&[ColumnarValue]) -> Result<ArrayRef>) -> Result<ArrayRef> {
     let mut columns = args.iter().enumerate().filter_map(|(index, value)| match value {
         ColumnarValue::Array(array) => Some((index, array)),
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn function_sees_each_time_once_if_there_are_few() {
+    fn evaluates_each_distinct_time_once_if_there_are_few() {
         for (distinct, expected) in [(25, 25), (26, 100)] {
             let times: ArrayRef = Arc::new(TimestampSecondArray::from_iter_values((0..100).map(|row| row % distinct)));
             let seen = Cell::new(0);

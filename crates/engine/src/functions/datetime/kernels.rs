@@ -1,4 +1,5 @@
-//! Applies the calendar to Arrow arrays. The arguments have one length and the types that [`super::signatures`] gives.
+//! The Arrow kernels of the date and time functions. All arguments have the same length and the types defined in
+//! [`super::signatures`].
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -18,9 +19,9 @@ use super::signatures::{INTERVAL, in_micros, is_instant};
 use super::text::{float_text, parse_interval, parse_timestamp, time_text, timestamp_text};
 use super::zone_rules::ZoneRules;
 
-/// Values in one series: the hours of more than eleven years.
+/// The maximum number of values in one series, enough for more than eleven years of hours.
 const SERIES_ROWS_MAX: usize = 100_000;
-/// Values in all series of one batch of rows: 8 MB.
+/// The maximum number of values in all series of one batch (8 MB).
 const SERIES_BATCH_MAX: usize = 1_000_000;
 /// DuckDB's default origin of `time_bucket`: Monday, 2000-01-03.
 const BUCKET_ORIGIN: i64 = 10_959 * DAY;
@@ -40,11 +41,14 @@ pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let parts = match data_type {
         DataType::Timestamp(..) => zip(fields, pairs(micros(&args[1])?, zones(args, 2)?), |field, (time, zone)| {
             if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
-                return exec_err!("a timestamp without time zone has no offset; extract it from the instant");
+                return exec_err!(
+                    "UTC offset is not defined for type timestamp without time zone; extract it from a timestamp \
+                     with time zone"
+                );
             }
-            field.of_time(time, zone)
+            field.extract_from_time(time, zone)
         })?,
-        _ => zip(fields, intervals(&args[1])?, TimeField::of_interval)?,
+        _ => zip(fields, intervals(&args[1])?, TimeField::extract_from_interval)?,
     };
     Ok(Arc::new(Float64Array::from(parts)))
 }
@@ -60,7 +64,9 @@ pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let origins = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), micros)?;
     let bins = zip(intervals(&args[0])?, pairs(micros(&args[1])?, origins), |width, (time, origin)| {
         if width.months != 0 {
-            return exec_err!("date_bin does not take months or years; use date_trunc or time_bucket");
+            return exec_err!(
+                "timestamps cannot be binned into intervals containing months or years; use date_trunc or time_bucket"
+            );
         }
         width.bucket(time, origin)
     })?;
@@ -113,10 +119,10 @@ pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
     checked_cast(&args[0], result)
 }
 
-/// `parse_timestamp(string, is_strict [, zone])`. Unless it is strict, an invalid string gives NULL.
+/// `parse_timestamp(string, is_strict [, zone])`. Unless `is_strict` is set, an invalid string yields NULL.
 pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let texts = pairs(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
-    let times = zip(texts, zones(args, 2)?, |(text, is_strict), zone| {
+    let strings = pairs(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let times = zip(strings, zones(args, 2)?, |(text, is_strict), zone| {
         or_null(parse_timestamp(text, is_instant(result).then_some(zone)), is_strict)
     })?;
     to_array(times.into_iter().map(Option::flatten).collect(), result)
@@ -124,8 +130,8 @@ pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 /// `parse_interval(string, is_strict)`.
 pub fn interval_from_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let (texts, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
-    let intervals = zip(texts, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
+    let (strings, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let intervals = zip(strings, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
     Ok(Arc::new(intervals.into_iter().map(Option::flatten).collect::<IntervalMonthDayNanoArray>()))
 }
 
@@ -136,7 +142,7 @@ fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
 /// `to_text(value [, zone])`.
 pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let (values, data_type) = (&args[0], args[0].data_type());
-    let texts: ArgumentValues<String> = match data_type {
+    let strings: ArgumentValues<String> = match data_type {
         DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(float_text)).collect(),
         DataType::Timestamp(..) => zip(micros(values)?, zones(args, 1)?, |time, zone| {
             timestamp_text(time, is_instant(data_type).then_some(zone))
@@ -148,20 +154,20 @@ pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
             intervals(values)?.iter().map(|interval| interval.map(text)).collect()
         }
     };
-    Ok(Arc::new(StringArray::from(texts)))
+    Ok(Arc::new(StringArray::from(strings)))
 }
 
 /// `generate_series(first, last [, step [, zone]])` as one list per row.
 pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let ends = pairs(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
+    let bounds = pairs(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
     if args[0].data_type().is_integer() {
         let steps = args.get(2).map_or_else(|| Ok(vec![Some(1); args[0].len()]), micros_or_integers)?;
-        return lists(pairs(ends, steps), result, |((first, last), step)| {
+        return lists(pairs(bounds, steps), result, |((first, last), step)| {
             series(first, last, step.signum(), |value| Ok(value.checked_add(step)))
         });
     }
-    lists(pairs(ends, pairs(intervals(&args[2])?, zones(args, 3)?)), result, |((first, last), (step, zone))| {
-        // PostgreSQL takes the direction from the length with 30-day months.
+    lists(pairs(bounds, pairs(intervals(&args[2])?, zones(args, 3)?)), result, |((first, last), (step, zone))| {
+        // PostgreSQL derives the direction from the length of the step, assuming 30-day months.
         let length = (i128::from(step.months) * 30 + i128::from(step.days)) * i128::from(DAY) + i128::from(step.micros);
         series(first, last, length.signum() as i64, |time| step.add_to(time, zone).map(Some))
     })
@@ -171,7 +177,7 @@ pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
 pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     lists(pairs(micros(&args[0])?, micros(&args[1])?), result, |(from, to)| {
         if from > to {
-            return exec_err!("hours(from, to): the first time is after the second");
+            return exec_err!("hours(from, to): start time must not be after end time");
         }
         series(from + (-from).rem_euclid(HOUR), to, 1, |time| Ok(Some(time + HOUR)))
     })
@@ -179,12 +185,14 @@ pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Option<i64>>) -> Result<Vec<i64>> {
     if direction == 0 {
-        return exec_err!("the step of generate_series must not be zero");
+        return exec_err!("generate_series step size cannot equal zero");
     }
     let (mut values, mut value) = (Vec::new(), Some(first));
     while let Some(current) = value.filter(|value| if direction > 0 { *value <= last } else { *value >= last }) {
         if values.len() == SERIES_ROWS_MAX {
-            return exec_err!("a series has at most {SERIES_ROWS_MAX} rows; use a longer step or a shorter range");
+            return exec_err!(
+                "series exceeds the limit of {SERIES_ROWS_MAX} rows; use a larger step or a shorter range"
+            );
         }
         values.push(current);
         value = next(current)?;
@@ -197,7 +205,9 @@ fn lists<T: Copy>(
     result: &DataType,
     list: impl Fn(T) -> Result<Vec<i64>>,
 ) -> Result<ArrayRef> {
-    let DataType::List(field) = result else { return internal_err!("a series is a list, not {result}") };
+    let DataType::List(field) = result else {
+        return internal_err!("expected a list type for the series, got {result}");
+    };
     let (mut values, mut lengths) = (Vec::new(), Vec::new());
     for row in &rows {
         let list = row.map(&list).transpose()?.unwrap_or_default();
@@ -205,7 +215,8 @@ fn lists<T: Copy>(
         values.extend(list.into_iter().map(Some));
         if values.len() > SERIES_BATCH_MAX {
             return exec_err!(
-                "the series of {} rows exceed {SERIES_BATCH_MAX} values; join with one series",
+                "series generated for {} input rows exceed the limit of {SERIES_BATCH_MAX} values in total; join \
+                     with a single series instead",
                 rows.len()
             );
         }
@@ -251,7 +262,7 @@ fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRe
 /// Reads intervals, differences of times, or times of day.
 fn intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
     if !matches!(values.data_type(), DataType::Interval(_)) {
-        return Ok(micros(values)?.iter().map(|micros| micros.map(CalendarInterval::of_difference)).collect());
+        return Ok(micros(values)?.iter().map(|micros| micros.map(CalendarInterval::from_difference)).collect());
     }
     let values = checked_cast(values, &INTERVAL)?;
     let values = values.as_primitive::<IntervalMonthDayNanoType>().iter();
@@ -266,7 +277,7 @@ fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
             Ok(ZoneRules::Fixed(micros / SECOND * SECOND))
         }
-        _ => exec_err!("an interval as a time zone must be shorter than a day"),
+        _ => exec_err!("interval time zone must be shorter than one day"),
     };
     match args.get(index) {
         None => Ok(vec![Some(ZoneRules::UTC); args[0].len()]),
@@ -277,11 +288,11 @@ fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
 
 /// Parses each distinct string once.
 fn parsed<T: FromStr + Copy>(names: &ArrayRef, to_error: fn(T::Err) -> DataFusionError) -> Result<ArgumentValues<T>> {
-    let (mut known, mut last) = (HashMap::new(), None);
+    let (mut cache, mut last) = (HashMap::new(), None);
     let mut parse = |name| {
-        let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *known.get(name)?))) {
+        let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *cache.get(name)?))) {
             Some((_, value)) => value,
-            None => *known.entry(name).or_insert(T::from_str(name).map_err(to_error)?),
+            None => *cache.entry(name).or_insert(T::from_str(name).map_err(to_error)?),
         };
         last = Some((name, value));
         Ok(value)

@@ -1,8 +1,13 @@
-//! Date and time functions with PostgreSQL's semantics, and DuckDB's where PostgreSQL has no such function.
+//! Date and time functions with PostgreSQL's semantics, or DuckDB's where PostgreSQL has no such function.
 //!
-//! They replace DataFusion's, which relabel an instant instead of converting it, end at the year 2262, and fail in
-//! skipped and repeated hours. No function reads a session setting. The planner passes the session time zone as a last
-//! argument, so a plan means the same on every node and in every cache.
+//! They replace DataFusion's functions, which relabel an instant instead of converting it, end at the year 2262, and
+//! fail in skipped and repeated hours. No function reads a session setting. The planner passes the session time zone as
+//! the last argument, so a plan has the same meaning on every node and in every cache.
+//!
+//! - [`calendar`] implements calendar arithmetic, and [`zone_rules`] time zone conversion.
+//! - [`text`] parses and formats values.
+//! - [`signatures`] defines argument and result types.
+//! - `kernels` evaluates the functions on arrays, and `distinct_times` avoids evaluating repeated times.
 
 pub mod calendar;
 mod distinct_times;
@@ -25,11 +30,11 @@ use datafusion::logical_expr::{
 
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
-/// Functions that only the planner writes.
+/// Functions that only the planner may call.
 pub const INTERNAL: [&str; 6] =
     ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text", "untyped"];
 
-/// DuckDB's functions that extract the field of their name.
+/// DuckDB's shorthand functions, each of which extracts the field with the same name.
 pub const FIELD_FUNCTIONS: [&str; 14] = [
     "minute",
     "hour",
@@ -72,8 +77,8 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("to_text", "", s::to_text, Some(k::to_text)),
             ("untyped", "", |types| (types.len() == 1).then(|| (types.to_vec(), DataType::Null)), None),
             ("second", "time", s::named_field, None),
-            ("dayname", "time", s::name_of, None),
-            ("monthname", "time", s::name_of, None),
+            ("dayname", "time", s::day_or_month_name, None),
+            ("monthname", "time", s::day_or_month_name, None),
             ("strftime", "utc, '%Y-%m-%d'", s::strftime, None),
             ("date", "time", s::date, None),
             ("now", "", |types| nullary(types, timestamptz()), None),
@@ -91,7 +96,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
 pub fn call(name: &str, args: Vec<Expr>) -> Result<Expr> {
     match functions().find(|function| function.name() == name) {
         Some(function) => Ok(Expr::ScalarFunction(ScalarFunction::new_udf(function, args))),
-        None => internal_err!("no date or time function {name}"),
+        None => internal_err!("date/time function {name} does not exist"),
     }
 }
 
@@ -113,7 +118,7 @@ struct DateTimeFunction {
 impl DateTimeFunction {
     fn udf((name, example, types, kernel): (&'static str, &'static str, TypeRule, Option<Kernel>)) -> Arc<ScalarUDF> {
         let signature = match types(&[]) {
-            // Those without arguments read the clock.
+            // Functions without arguments read the clock.
             Some(_) => Signature::nullary(Volatility::Stable),
             None => Signature::user_defined(Volatility::Immutable),
         };
@@ -132,7 +137,7 @@ impl DateTimeFunction {
 
     fn call_types(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         let DateTimeFunction { name, example, .. } = self;
-        (self.types)(types).ok_or_else(|| plan_datafusion_err!("invalid arguments; write {name}({example})"))
+        (self.types)(types).ok_or_else(|| plan_datafusion_err!("invalid arguments; use {name}({example})"))
     }
 }
 
@@ -172,7 +177,7 @@ impl ScalarUDFImpl for DateTimeFunction {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let field = super::null_where_an_argument_is(self, &args, args.arg_fields)?;
+        let field = super::strict_return_field(self, &args, args.arg_fields)?;
         let is_nullable = field.is_nullable() || self.name.starts_with("parse_");
         Ok(Arc::new(Field::clone(&field).with_nullable(is_nullable)))
     }
@@ -195,7 +200,7 @@ impl ScalarUDFImpl for DateTimeFunction {
             return internal_err!("{} cannot be evaluated on {types:?}", self.name);
         };
         let evaluate = |args: &[ColumnarValue]| kernel(&ColumnarValue::values_to_arrays(args)?, &result);
-        // The bound on a batch of series must see every row.
+        // Series are not deduplicated, because their per-batch limit must count every row.
         let is_direct = result.is_nested() || self.name == "in_microseconds";
         let values = if is_direct { evaluate(&args.args)? } else { distinct_times::evaluate(&args.args, evaluate)? };
         match args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_))) {

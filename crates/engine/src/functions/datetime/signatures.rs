@@ -10,7 +10,7 @@ use arrow::datatypes::{IntervalUnit, TimeUnit};
 pub const TIMESTAMP: DataType = Timestamp(TimeUnit::Microsecond, None);
 pub const INTERVAL: DataType = Interval(IntervalUnit::MonthDayNano);
 
-/// The types of the arguments, and of the result.
+/// The coerced argument types and the result type, or `None` for an invalid call.
 pub type CallTypes = Option<(Vec<DataType>, DataType)>;
 
 /// Returns PostgreSQL's `timestamptz`: an instant. Within a plan every instant is labelled UTC.
@@ -42,8 +42,8 @@ pub fn in_micros(data_type: &DataType) -> DataType {
     }
 }
 
-/// Returns the type in which PostgreSQL compares dates and timestamps: an instant if there is one, else a timestamp if
-/// there is one, else a date. `None` if there is none of the three.
+/// Returns the type in which PostgreSQL compares dates and timestamps: `timestamptz` if any input has that type,
+/// otherwise `timestamp` if any has that type, otherwise `date`. Returns `None` if no input is a date or timestamp.
 pub fn common_type<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Option<DataType> {
     let times = types.into_iter().filter(|data_type| matches!(data_type, Timestamp(..) | Date32 | DataType::Date64));
     times.cloned().reduce(|left, right| match (left, right) {
@@ -53,7 +53,7 @@ pub fn common_type<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Option<
     })
 }
 
-/// A timestamp keeps its type. PostgreSQL prefers `timestamptz` for dates and strings.
+/// Coerces a time argument. Timestamps keep their type; dates and strings become `timestamptz`, as in PostgreSQL.
 fn time(data_type: &DataType) -> Option<DataType> {
     match data_type {
         Timestamp(..) => Some(data_type.clone()),
@@ -66,13 +66,13 @@ fn instant(data_type: &DataType) -> Option<DataType> {
     time(data_type).map(|time| if is_instant(&time) { time } else { timestamptz() })
 }
 
-/// Like [`time`], for functions that read the calendar fields of a date as they are.
+/// Like [`time`], but coerces a date to `timestamp`, so that its calendar fields do not depend on a time zone.
 fn calendar_time(data_type: &DataType) -> Option<DataType> {
     if matches!(data_type, Date32 | DataType::Date64) { Some(TIMESTAMP) } else { time(data_type) }
 }
 
 /// Returns the common type of two times, in microseconds.
-fn both(left: &DataType, right: &DataType) -> Option<DataType> {
+fn common_time(left: &DataType, right: &DataType) -> Option<DataType> {
     time(left).and(time(right))?;
     Some(if matches!(common_type([left, right]), Some(Timestamp(_, None))) { TIMESTAMP } else { timestamptz() })
 }
@@ -109,7 +109,7 @@ pub fn date_part(types: &[DataType]) -> CallTypes {
     }
 }
 
-/// `hour(value)` and its like.
+/// `hour(value)` and the other single-field functions.
 pub fn named_field(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
     Some((vec![field_source(value)?], Float64))
@@ -128,10 +128,10 @@ pub fn date_trunc(types: &[DataType]) -> CallTypes {
 
 pub fn date_bin(types: &[DataType]) -> CallTypes {
     let ([width, value] | [width, value, _]) = types else { return None };
-    let result = both(value, types.last()?)?;
-    // Timestamps in seconds are computed once per distinct value.
-    let is_kept = matches!(value, Timestamp(..)) && is_instant(value) == is_instant(&result);
-    let args = [interval(width)?, if is_kept { value.clone() } else { result.clone() }, result.clone()];
+    let result = common_time(value, types.last()?)?;
+    // Preserve the input type if possible, because timestamps in seconds are evaluated once per distinct value.
+    let keeps_type = matches!(value, Timestamp(..)) && is_instant(value) == is_instant(&result);
+    let args = [interval(width)?, if keeps_type { value.clone() } else { result.clone() }, result.clone()];
     Some((args[..types.len()].to_vec(), result))
 }
 
@@ -190,12 +190,12 @@ pub fn to_text(types: &[DataType]) -> CallTypes {
 }
 
 /// `dayname(time)` and `monthname(time)`.
-pub fn name_of(types: &[DataType]) -> CallTypes {
+pub fn day_or_month_name(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
     Some((vec![calendar_time(value)?], Utf8))
 }
 
-/// DuckDB takes the time and the format in either order.
+/// `strftime(time, format)`. DuckDB accepts the arguments in either order.
 pub fn strftime(types: &[DataType]) -> CallTypes {
     match types {
         [value, format] if is_string(format) => Some((vec![calendar_time(value)?, Utf8], Utf8)),
@@ -204,7 +204,7 @@ pub fn strftime(types: &[DataType]) -> CallTypes {
     }
 }
 
-/// `date(value)`: the cast.
+/// `date(value)`, which is equivalent to a cast.
 pub fn date(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
     time(value).map(|_| (vec![Date32], Date32))
@@ -215,7 +215,7 @@ pub fn generate_series(types: &[DataType]) -> CallTypes {
     match types {
         [_, _] | [_, _, _] if types.iter().all(is_integer) => Some((vec![Int64; types.len()], list_of(Int64))),
         [first, last, step] | [first, last, step, Utf8] => {
-            let time = both(first, last)?;
+            let time = common_time(first, last)?;
             Some(([time.clone(), time.clone(), interval(step)?, Utf8][..types.len()].to_vec(), list_of(time)))
         }
         _ => None,

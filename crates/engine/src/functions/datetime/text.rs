@@ -8,15 +8,16 @@ use datafusion::common::{Result, plan_datafusion_err};
 use super::calendar::{DAY, HOUR, MINUTE, SECOND, civil, midnight};
 use super::zone_rules::{ZoneRules, parse_offset};
 
-/// Parses `2020-09-10[ 01:00[:00[.5]][ zone]]`; the date may be `20200910`, and `T` may precede the time.
+/// Parses `2020-09-10[ 01:00[:00[.5]][ zone]]`. The date may also be written `20200910`, and `T` may precede the time.
 ///
-/// With `session` the result is an instant, and a string without a zone is in that one. Without, the result is the
-/// wall-clock time as written, and a zone in the string is ignored, as PostgreSQL does.
+/// If `session` is set, returns an instant and interprets a string without a zone in the session time zone. Otherwise,
+/// returns the wall-clock time as written and ignores any zone in the string, as PostgreSQL does.
 pub fn parse_timestamp(text: &str, session: Option<ZoneRules>) -> Result<i64> {
     let (local, zone) = split_timestamp(text.trim()).ok_or_else(|| {
-        let shown: String = text.chars().take(64).collect();
+        let excerpt: String = text.chars().take(64).collect();
         plan_datafusion_err!(
-            "invalid date or time {shown:?}; write 2020-09-10, 2020-09-10T01:00, 2020-09-10 01:00:00 or 2020-09-10T01:00:00Z"
+            "invalid input syntax for date or timestamp: {excerpt:?}; use 2020-09-10, 2020-09-10T01:00, \
+                 2020-09-10 01:00:00 or 2020-09-10T01:00:00Z"
         )
     })?;
     Ok(session.map_or(local, |session| zone.unwrap_or(session).to_instant(local)))
@@ -29,7 +30,7 @@ fn split_timestamp(text: &str) -> Option<(i64, Option<ZoneRules>)> {
     let local = midnight(parse_date(date)?) + if time.is_empty() { 0 } else { parse_time(time)? };
     let zone = match zone.trim_start() {
         "" => None,
-        // Unlike in a zone name, the sign is that of ISO 8601.
+        // The sign follows ISO 8601 here, unlike in a POSIX zone name.
         offset if offset.starts_with(['+', '-']) => {
             let compact = || parse_offset(&format!("{}:{}", offset.get(..3)?, offset.get(3..)?));
             Some(ZoneRules::Fixed(parse_offset(offset).or_else(compact)?))
@@ -59,18 +60,21 @@ fn parse_time(text: &str) -> Option<i64> {
     (minute < 60 && second <= 60.0 && time <= DAY).then_some(time)
 }
 
-/// Parses `1 year 2 months 3 days 04:05:06`. A number without a unit is seconds; Arrow's cast takes it for months.
+/// Parses `1 year 2 months 3 days 04:05:06`. A number without a unit means seconds, whereas Arrow's cast reads it as
+/// months.
 pub fn parse_interval(text: &str) -> Result<IntervalMonthDayNano> {
     let config = IntervalParseConfig::new(IntervalUnit::Second);
-    parse_interval_month_day_nano_config(&spell_out_interval(text), config).map_err(|_| {
-        let shown: String = text.chars().take(64).collect();
-        plan_datafusion_err!("invalid interval {shown:?}; write '3 days', '1 year 2 months' or '3 days 02:00:00'")
+    parse_interval_month_day_nano_config(&expand_interval_time(text), config).map_err(|_| {
+        let excerpt: String = text.chars().take(64).collect();
+        plan_datafusion_err!(
+            "invalid interval {excerpt:?}; use a value such as '3 days', '1 year 2 months' or '3 days 02:00:00'"
+        )
     })
 }
 
 /// Replaces `[-]H:MM[:SS]` in an interval by hours, minutes and seconds, which Arrow can parse.
-pub fn spell_out_interval(text: &str) -> String {
-    let spell_out = |word: &str| {
+pub fn expand_interval_time(text: &str) -> String {
+    let expand = |word: &str| {
         if !word.contains(':') || word.matches(':').count() > 2 {
             return word.to_owned();
         }
@@ -78,7 +82,7 @@ pub fn spell_out_interval(text: &str) -> String {
         let parts = word.trim_start_matches(['+', '-']).split(':').zip(["hours", "minutes", "seconds"]);
         parts.map(|(count, unit)| format!("{sign}{count} {unit}")).collect::<Vec<_>>().join(" ")
     };
-    text.split_whitespace().map(spell_out).collect::<Vec<_>>().join(" ")
+    text.split_whitespace().map(expand).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a wall-clock time, or with `zone` an instant: `2020-09-10 01:00:00.5-07`.

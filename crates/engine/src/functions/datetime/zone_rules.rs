@@ -10,8 +10,8 @@ use overlay_core::time_zone::{TimeZone, UnknownTimeZone};
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND};
 
-/// Abbreviations and their hours ahead of UTC. As in PostgreSQL, they are fixed offsets, also where the IANA database
-/// has a zone of the same name with daylight saving time.
+/// Time zone abbreviations and their offsets in hours ahead of UTC. As in PostgreSQL, the offsets are fixed even if the
+/// IANA database has a zone of the same name with daylight saving time.
 const ABBREVIATIONS: &str = "UTC 0 GMT 0 Z 0 WET 0 BST 1 CET 1 MET 1 CEST 2 EET 2 EEST 3 JST 9 KST 9 AEST 10 AEDT 11 \
     NZST 12 NZDT 13 ADT -3 AST -4 EDT -4 EST -5 CDT -5 CST -6 MDT -6 MST -7 PDT -7 PST -8 AKDT -8 AKST -9 HST -10";
 
@@ -26,7 +26,7 @@ pub enum ZoneRules {
 impl ZoneRules {
     pub const UTC: ZoneRules = ZoneRules::Fixed(0);
 
-    /// Returns by how much local time is ahead of UTC at an instant.
+    /// Returns the offset of local time ahead of UTC at an instant.
     pub fn offset_at(self, instant: i64) -> i64 {
         match self {
             ZoneRules::Fixed(offset) => offset,
@@ -55,12 +55,12 @@ impl ZoneRules {
         if self.to_local(before) == local { before } else { self.to_instant(local) }
     }
 
-    /// Returns the instant from which on the wall clock shows `local` or later, and before which it never does. There is
-    /// none within a repeated hour, and none is computed within a skipped one.
+    /// Returns the instant `t` such that the wall clock shows `local` or later exactly from `t` onwards. Returns `None`
+    /// within a repeated hour, where no such instant exists, and within a skipped hour.
     pub fn threshold(self, local: i64) -> Option<i64> {
         let (first, last) = (self.to_first_instant(local), self.to_instant(local));
-        let is_set_back_to_it = self.to_local(last - 1) >= local;
-        (self.to_local(first - 1) < local && (first == last || is_set_back_to_it)).then_some(first)
+        let is_fall_back_target = self.to_local(last - 1) >= local;
+        (self.to_local(first - 1) < local && (first == last || is_fall_back_target)).then_some(first)
     }
 
     /// Interprets a wall-clock time with the offsets of the previous and of the next day. No zone has two transitions
@@ -125,10 +125,11 @@ mod tests {
             let (zone, transition): (ZoneRules, i64) = (name.parse().unwrap(), transition * SECOND);
             assert_ne!(zone.offset_at(transition - 1), zone.offset_at(transition), "{name}");
             let around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
-            let found = around(zone.to_local(transition)).filter_map(|local| Some((local, zone.threshold(local)?)));
-            let found: Vec<(i64, i64)> = found.collect();
-            assert!(found.len() >= 29, "{name}: {}", found.len());
-            for (local, threshold) in found {
+            let thresholds =
+                around(zone.to_local(transition)).filter_map(|local| Some((local, zone.threshold(local)?)));
+            let thresholds: Vec<(i64, i64)> = thresholds.collect();
+            assert!(thresholds.len() >= 29, "{name}: {}", thresholds.len());
+            for (local, threshold) in thresholds {
                 for instant in around(transition).flat_map(|instant| [instant - 1, instant]) {
                     assert_eq!(zone.to_local(instant) >= local, instant >= threshold, "{name} {local} {instant}");
                 }

@@ -19,14 +19,14 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let Some(filter) = filter else { return Ok(Transformed::no(expr)) };
     let mut is_changed = false;
     for value in args.iter_mut().chain(keys.iter_mut().map(|key| &mut key.expr)) {
-        // A column cannot fail, and delimiters and fractions must stay constants.
+        // A column cannot fail to evaluate, and delimiters and fractions must remain constants.
         if matches!(value, Expr::Column(_)) || !value.any_column_refs() {
             continue;
         }
         let is_boolean = value.get_type(columns).is_ok_and(|data_type| data_type == DataType::Boolean);
         let then = Box::new(std::mem::take(value));
         *value = Expr::Case(match is_boolean {
-            // The optimizer turns the other form into AND and OR, which guard nothing.
+            // The optimizer rewrites a searched Boolean CASE to AND and OR, which do not guard evaluation.
             true => Case::new(Some(filter.clone()), vec![(Box::new(lit(true)), then)], None),
             false => Case::new(None, vec![(filter.clone(), then)], None),
         });

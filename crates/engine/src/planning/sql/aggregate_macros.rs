@@ -1,9 +1,9 @@
-//! DuckDB aggregates that are defined by an aggregate of DataFusion.
+//! DuckDB aggregates that are defined in terms of DataFusion aggregates.
 //!
 //! | Call | Definition |
 //! |---|---|
 //! | `arg_min(v, k)`, `min_by` | `first_value(v ORDER BY k) IGNORE NULLS FILTER (WHERE k IS NOT NULL)` |
-//! | `arg_max(v, k)`, `max_by` | the same with `DESC` |
+//! | `arg_max(v, k)`, `max_by` | like `arg_min`, with `ORDER BY k DESC` |
 //! | `count_if(c)`, `countif` | `sum(c::bigint)`, which is NULL without input, as in DuckDB |
 
 use arrow::datatypes::DataType;
@@ -17,7 +17,7 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Expr, Signature, Volatility, WindowFunctionDefinition, cast,
 };
 
-/// Returns the declarations that the planner resolves names and types with.
+/// Returns the declarations that the planner uses to resolve names and types.
 pub fn functions() -> [AggregateUDF; 3] {
     let declare = |name, alias, signature| AggregateUDF::from(AggregateMacro { name, signature }).with_aliases([alias]);
     [
@@ -41,9 +41,12 @@ pub fn rewrite(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
         }
         Expr::AggregateFunction(call) if matches!(call.func.name(), "arg_min" | "arg_max") => {
             let params = &mut call.params;
-            let Some(key) = params.args.pop() else { return internal_err!("{} has two arguments", call.func.name()) };
+            let Some(key) = params.args.pop() else {
+                return internal_err!("{} requires two arguments", call.func.name());
+            };
             let has_key = key.clone().is_not_null();
-            params.filter = Some(Box::new(params.filter.take().into_iter().fold(has_key, |key, own| own.and(key))));
+            params.filter =
+                Some(Box::new(params.filter.take().into_iter().fold(has_key, |key, filter| filter.and(key))));
             // The call's own ORDER BY breaks ties.
             params.order_by.insert(0, key.sort(call.func.name() == "arg_min", false));
             params.null_treatment = Some(NullTreatment::IgnoreNulls);

@@ -1,12 +1,12 @@
-//! `ORDER BY` inside an aggregate call.
+//! Fixes `ORDER BY` inside an aggregate call.
 //!
-//! DataFusion 55 has these faults:
-//! - It passes sort keys to an aggregate as further arguments, on which `avg(x ORDER BY y)` with `GROUP BY` fails.
-//!   The clause is removed where the order cannot change the result.
-//! - `any_value` ignores the clause. It becomes `first_value`.
-//! - With `DISTINCT` the key must equal the argument, but only the argument is coerced.
-//! - It sorts the input once for all aggregates. Two `string_agg` calls with different orders fail, and a call with
-//!   `DISTINCT` that is reversed to share the sort returns the reversed order. See [`self_sorting`].
+//! DataFusion 55 has these bugs:
+//! - It passes sort keys as additional arguments, which makes `avg(x ORDER BY y)` fail with `GROUP BY`. This module
+//!   removes the clause where the order cannot affect the result.
+//! - `any_value` ignores the clause, so it is replaced with `first_value`.
+//! - With `DISTINCT`, the key must equal the argument, but only the argument is coerced.
+//! - It sorts the input once for all aggregates. Two `string_agg` calls with different orders fail, and a `DISTINCT`
+//!   call that is reversed to share the sort returns the reversed order. See [`self_sorting`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable, GroupsAccumulator, Signature,
 };
-use overlay_columnar::decode_dictionaries::is_text_dictionary;
+use overlay_columnar::decode_dictionaries::is_string_dictionary;
 
 use crate::functions::delegate;
 
@@ -53,15 +53,19 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(Transformed::yes(Expr::AggregateFunction(call)))
 }
 
-/// Gives the sort key of a call with `DISTINCT` the casts of its argument. Runs after type coercion.
+/// Applies the casts of a `DISTINCT` call's argument to its sort key. Runs after type coercion.
 pub fn match_distinct_key(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::AggregateFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let params = &mut call.params;
-    let is_concerned = params.distinct && !params.order_by.is_empty() && COLLECTING.contains(&call.func.name());
-    let Some(value) = params.args.first().filter(|_| is_concerned) else {
+    let applies = params.distinct && !params.order_by.is_empty() && COLLECTING.contains(&call.func.name());
+    let Some(value) = params.args.first().filter(|_| applies) else {
         return Ok(Transformed::no(Expr::AggregateFunction(call)));
     };
-    if params.order_by.iter().any(|key| without_text_casts(&key.expr, columns) != without_text_casts(value, columns)) {
+    if params
+        .order_by
+        .iter()
+        .any(|key| without_string_casts(&key.expr, columns) != without_string_casts(value, columns))
+    {
         return plan_err!("in an aggregate with DISTINCT, ORDER BY expressions must appear in the argument list");
     }
     params.order_by.truncate(1);
@@ -69,12 +73,13 @@ pub fn match_distinct_key(expr: Expr, columns: &DFSchema) -> Result<Transformed<
     Ok(Transformed::yes(Expr::AggregateFunction(call)))
 }
 
-/// Strips casts from one string type to another, which keep the order.
-fn without_text_casts<'a>(expr: &'a Expr, columns: &DFSchema) -> &'a Expr {
-    let is_text =
-        |expr: &Expr| expr.get_type(columns).is_ok_and(|found| found.is_string() || is_text_dictionary(&found));
+/// Strips casts between string types, which preserve order.
+fn without_string_casts<'a>(expr: &'a Expr, columns: &DFSchema) -> &'a Expr {
+    let is_string = |expr: &Expr| {
+        expr.get_type(columns).is_ok_and(|data_type| data_type.is_string() || is_string_dictionary(&data_type))
+    };
     match expr {
-        Expr::Cast(cast) if is_text(expr) && is_text(&cast.expr) => without_text_casts(&cast.expr, columns),
+        Expr::Cast(cast) if is_string(expr) && is_string(&cast.expr) => without_string_casts(&cast.expr, columns),
         other => other,
     }
 }

@@ -1,4 +1,4 @@
-//! The aggregate functions of a session: DataFusion's, some of them replaced, and those that it lacks.
+//! The aggregate functions of a session: DataFusion's, with some replacements and additions.
 
 use std::sync::Arc;
 

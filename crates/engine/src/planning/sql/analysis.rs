@@ -1,8 +1,8 @@
-//! Rules that write a logical plan so that DataFusion computes what SQL means.
+//! Analyzer rules that rewrite a logical plan so that DataFusion follows SQL semantics.
 //!
-//! They run where DataFusion types a plan: some before its own rule gives all operands of an operator one type, some
-//! after, because only then a column of a subquery has the type that it will have. Each looks at one expression at a
-//! time, with the types of its columns; names of output columns stay as they were.
+//! Some rules run before DataFusion's type coercion. Others run after it, because only then do the columns of
+//! subqueries have their final types. Each rewrite sees one expression at a time, with the types of its columns. Output
+//! column names are preserved.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,28 +26,28 @@ use super::{
 };
 use crate::functions::string_limits;
 
-/// The rule of DataFusion's that gives operands their types.
-const TYPES: &str = "type_coercion";
+/// The name of DataFusion's type coercion rule.
+const TYPE_COERCION: &str = "type_coercion";
 
-/// Rewrites one expression, of which all parts were rewritten before.
+/// Rewrites one expression whose children have already been rewritten.
 type Rewrite = fn(Expr, &DFSchema) -> Result<Transformed<Expr>>;
 
-/// Rewrites one plan node, of which all inputs were rewritten before.
+/// Rewrites one plan node whose inputs have already been rewritten.
 type RewriteNode = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
-/// Before operands have one type.
-const BEFORE_TYPES: RewritePass = RewritePass {
-    name: "meant_before_types",
+/// The rewrites that run before type coercion.
+const BEFORE_COERCION: RewritePass = RewritePass {
+    name: "rewrite_before_coercion",
     nodes_first: &[
-        join_using::forget,
+        join_using::using_to_on,
         common_types::rewrite_node,
         multiset_operations::rewrite,
         aggregate_subqueries::rewrite,
         limits::rewrite,
         in_subqueries::rewrite,
     ],
-    outer_first: &[common_types::rewrite_list, in_lists::rewrite, boolean_tests::rewrite],
-    inner_first: &[
+    top_down: &[common_types::rewrite_list, in_lists::rewrite, boolean_tests::rewrite],
+    bottom_up: &[
         common_types::rewrite,
         range_frames::rewrite,
         intervals::rewrite_windows,
@@ -56,17 +56,17 @@ const BEFORE_TYPES: RewritePass = RewritePass {
         aggregate_order::rewrite,
         decimals::rewrite,
     ],
-    // It puts other nodes in the place of one, whose expressions must have been looked at before.
+    // This rewrite replaces a node with several others, so the node's expressions must be rewritten first.
     nodes_last: &[running_extrema::rewrite],
     changes_types: false,
     applies_time_zone: false,
 };
-/// What depends on the types of operands, and may give them others.
-const BY_TYPES: RewritePass = RewritePass {
-    name: "meant_by_types",
+/// The rewrites that depend on operand types and may change them.
+const TYPE_DEPENDENT: RewritePass = RewritePass {
+    name: "rewrite_type_dependent",
     nodes_first: &[],
-    outer_first: &[],
-    inner_first: &[
+    top_down: &[],
+    bottom_up: &[
         integers::rewrite,
         decimals::rewrite,
         rounded_casts::rewrite,
@@ -79,18 +79,18 @@ const BY_TYPES: RewritePass = RewritePass {
     changes_types: true,
     applies_time_zone: false,
 };
-/// What depends on how values are compared.
-const AFTER_TYPES: RewritePass = RewritePass {
-    name: "meant_after_types",
+/// The rewrites that concern how values are compared. They run once the types are final.
+const AFTER_COERCION: RewritePass = RewritePass {
+    name: "rewrite_after_coercion",
     nodes_first: &[],
-    outer_first: &[],
-    inner_first: &[
+    top_down: &[],
+    bottom_up: &[
         negative_zero::rewrite,
         intervals::rewrite,
-        cast_equalities::to_the_right,
+        cast_equalities::move_constant_right,
         cast_equalities::rewrite,
-        times::hide_days,
-        in_subqueries::name_value,
+        times::hide_date_difference,
+        in_subqueries::alias_cast_output,
         aggregate_order::match_distinct_key,
     ],
     nodes_last: &[intervals::rewrite_keys, windows::regroup, correlated_keys::rewrite],
@@ -98,48 +98,48 @@ const AFTER_TYPES: RewritePass = RewritePass {
     applies_time_zone: true,
 };
 
-/// All rules of the analyzer, DataFusion's and these.
+/// Returns all analyzer rules: DataFusion's and these passes.
 pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = vec![Arc::new(VolatileCalls)];
     for rule in Analyzer::new().rules {
-        let gives_types = rule.name() == TYPES;
-        if gives_types {
-            rules.push(Arc::new(BEFORE_TYPES));
+        let is_coercion = rule.name() == TYPE_COERCION;
+        if is_coercion {
+            rules.push(Arc::new(BEFORE_COERCION));
         }
         rules.push(rule);
-        if gives_types {
-            rules.push(Arc::new(BY_TYPES));
-            rules.push(Arc::new(AFTER_TYPES));
+        if is_coercion {
+            rules.push(Arc::new(TYPE_DEPENDENT));
+            rules.push(Arc::new(AFTER_COERCION));
         }
     }
     rules
 }
 
-/// An expression over one table, rewritten by all rules in their order; `coerce` gives operands their types.
+/// Applies all passes in order to an expression over one table. `coerce` performs type coercion.
 pub fn rewrite_expression(
     expr: Expr,
     schema: &DFSchema,
     zone: TimeZone,
     coerce: impl Fn(Expr) -> Result<Expr>,
 ) -> Result<Expr> {
-    let typed = coerce(BEFORE_TYPES.rewrite(expr, schema, zone)?.data)?;
-    let by_types = BY_TYPES.rewrite(typed, schema, zone)?;
-    let typed = if by_types.transformed { coerce(by_types.data)? } else { by_types.data };
-    Ok(AFTER_TYPES.rewrite(typed, schema, zone)?.data)
+    let typed = coerce(BEFORE_COERCION.rewrite(expr, schema, zone)?.data)?;
+    let rewritten = TYPE_DEPENDENT.rewrite(typed, schema, zone)?;
+    let typed = if rewritten.transformed { coerce(rewritten.data)? } else { rewritten.data };
+    Ok(AFTER_COERCION.rewrite(typed, schema, zone)?.data)
 }
 
-/// What is done in one walk over a plan, because planning is most of what a small query takes.
+/// A group of rewrites that share one traversal of the plan, because planning dominates the time of a small query.
 struct RewritePass {
     name: &'static str,
     nodes_first: &'static [RewriteNode],
-    /// From the outermost expression inwards: what these write is looked at again.
-    outer_first: &'static [Rewrite],
-    /// From the innermost outwards.
-    inner_first: &'static [Rewrite],
+    /// Applied top-down, so their output is visited again.
+    top_down: &'static [Rewrite],
+    /// Applied bottom-up.
+    bottom_up: &'static [Rewrite],
     nodes_last: &'static [RewriteNode],
-    /// Whether what stands around a rewritten expression has to be typed once more.
+    /// Whether type coercion must run again after a rewrite.
     changes_types: bool,
-    /// Whether [`session_time`] runs, ahead of `inner_first`.
+    /// Whether [`session_time`] runs before `bottom_up`.
     applies_time_zone: bool,
 }
 
@@ -149,20 +149,20 @@ impl RewritePass {
             return Ok(Transformed::no(expr));
         }
         expr.transform_down_up(
-            |expr| one_after_the_other(expr, self.outer_first, |rewrite, expr| rewrite(expr, columns)),
+            |expr| apply_in_sequence(expr, self.top_down, |rewrite, expr| rewrite(expr, columns)),
             |expr| {
                 let zoned = match self.applies_time_zone {
                     true => session_time::rewrite(expr, columns, zone)?,
                     false => Transformed::no(expr),
                 };
                 zoned.transform_data(|expr| {
-                    one_after_the_other(expr, self.inner_first, |rewrite, expr| rewrite(expr, columns))
+                    apply_in_sequence(expr, self.bottom_up, |rewrite, expr| rewrite(expr, columns))
                 })
             },
         )
     }
 
-    /// The expressions of one node; names of output columns stay.
+    /// Rewrites the expressions of one node, preserving output column names.
     fn rewrite_expressions(&self, plan: LogicalPlan, zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
         let columns = columns_of(&plan)?;
         let names = NamePreserver::new(&plan);
@@ -197,18 +197,19 @@ impl AnalyzerRule for RewritePass {
         let zone = zone.map_err(|error| plan_datafusion_err!("{error}"))?;
         let mut is_changed = false;
         let rewritten = plan.transform_up_with_subqueries(|plan| {
-            let by = |rewrite: &RewriteNode, plan| rewrite(plan);
-            let first = one_after_the_other(plan, self.nodes_first, by)?;
+            let apply = |rewrite: &RewriteNode, plan| rewrite(plan);
+            let first = apply_in_sequence(plan, self.nodes_first, apply)?;
             let inner = self.rewrite_expressions(first.data, zone)?;
-            let last = one_after_the_other(inner.data, self.nodes_last, by)?;
-            // What gave a column another type may as well be DataFusion's own rule.
+            let last = apply_in_sequence(inner.data, self.nodes_last, apply)?;
+            // DataFusion's own coercion may also have changed a column's type, so refresh even if nothing was
+            // rewritten.
             let columns = columns_of(&last.data)?;
-            let told = outer_types::refresh(last.data, &columns)?;
-            is_changed |= first.transformed || inner.transformed || last.transformed || told.transformed;
+            let refreshed = outer_types::refresh(last.data, &columns)?;
+            is_changed |= first.transformed || inner.transformed || last.transformed || refreshed.transformed;
             match is_changed {
-                // The types of what changed, and of everything above.
-                true => Ok(Transformed::yes(told.data.recompute_schema()?)),
-                false => Ok(Transformed::no(told.data)),
+                // Recompute the schemas of the changed node and of all nodes above it.
+                true => Ok(Transformed::yes(refreshed.data.recompute_schema()?)),
+                false => Ok(Transformed::no(refreshed.data)),
             }
         })?;
         match is_changed && self.changes_types {
@@ -222,19 +223,19 @@ impl AnalyzerRule for RewritePass {
     }
 }
 
-/// Each rewrites what the one before left.
-fn one_after_the_other<T, R>(
+/// Applies `rewrites` in order, each to the output of the previous one.
+fn apply_in_sequence<T, R>(
     start: T,
     rewrites: &[R],
-    by: impl Fn(&R, T) -> Result<Transformed<T>>,
+    apply: impl Fn(&R, T) -> Result<Transformed<T>>,
 ) -> Result<Transformed<T>> {
     rewrites.iter().try_fold(Transformed::no(start), |before, rewrite| {
-        let after = by(rewrite, before.data)?;
+        let after = apply(rewrite, before.data)?;
         Ok(Transformed::new_transformed(after.data, before.transformed || after.transformed))
     })
 }
 
-/// The columns that expressions of this plan may name.
+/// Returns the columns that the expressions of `plan` may reference.
 fn columns_of(plan: &LogicalPlan) -> Result<DFSchema> {
     let mut columns = merge_schema(&plan.inputs());
     if let LogicalPlan::TableScan(scan) = plan

@@ -1,10 +1,11 @@
-//! `ASOF [LEFT] JOIN` in DuckDB's syntax: joins each left row to the nearest right row that meets an inequality.
+//! `ASOF [LEFT] JOIN` in DuckDB's syntax, which joins each left row to the nearest right row that satisfies an
+//! inequality.
 //!
-//! Neither sqlparser 0.62 nor DataFusion 55 knows this join, so it passes through both as an ordinary one:
+//! Neither sqlparser 0.62 nor DataFusion 55 supports this join, so it passes through both as an ordinary join:
 //!
 //! 1. [`mark_tokens`] makes the parser read `ASOF` as ClickHouse's `GLOBAL`, a flag that any join can have.
 //! 2. [`mark_joins`] follows each flagged join with a cross join to a marker table, which survives planning.
-//! 3. [`lower`] replaces the marked join with a merge: the rows of both sides are sorted together by key and time, and
+//! 3. [`lower`] replaces the marked join with a merge. The rows of both sides are sorted together by key and time, and
 //!    a window carries the latest right row forward. This takes O(n log n) time and reads each side once.
 
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::column_scope::ASOF_MARKER;
 use super::{join_using, subqueries};
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// Turns `ASOF` into the keyword `GLOBAL`, and `GLOBAL` into an ordinary word. Spellings and positions do not change.
 pub fn mark_tokens(tokens: &mut [TokenWithSpan]) {
@@ -38,21 +39,22 @@ pub fn mark_tokens(tokens: &mut [TokenWithSpan]) {
 }
 
 /// Adds the marker table after each ASOF JOIN of a SELECT.
-pub fn mark_joins(select: &mut ast::Select) -> Result<(), SqlRefusal> {
+pub fn mark_joins(select: &mut ast::Select) -> Result<(), SqlRejection> {
     let mut joins = select.from.iter().flat_map(|from| &from.joins);
     if joins.any(|join| join.global && matches!(constraint(join), Some(ast::JoinConstraint::Using(_)))) {
-        let refusal = || SqlRefusal::unsupported("this form of * with ASOF JOIN ... USING", "use ON or list columns");
-        join_using::expand_wildcard(select).ok_or_else(refusal)?;
+        let rejection =
+            || SqlRejection::unsupported("this form of * with ASOF JOIN ... USING", "use ON or list columns");
+        join_using::expand_wildcard(select).ok_or_else(rejection)?;
     }
     select.from.iter_mut().try_for_each(mark_joins_in)
 }
 
-fn mark_joins_in(from: &mut ast::TableWithJoins) -> Result<(), SqlRefusal> {
+fn mark_joins_in(from: &mut ast::TableWithJoins) -> Result<(), SqlRejection> {
     for table in std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation)) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = table {
             let is_using = |join| matches!(constraint(join), Some(ast::JoinConstraint::Using(_)));
             if table_with_joins.joins.iter().any(|join| join.global && is_using(join)) {
-                return Err(SqlRefusal::unsupported("ASOF JOIN ... USING in parentheses", "use ON or a subquery"));
+                return Err(SqlRejection::unsupported("ASOF JOIN ... USING in parentheses", "use ON or a subquery"));
             }
             mark_joins_in(table_with_joins)?;
         }
@@ -61,7 +63,7 @@ fn mark_joins_in(from: &mut ast::TableWithJoins) -> Result<(), SqlRefusal> {
         let is_asof = join.global;
         if is_asof && !matches!(constraint(&join), Some(ast::JoinConstraint::On(_) | ast::JoinConstraint::Using(_))) {
             let alternative = "use ASOF JOIN or ASOF LEFT JOIN with ON or USING";
-            return Err(SqlRefusal::unsupported("this kind of ASOF JOIN", alternative));
+            return Err(SqlRejection::unsupported("this kind of ASOF JOIN", alternative));
         }
         from.joins.push(join);
         if is_asof {
@@ -83,8 +85,8 @@ fn constraint(join: &ast::Join) -> Option<&ast::JoinConstraint> {
     }
 }
 
-/// Copies the conditions of a WHERE on the left side of an ASOF JOIN to that side, so that they reach the scan. The
-/// optimizer cannot move them through the merge. Must run before [`lower`] reaches the join.
+/// Copies WHERE conditions that refer only to the left side of an ASOF JOIN to that side, so that they reach the scan.
+/// The optimizer cannot push them through the merge. Must run before [`lower`] reaches the join.
 pub fn filter_left_side(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let Some(input) = with_filtered_left_side(&filter.input, &filter.predicate)? else {
@@ -105,7 +107,7 @@ fn with_filtered_left_side(plan: &LogicalPlan, predicate: &Expr) -> Result<Optio
         return Ok(filtered.map(|left| with_left(join, left)));
     };
     let applies = |condition: &&Expr| {
-        !condition.is_volatile() && !has_subquery(condition) && is_over(condition, asof.left.schema())
+        !condition.is_volatile() && !has_subquery(condition) && references_only(condition, asof.left.schema())
     };
     let mut left = LogicalPlanBuilder::from(Arc::clone(&asof.left));
     if let Some(condition) = conjunction(split_conjunction(predicate).into_iter().filter(applies).cloned()) {
@@ -125,7 +127,7 @@ fn is_marker(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::SubqueryAlias(marker) if marker.alias.table() == ASOF_MARKER)
 }
 
-fn is_over(expr: &Expr, side: &DFSchema) -> bool {
+fn references_only(expr: &Expr, side: &DFSchema) -> bool {
     expr.column_refs().into_iter().all(|column| side.has_column(column))
 }
 
@@ -133,24 +135,24 @@ fn is_over(expr: &Expr, side: &DFSchema) -> bool {
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match &plan {
         LogicalPlan::Join(marked) if is_marker(&marked.right) => match marked.left.as_ref() {
-            LogicalPlan::Join(join) => merge(join, AsofCondition::of(join)?).map(Transformed::yes),
+            LogicalPlan::Join(join) => merge(join, AsofCondition::from_join(join)?).map(Transformed::yes),
             _ => plan_err!("ASOF JOIN ... USING is not supported for these types; use ON"),
         },
         _ => Ok(Transformed::no(plan)),
     }
 }
 
-/// The condition of an ASOF JOIN. The first expression of each pair is over the left side.
+/// The condition of an ASOF JOIN. The first expression of each pair refers to the left side.
 struct AsofCondition {
     keys: Vec<(Expr, Expr)>,
     times: (Expr, Expr),
     inequality: Operator,
-    /// Conditions that a row of one side must meet to have a partner.
+    /// The conditions that a row of each side must satisfy to have a match.
     filters: (Vec<Expr>, Vec<Expr>),
 }
 
 impl AsofCondition {
-    fn of(join: &Join) -> Result<AsofCondition> {
+    fn from_join(join: &Join) -> Result<AsofCondition> {
         use Operator::{Eq, Gt, GtEq, IsNotDistinctFrom, Lt, LtEq};
         let (left, right) = (join.left.schema(), join.right.schema());
         let mut comparisons: Vec<_> = join.on.iter().map(|(left, right)| (left.clone(), Eq, right.clone())).collect();
@@ -162,11 +164,11 @@ impl AsofCondition {
         let mut filters = (Vec::new(), Vec::new());
         for condition in join.filter.iter().flat_map(split_conjunction) {
             let comparison = match condition {
-                _ if is_over(condition, right) => {
+                _ if references_only(condition, right) => {
                     filters.1.push(condition.clone());
                     continue;
                 }
-                _ if is_over(condition, left) => {
+                _ if references_only(condition, left) => {
                     filters.0.push(condition.clone());
                     continue;
                 }
@@ -176,13 +178,13 @@ impl AsofCondition {
                     right: b,
                 }) => [(a, Some(*op), b), (b, op.swap(), a)]
                     .into_iter()
-                    .find(|(a, _, b)| is_over(a, left) && is_over(b, right)),
+                    .find(|(a, _, b)| references_only(a, left) && references_only(b, right)),
                 _ => None,
             };
             let Some((a, Some(op), b)) = comparison else {
                 return plan_err!(
-                    "a condition of ASOF JOIN must compare one side with the other by =, <, <=, > or >=; \
-                     move other conditions to WHERE"
+                    "ASOF JOIN condition must compare the two sides with =, <, <=, > or >=; move other \
+                         conditions to WHERE"
                 );
             };
             comparisons.push((a.as_ref().clone(), op, b.as_ref().clone()));
@@ -201,8 +203,8 @@ impl AsofCondition {
         match <[_; 1]>::try_from(inequalities) {
             Ok([(times, inequality)]) => Ok(AsofCondition { keys, times, inequality, filters }),
             Err(_) => plan_err!(
-                "ASOF JOIN needs exactly one inequality between its sides, such as a.utc >= b.utc; \
-                 move any others to WHERE"
+                "ASOF JOIN requires exactly one inequality between its sides, such as a.utc >= b.utc; move any \
+                     others to WHERE"
             ),
         }
     }
@@ -215,7 +217,7 @@ fn is_string(data_type: &DataType) -> bool {
     }
 }
 
-/// Builds the plan for `join`. It has the same columns.
+/// Builds the merge plan for `join`, with the same output columns.
 fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCondition) -> Result<LogicalPlan> {
     let name = |index: usize| format!("__asof_{index}");
     let column = |index: usize| Expr::Column(Column::from_name(name(index)));
@@ -225,7 +227,7 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
     let (time, is_right) = (keys.len(), keys.len() + 1);
     let (first_left, first_right) = (is_right + 1, is_right + 1 + left_columns.len());
     let mut pairs = keys;
-    // A left row without a time sorts before all right rows, so it has no partner.
+    // A left row with a NULL time sorts before all right rows, so it has no match.
     pairs.push(match conjunction(filters.0) {
         Some(condition) => (when(condition, times.0).end()?, times.1),
         None => times,

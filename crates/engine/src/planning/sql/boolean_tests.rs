@@ -1,13 +1,13 @@
-//! `x IS TRUE` and its like, as the comparisons that they are.
+//! Rewrites `x IS [NOT] TRUE` and `x IS [NOT] FALSE` as comparisons.
 //!
-//! DataFusion 55 knows while planning that they are never NULL, and forgets it in the plan that runs: DISTINCT and
-//! GROUP BY over one fail with an internal error about that difference.
+//! DataFusion 55 treats these tests as non-nullable in the logical plan but as nullable in the physical plan. DISTINCT
+//! and GROUP BY on one then fail with an internal error about the mismatch.
 
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
 
-/// Puts a comparison in the place of a test for true or false.
+/// Replaces a Boolean test with `IS [NOT] DISTINCT FROM`.
 pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     let (inner, op, value) = match expr {
         Expr::IsTrue(inner) => (inner, Operator::IsNotDistinctFrom, true),

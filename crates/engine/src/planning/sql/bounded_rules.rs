@@ -1,9 +1,9 @@
-//! Optimizer rules that make no plan without end.
+//! Wraps the optimizer rules to limit plan growth and to support cancellation.
 //!
-//! DataFusion writes what a column stands for in its place when it moves a condition below a projection. Where each of
-//! a chain of subqueries names a column of the one before twice, a condition of a few bytes becomes gigabytes, past
-//! every account of memory, and nothing ends it. So what a rule has written is measured before the next one reads it,
-//! and a plan that nobody waits for any more is given up between two steps.
+//! When DataFusion pushes a condition below a projection, it inlines the definition of each column. If each subquery in
+//! a chain references a column of the previous one twice, a condition of a few bytes grows to gigabytes, without memory
+//! accounting or a way to stop it. The output of each rule is therefore measured before the next rule runs, and a
+//! cancelled query is abandoned between rules.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -13,36 +13,36 @@ use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::optimizer::Optimizer;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
-use overlay_scheduler::cancellation::Stop;
+use overlay_scheduler::cancellation::CancelToken;
 
-/// The most columns that the expressions of one plan node name, those that are a column alone not counted. A statement
-/// that the gate lets in has some hundred in all.
-const NAMED_COLUMNS_MAX: usize = 2000;
+/// The maximum number of column references in the expressions of one plan node, not counting bare columns. An accepted
+/// statement has a few hundred in total.
+const COLUMN_REFERENCES_MAX: usize = 2000;
 
 thread_local! {
-    /// Raised when nobody waits any more for the plan that this thread optimises.
-    static UNWANTED: RefCell<Option<Stop>> = const { RefCell::new(None) };
+    /// The cancellation token of the query that this thread is optimizing.
+    static CANCEL_TOKEN: RefCell<Option<CancelToken>> = const { RefCell::new(None) };
 }
 
-/// All logical rules of DataFusion's, and these, held to the bound.
+/// Returns DataFusion's logical optimizer rules followed by `additional`, each wrapped with the size check.
 pub fn bounded_rules(
-    own: impl IntoIterator<Item = Arc<dyn OptimizerRule + Send + Sync>>,
+    additional: impl IntoIterator<Item = Arc<dyn OptimizerRule + Send + Sync>>,
 ) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
-    let rules = Optimizer::new().rules.into_iter().chain(own);
+    let rules = Optimizer::new().rules.into_iter().chain(additional);
     rules.map(|rule| Arc::new(BoundedRule(rule)) as Arc<dyn OptimizerRule + Send + Sync>).collect()
 }
 
-/// Optimises on this thread, until `stop` is raised.
-pub fn while_wanted<T>(stop: &Stop, optimise: impl FnOnce() -> T) -> T {
-    struct Forget;
-    impl Drop for Forget {
+/// Runs `optimize` on this thread. The bounded rules fail once `stop` is signalled.
+pub fn with_cancellation<T>(stop: &CancelToken, optimize: impl FnOnce() -> T) -> T {
+    struct ClearTokenOnDrop;
+    impl Drop for ClearTokenOnDrop {
         fn drop(&mut self) {
-            UNWANTED.set(None);
+            CANCEL_TOKEN.set(None);
         }
     }
-    UNWANTED.set(Some(stop.clone()));
-    let _when_done = Forget;
-    optimise()
+    CANCEL_TOKEN.set(Some(stop.clone()));
+    let _guard = ClearTokenOnDrop;
+    optimize()
 }
 
 #[derive(Debug)]
@@ -58,33 +58,34 @@ impl OptimizerRule for BoundedRule {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let reason = UNWANTED.with_borrow(|stop| stop.as_ref().and_then(Stop::reason));
+        let reason = CANCEL_TOKEN.with_borrow(|stop| stop.as_ref().and_then(CancelToken::reason));
         if let Some(reason) = reason {
-            return plan_err!("planning was given up: {reason}");
+            return plan_err!("planning was interrupted: {reason}");
         }
         let rewritten = self.0.rewrite(plan, config)?;
-        // What is moved down stands in a new node below.
-        let mut written = std::iter::once(&rewritten.data).chain(rewritten.data.inputs());
-        if rewritten.transformed && written.any(is_too_long) {
+        // A pushed-down expression ends up in a new child node, so check the inputs too.
+        let mut nodes = std::iter::once(&rewritten.data).chain(rewritten.data.inputs());
+        if rewritten.transformed && nodes.any(is_too_large) {
             return plan_err!(
-                "the statement is too long when written out; name fewer columns in each of its subqueries"
+                "statement is too complex after its subqueries are inlined; use fewer column references in each \
+                     subquery"
             );
         }
         Ok(rewritten)
     }
 }
 
-/// Whether the expressions of this node name too many columns.
-fn is_too_long(plan: &LogicalPlan) -> bool {
-    let mut named = 0;
+/// Returns whether the expressions of this node contain too many column references.
+fn is_too_large(plan: &LogicalPlan) -> bool {
+    let mut references = 0;
     let walked = plan.apply_expressions(|expr| {
         if matches!(expr, Expr::Column(_)) {
             return Ok(TreeNodeRecursion::Continue);
         }
         expr.apply(|part| {
-            named += usize::from(matches!(part, Expr::Column(_)));
-            Ok(if named > NAMED_COLUMNS_MAX { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            references += usize::from(matches!(part, Expr::Column(_)));
+            Ok(if references > COLUMN_REFERENCES_MAX { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })
     });
-    named > NAMED_COLUMNS_MAX || walked.is_err()
+    references > COLUMN_REFERENCES_MAX || walked.is_err()
 }

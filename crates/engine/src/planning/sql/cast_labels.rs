@@ -1,8 +1,8 @@
-//! Casts that are seen in the names of columns.
+//! Makes casts visible in column names.
 //!
-//! DataFusion 55 leaves CAST out of a column's name, so that `count(DISTINCT utc)` and `count(DISTINCT utc::date)` have
-//! one name and cannot stand beside each other (datafusion#18975). Where that may be the matter, each cast is put into
-//! a function that does nothing but give it the name that the statement has for it; the optimizer takes it out again.
+//! DataFusion 55 omits CAST from a column's name, so `count(DISTINCT utc)` and `count(DISTINCT utc::date)` have the
+//! same name and cannot appear together (datafusion#18975). If a statement may be affected, each cast is wrapped in an
+//! identity function that names it as written. The optimizer removes the function again.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::ast::{self, Visit, Visitor};
 /// The name of the function.
 pub const NAME: &str = "labelled";
 
-/// The function, for the registry of a session.
+/// Returns the function, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let signature = Signature::any(2, Volatility::Immutable);
@@ -27,7 +27,7 @@ pub fn function() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// Tells apart what would have one name, in the whole statement.
+/// Labels every cast in the statement.
 pub fn label(statement: &mut ast::Statement) {
     let _ = ast::visit_expressions_mut(statement, |expr| {
         if matches!(expr, ast::Expr::Cast { .. }) {
@@ -39,36 +39,36 @@ pub fn label(statement: &mut ast::Statement) {
     });
 }
 
-/// Whether somewhere rows are grouped by a value and by a cast of it. Behind the aggregate the one is then taken for
-/// the other, without an error where both can be compared.
-pub fn has_twins(statement: &ast::Statement) -> bool {
-    statement.visit(&mut Twins).is_break()
+/// Returns whether any SELECT groups by both a value and a cast of it. Above the aggregate, DataFusion confuses the
+/// two, and raises no error if their types are comparable.
+pub fn groups_by_value_and_cast(statement: &ast::Statement) -> bool {
+    statement.visit(&mut CastKeyFinder).is_break()
 }
 
-struct Twins;
+struct CastKeyFinder;
 
-impl Visitor for Twins {
+impl Visitor for CastKeyFinder {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
         let ast::GroupByExpr::Expressions(keys, _) = &select.group_by else { return ControlFlow::Continue(()) };
-        let mut single = Vec::new();
-        keys.iter().for_each(|key| singles(key, &mut single));
-        let is_twin = |key: &&ast::Expr| match key {
-            ast::Expr::Cast { expr, .. } => single.contains(&expr.as_ref()),
+        let mut flat_keys = Vec::new();
+        keys.iter().for_each(|key| flatten_keys(key, &mut flat_keys));
+        let is_cast_of_key = |key: &&ast::Expr| match key {
+            ast::Expr::Cast { expr, .. } => flat_keys.contains(&expr.as_ref()),
             _ => false,
         };
-        if single.iter().any(is_twin) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if flat_keys.iter().any(is_cast_of_key) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 
-/// The keys, those of ROLLUP and its like one by one.
-fn singles<'a>(key: &'a ast::Expr, found: &mut Vec<&'a ast::Expr>) {
+/// Collects the grouping keys, flattening ROLLUP, CUBE and GROUPING SETS.
+fn flatten_keys<'a>(key: &'a ast::Expr, flat_keys: &mut Vec<&'a ast::Expr>) {
     match key {
         ast::Expr::Rollup(sets) | ast::Expr::Cube(sets) | ast::Expr::GroupingSets(sets) => {
-            sets.iter().flatten().for_each(|key| singles(key, found));
+            sets.iter().flatten().for_each(|key| flatten_keys(key, flat_keys));
         }
-        key => found.push(key),
+        key => flat_keys.push(key),
     }
 }
 
@@ -85,7 +85,7 @@ impl ScalarUDFImpl for LabelFunction {
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         match args {
             [_, Expr::Literal(label, _)] => Ok(label.to_string()),
-            _ => internal_err!("{NAME} has a value and a constant label"),
+            _ => internal_err!("{NAME} requires a value and a constant label"),
         }
     }
 
@@ -96,21 +96,21 @@ impl ScalarUDFImpl for LabelFunction {
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match arg_types {
             [value, _] => Ok(value.clone()),
-            _ => internal_err!("{NAME} has a value and a constant label"),
+            _ => internal_err!("{NAME} requires a value and a constant label"),
         }
     }
 
     fn simplify(&self, mut args: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
         match args.len() {
             2 => Ok(ExprSimplifyResult::Simplified(args.swap_remove(0))),
-            _ => internal_err!("{NAME} has a value and a constant label"),
+            _ => internal_err!("{NAME} requires a value and a constant label"),
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.into_iter().next() {
             Some(value) => Ok(value),
-            None => internal_err!("{NAME} has a value and a constant label"),
+            None => internal_err!("{NAME} requires a value and a constant label"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which columns the tables of a SELECT have, as far as the statement itself says.
+//! Determines the columns of a SELECT's tables from the syntax tree, before planning.
 
 use std::collections::BTreeSet;
 
@@ -36,25 +36,25 @@ pub fn table_name(table: &TableFactor) -> Option<Ident> {
     alias.as_ref().map(|alias| &alias.name).or(name).cloned()
 }
 
-/// The names that WITH gives to queries; every other table is the one that there is.
+/// The names of the WITH queries in a statement. Any other table is assumed to have the observation schema.
 pub struct NamedQueries<'a> {
     names: BTreeSet<String>,
     table: &'a Schema,
 }
 
 impl<'a> NamedQueries<'a> {
-    /// No names yet; `table` has the columns of the one table.
+    /// Creates an empty set of names. `table` is the observation schema.
     pub fn new(table: &'a Schema) -> NamedQueries<'a> {
         NamedQueries { names: BTreeSet::new(), table }
     }
 
-    /// Remembers the names of a query's own WITH; to be called before what is inside of it is looked at.
-    pub fn note(&mut self, query: &Query) {
+    /// Records the names in the query's WITH clause. Call this before visiting the query's contents.
+    pub fn register(&mut self, query: &Query) {
         let tables = query.with.iter().flat_map(|with| &with.cte_tables);
         self.names.extend(tables.map(|table| table.alias.name.value.to_lowercase()));
     }
 
-    /// The columns of all tables that a SELECT reads; `None` if the statement does not tell.
+    /// Returns the columns of all tables that `select` reads, or `None` if the syntax does not determine them.
     pub fn columns_of_tables(&self, select: &Select) -> Option<Vec<Ident>> {
         let tables = select
             .from
@@ -77,12 +77,13 @@ impl<'a> NamedQueries<'a> {
             TableFactor::Derived { subquery, alias, .. } => (alias, self.outputs(&subquery.body)?),
             _ => return None,
         };
-        // Those that have other names now are in here twice: a column too many only leaves a name as it is.
+        // A renamed column is listed under both names. An extra column is harmless, because it only prevents a name
+        // from being rewritten.
         let renamed = alias.iter().flat_map(|alias| &alias.columns).map(|column| column.name.clone());
         Some(columns.into_iter().chain(renamed).collect())
     }
 
-    /// What the rows of a query have; columns that no name can mean are left out.
+    /// Returns the output columns of a query, omitting those that cannot be referenced by name.
     fn outputs(&self, body: &SetExpr) -> Option<Vec<Ident>> {
         let select = match body {
             SetExpr::Select(select) => select,

@@ -1,8 +1,10 @@
-//! PostgreSQL's common type of values that are compared, or that are alternatives of one result (manual, 10.5).
+//! Applies PostgreSQL's common-type rules to values that are compared or are alternatives for one result (manual,
+//! section 10.5).
 //!
 //! DataFusion 55 compares an instant with a date as wall-clock times in UTC, and converts between strings and numbers.
-//! Here a date yields to a timestamp and a timestamp to an instant, and only a string literal becomes another type.
-//! Runs before DataFusion's type coercion; [`super::session_time`] gives the casts their meaning.
+//! Here, a date is promoted to a timestamp and a timestamp to an instant, and the only strings that are converted are
+//! literals. Runs before DataFusion's type coercion; [`super::session_time`] later applies the session time zone to the
+//! casts.
 
 use std::sync::Arc;
 
@@ -16,14 +18,15 @@ use datafusion::logical_expr::{
 use crate::functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
 use crate::functions::wrapped_function::with_prepared_types;
 
-/// Functions whose arguments have one type.
+/// Functions whose arguments must have a common type.
 const UNIFORM: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
 
-/// Returns a `coalesce` that accepts a string beside a time. DataFusion's fails before [`rewrite`] can cast a literal.
+/// Returns a `coalesce` that accepts strings together with times. DataFusion's fails before [`rewrite`] can cast a
+/// literal.
 pub fn coalesce() -> Arc<ScalarUDF> {
     with_prepared_types(datafusion::functions::core::coalesce(), |types| {
         let time = types.iter().find(|data_type| data_type.is_temporal());
-        types.iter().map(|own| time.filter(|_| own.is_string()).unwrap_or(own).clone()).collect()
+        types.iter().map(|arg_type| time.filter(|_| arg_type.is_string()).unwrap_or(arg_type).clone()).collect()
     })
 }
 
@@ -79,7 +82,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             [value, _, default] => unify_with_default(value, default, columns)?,
             _ => false,
         },
-        // A mean of whole seconds has a fraction.
+        // The average of whole seconds can be fractional.
         Expr::AggregateFunction(call) if call.func.name() == "avg" => match &mut call.params.args[..] {
             [length] if matches!(type_of(length), DataType::Duration(_)) => {
                 convert(length, in_micros(&type_of(length)))
@@ -99,13 +102,13 @@ pub fn rewrite_list(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Ex
     if !constants.iter().any(|constant| constant.get_type(columns).is_ok_and(|data_type| data_type.is_temporal())) {
         return Ok(Transformed::no(expr));
     }
-    // The value has not been visited yet, and the type of a `CASE` depends on that.
+    // Rewrite the value first, because it has not been visited yet and the type of a `CASE` depends on the rewrite.
     let mut value = list.expr.as_ref().clone().transform_up(|operand| rewrite(operand, columns))?.data;
     let is_changed = unify(constants.into_iter().chain([&mut value]), columns)?;
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
-/// Gives the columns of a set operation their common type, and checks those that a join with `USING` matches.
+/// Casts the columns of a set operation to their common type, and checks the key types of a join with `USING`.
 pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_changed = match &mut plan {
         LogicalPlan::Union(union) => {
@@ -148,16 +151,16 @@ fn unwrap_untyped(expr: &mut Expr) -> bool {
     literal.map(|literal| *expr = literal).is_some()
 }
 
-/// Returns whether a column was cast.
+/// Casts each column of `inputs` to its common type. Returns whether any column was cast.
 fn unify_columns(mut inputs: Vec<&mut Arc<LogicalPlan>>) -> Result<bool> {
     let mut is_changed = false;
     for column in 0..inputs.iter().map(|input| input.schema().fields().len()).min().unwrap_or(0) {
         let types: Vec<DataType> =
             inputs.iter().map(|input| input.schema().field(column).data_type().clone()).collect();
-        // A string beside a time may be a literal.
+        // Skip temporal types, because a string that is combined with a time may be a literal.
         check(types.iter().filter(|data_type| !data_type.is_temporal()))?;
         let Some(common) = common_type(&types) else { continue };
-        for (input, _) in inputs.iter_mut().zip(&types).filter(|(_, own)| **own != common) {
+        for (input, _) in inputs.iter_mut().zip(&types).filter(|(_, input_type)| **input_type != common) {
             let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
             let (relation, name) = columns[column].qualified_name();
             columns[column] = cast(columns[column].clone(), common.clone()).alias_qualified(relation, name);
@@ -173,7 +176,7 @@ fn is_comparison(op: Operator) -> bool {
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
-/// Returns whether an operand was cast.
+/// Casts the operands to their common type. Returns whether any operand was cast.
 fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchema) -> Result<bool> {
     let typed = operands.into_iter().map(|operand| (operand.get_type(columns).unwrap_or(DataType::Null), operand));
     let (literals, others): (Vec<_>, Vec<_>) =
@@ -194,7 +197,8 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
     Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| convert(operand, target.clone())))
 }
 
-/// DataFusion casts the default of `lag` to the type of the value, whatever is lost.
+/// Unifies the value and default of `lag` or `lead`. DataFusion would cast the default to the value's type even if that
+/// loses information.
 fn unify_with_default(value: &mut Expr, default: &mut Expr, columns: &DFSchema) -> Result<bool> {
     Ok(match (value.get_type(columns)?, default.get_type(columns)?) {
         (integer, float) if integer.is_integer() && float.is_floating() => convert(value, float),
@@ -209,7 +213,7 @@ fn convert(operand: &mut Expr, to: DataType) -> bool {
     true
 }
 
-/// Rejects a string beside a value of another type.
+/// Rejects a mix of strings and values of other types.
 fn check<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Result<()> {
     let (strings, others): (Vec<_>, Vec<_>) = types.into_iter().partition(|data_type| is_string(data_type));
     let other = others.into_iter().find_map(|data_type| match data_type {

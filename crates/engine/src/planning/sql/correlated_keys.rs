@@ -1,7 +1,8 @@
-//! Subqueries that aggregate and are correlated by an expression, as in `WHERE b.utc::date = a.utc::date`.
+//! Supports aggregate subqueries that are correlated by an expression, as in `WHERE b.utc::date = a.utc::date`.
 //!
-//! DataFusion 55 turns such a subquery into a join with groups. For a cast it groups by the column under the cast, which
-//! gives several rows per date, and it rejects other expressions. The expression therefore becomes a column first.
+//! DataFusion 55 decorrelates such a subquery into a join with a grouped aggregate. For a cast, it groups by the uncast
+//! column, which yields several rows per date, and it rejects other expressions. The expression is therefore projected
+//! as a column first.
 
 use std::sync::Arc;
 

@@ -1,28 +1,31 @@
-//! Constant folding with decimals. `0.1 + 0.2` is 0.3: numbers that stand in the statement are added as the decimals
-//! that they are.
+//! Folds arithmetic on numeric literals in exact decimal arithmetic, so that `0.1 + 0.2` is 0.3.
 //!
-//! DataFusion 55 reads each as a float first, and their sum is a little more than the 0.3 that was measured. `2.5::INT`
-//! is 3: half of a decimal is rounded up, of a float to the even neighbour.
+//! DataFusion 55 parses each literal as a float, and their sum is slightly greater than a measured 0.3. Casts of
+//! literals also follow decimal rules: `2.5::INT` is 3, because decimals round ties away from zero and floats round
+//! them to even.
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, ExactNumberInfo, Expr, UnaryOperator, Value};
 
-/// Digits behind the point of what is computed here. More are left to DataFusion.
+/// The maximum number of fractional digits in a folded result. Expressions with more are left to DataFusion.
 const SCALE_MAX: u32 = 12;
 
 /// `numeric` without a precision. It holds every `bigint`, and all 15 digits of a float from 0.01 upwards.
 const UNCONSTRAINED: ExactNumberInfo = ExactNumberInfo::PrecisionAndScale(38, 16);
 
-/// A whole number of units of 10^-scale.
+/// A decimal number with the value `units * 10^-scale`.
 #[derive(Clone, Copy)]
 struct Decimal {
     units: i128,
     scale: u32,
 }
 
-/// Computes a sum, a difference or a product of two numbers, one of them with a point, and rounds what is cast.
+/// Folds the sum, difference or product of two literals if one has a decimal point, and rounds literals that are cast
+/// to integers.
 pub fn rewrite(expr: &mut Expr) {
     if let Expr::Cast { expr: value, data_type, .. } = expr {
-        if let Some(decimal) = Decimal::of(value).filter(|decimal| decimal.scale > 0 && is_whole(data_type)) {
+        if let Some(decimal) =
+            Decimal::from_literal(value).filter(|decimal| decimal.scale > 0 && is_integer_type(data_type))
+        {
             **value = decimal.rounded().literal();
         }
         if let DataType::Numeric(digits) | DataType::Decimal(digits) = data_type {
@@ -34,14 +37,18 @@ pub fn rewrite(expr: &mut Expr) {
         return;
     }
     let Expr::BinaryOp { left, op, right } = expr else { return };
-    let (Some(left), Some(right)) = (Decimal::of(left), Decimal::of(right)) else { return };
+    let (Some(left), Some(right)) = (Decimal::from_literal(left), Decimal::from_literal(right)) else { return };
     if left.scale + right.scale == 0 {
         return;
     }
     let scale = left.scale.max(right.scale);
     let computed = match op {
-        BinaryOperator::Plus => left.at(scale).checked_add(right.at(scale)).map(|units| Decimal { units, scale }),
-        BinaryOperator::Minus => left.at(scale).checked_sub(right.at(scale)).map(|units| Decimal { units, scale }),
+        BinaryOperator::Plus => {
+            left.units_at(scale).checked_add(right.units_at(scale)).map(|units| Decimal { units, scale })
+        }
+        BinaryOperator::Minus => {
+            left.units_at(scale).checked_sub(right.units_at(scale)).map(|units| Decimal { units, scale })
+        }
         BinaryOperator::Multiply => {
             let units = left.units.checked_mul(right.units);
             units.map(|units| Decimal { units, scale: left.scale + right.scale })
@@ -53,7 +60,7 @@ pub fn rewrite(expr: &mut Expr) {
     }
 }
 
-/// Turns a number that has more digits than a float into a string, which is cast to a decimal exactly.
+/// Turns a literal with more digits than a float can hold into a string, which is cast to a decimal exactly.
 fn keep_digits(expr: &mut Expr) {
     if let Expr::Value(literal) = expr
         && let Value::Number(text, _) = &literal.value
@@ -64,22 +71,22 @@ fn keep_digits(expr: &mut Expr) {
     }
 }
 
-fn is_whole(data_type: &DataType) -> bool {
+fn is_integer_type(data_type: &DataType) -> bool {
     use DataType::{BigInt, Int, Int2, Int4, Int8, Integer, SmallInt, TinyInt};
     matches!(data_type, TinyInt(_) | SmallInt(_) | Int(_) | Integer(_) | BigInt(_) | Int2(_) | Int4(_) | Int8(_))
 }
 
 impl Decimal {
-    fn of(expr: &Expr) -> Option<Decimal> {
+    fn from_literal(expr: &Expr) -> Option<Decimal> {
         match expr {
-            Expr::Nested(inner) => Decimal::of(inner),
+            Expr::Nested(inner) => Decimal::from_literal(inner),
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } => {
-                Decimal::of(expr).map(|decimal| Decimal { units: -decimal.units, ..decimal })
+                Decimal::from_literal(expr).map(|decimal| Decimal { units: -decimal.units, ..decimal })
             }
             Expr::Value(value) => {
                 let Value::Number(text, _) = &value.value else { return None };
                 let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-                // 18 digits of each leave room for their product; an exponent is no digit.
+                // With at most 18 digits, a product cannot overflow. Literals with an exponent are not folded.
                 let digits = format!("{whole}{fraction}");
                 if digits.is_empty() || digits.len() > 18 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
                     return None;
@@ -90,12 +97,12 @@ impl Decimal {
         }
     }
 
-    /// Its units at a finer scale.
-    fn at(self, scale: u32) -> i128 {
+    /// Returns the number of units at a scale that is at least as large as its own.
+    fn units_at(self, scale: u32) -> i128 {
         self.units * 10_i128.pow(scale - self.scale)
     }
 
-    /// The nearest whole number; of two, the one further from 0.
+    /// Rounds to the nearest integer, with ties away from zero.
     fn rounded(self) -> Decimal {
         let one = 10_i128.pow(self.scale);
         Decimal { units: (self.units + self.units.signum() * one / 2) / one, scale: 0 }

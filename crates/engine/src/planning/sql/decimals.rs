@@ -13,9 +13,9 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, binary_expr, cast};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-/// The least scale of a result that is rounded.
+/// The minimum scale of a rounded result.
 const SCALE_MIN: i8 = 20;
-/// The digits that a result gets beyond the scale of its input, if its precision allows.
+/// The number of digits added to the input's scale, if the precision allows.
 const SIGNIFICANT_DIGITS: i8 = 16;
 /// The digits that DataFusion adds to the scale of an average.
 const AVERAGE_DIGITS: i8 = 4;
@@ -35,7 +35,7 @@ impl ExprPlanner for DecimalOperators {
     }
 }
 
-/// Rewrites averages, and operators whose operand types have changed since planning. Is idempotent.
+/// Rewrites averages, and operators whose operand types have changed since planning. The rewrite is idempotent.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let args = match &mut expr {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::Divide | Operator::Multiply), right }) => {
@@ -46,14 +46,14 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         _ => return Ok(Transformed::no(expr)),
     };
     let [value] = args.as_mut_slice() else { return Ok(Transformed::no(expr)) };
-    let Some(given) = DecimalDigits::of(value, columns).filter(|given| given.is_decimal) else {
+    let Some(digits) = DecimalDigits::from_expr(value, columns).filter(|digits| digits.is_decimal) else {
         return Ok(Transformed::no(expr));
     };
-    let scale = result_scale(given.scale.saturating_add(SIGNIFICANT_DIGITS), given.integer) - AVERAGE_DIGITS;
-    if scale <= given.scale {
+    let scale = result_scale(digits.scale.saturating_add(SIGNIFICANT_DIGITS), digits.integer) - AVERAGE_DIGITS;
+    if scale <= digits.scale {
         return Ok(Transformed::no(expr));
     }
-    *value = cast(std::mem::take(value), if given.is_wide { wide(scale) } else { narrow(scale) });
+    *value = cast(std::mem::take(value), if digits.is_wide { wide(scale) } else { narrow(scale) });
     Ok(Transformed::yes(expr))
 }
 
@@ -62,12 +62,12 @@ struct DecimalDigits {
     integer: i16,
     scale: i8,
     is_decimal: bool,
-    /// Whether it has 256 bits.
+    /// Whether the type has 256 bits.
     is_wide: bool,
 }
 
 impl DecimalDigits {
-    fn of(expr: &Expr, columns: &DFSchema) -> Option<DecimalDigits> {
+    fn from_expr(expr: &Expr, columns: &DFSchema) -> Option<DecimalDigits> {
         let data_type = expr.get_type(columns).ok()?;
         let (precision, scale) = match data_type {
             DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => (precision, scale),
@@ -80,10 +80,11 @@ impl DecimalDigits {
     }
 }
 
-/// Returns the quotient or product computed in 256 bits and rounded, or `None` if DataFusion's result is right.
+/// Returns the quotient or product computed in 256 bits and rounded, or `None` if DataFusion's result is already
+/// correct.
 fn rounded(left: &Expr, op: Operator, right: &Expr, columns: &DFSchema) -> Option<Expr> {
-    let second = DecimalDigits::of(right, columns)?;
-    let first = DecimalDigits::of(left, columns).filter(|first| first.is_decimal || second.is_decimal)?;
+    let second = DecimalDigits::from_expr(right, columns)?;
+    let first = DecimalDigits::from_expr(left, columns).filter(|first| first.is_decimal || second.is_decimal)?;
     let computed = |scale| binary_expr(cast(left.clone(), wide(scale)), op, cast(right.clone(), wide(second.scale)));
     let is_quotient = op == Operator::Divide;
     if first.is_wide || second.is_wide {
@@ -99,10 +100,10 @@ fn rounded(left: &Expr, op: Operator, right: &Expr, columns: &DFSchema) -> Optio
     (scale < exact).then(|| cast(computed(first.scale), narrow(scale)))
 }
 
-/// Returns as much of the `wanted` scale as fits beside the `integer` digits, but at least [`SCALE_MIN`].
-fn result_scale(wanted: i8, integer: i16) -> i8 {
+/// Returns the largest scale up to `desired` that leaves space for the `integer` digits, but at least [`SCALE_MIN`].
+fn result_scale(desired: i8, integer: i16) -> i8 {
     let available = i16::from(DECIMAL128_MAX_PRECISION) - integer.max(0);
-    wanted.min(i8::try_from(available).unwrap_or(0)).max(SCALE_MIN)
+    desired.min(i8::try_from(available).unwrap_or(0)).max(SCALE_MIN)
 }
 
 fn narrow(scale: i8) -> DataType {

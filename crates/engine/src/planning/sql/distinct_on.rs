@@ -12,7 +12,8 @@ use datafusion::sql::sqlparser::ast;
 
 use super::output_names::first_select;
 
-/// Starts the string that stands for a position in the select list. A number could be the value of an alias.
+/// The prefix of a string that encodes a position in the select list. A plain number would be ambiguous, because an
+/// alias can resolve to one.
 const POSITION: &str = "\u{2063}position ";
 
 /// Bits of the digit that describes a sort key.
@@ -77,7 +78,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return plan_err!("DISTINCT ON is not supported with unnest or generate_series; call them in a subquery");
     };
 
-    // Each distinct expression is computed once, below the aggregate, and is known by its index from here on.
+    // Each distinct expression is computed once below the aggregate, and is referred to by its index from here on.
     let mut values: Vec<Expr> = select_expr.into_iter().map(|expr| expr.unalias_nested().data).collect();
     let selected = values.len();
     let mut indices = Vec::new();
@@ -100,7 +101,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut keys = indices[..key_count].to_vec();
     keys.sort_unstable();
     keys.dedup();
-    let (mut sorted, mut of_groups, mut within_group) = (Vec::new(), Vec::new(), Vec::<SortExpr>::new());
+    let (mut sorted, mut group_order, mut within_group) = (Vec::new(), Vec::new(), Vec::<SortExpr>::new());
     for (&index, bits) in indices[key_count..].iter().zip(directions.bytes()) {
         if sorted.contains(&index) {
             continue;
@@ -108,8 +109,8 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         sorted.push(index);
         let sort = column(index).sort(bits & ASCENDING != 0, bits & NULLS_FIRST != 0);
         if keys.contains(&index) {
-            of_groups.push(sort);
-        } else if of_groups.len() == keys.len() {
+            group_order.push(sort);
+        } else if group_order.len() == keys.len() {
             within_group.push(sort);
         } else {
             return plan_err!("SELECT DISTINCT ON expressions must match initial ORDER BY expressions");
@@ -120,8 +121,8 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut plan = LogicalPlanBuilder::from(input)
         .project(values.into_iter().enumerate().map(|(index, value)| value.alias(name(index))))?
         .aggregate(keys.iter().copied().map(column), (0..selected).filter(|index| !keys.contains(index)).map(first))?;
-    if !of_groups.is_empty() {
-        plan = plan.sort(of_groups)?;
+    if !group_order.is_empty() {
+        plan = plan.sort(group_order)?;
     }
     let outputs = schema.iter().enumerate().map(|(index, (table, field))| {
         let name = if keys.contains(&index) { name(index) } else { format!("__first_{index}") };

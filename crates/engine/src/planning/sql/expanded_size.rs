@@ -1,8 +1,8 @@
-//! How much a statement is when everything in it is written out.
+//! Limits the size of a statement after expansion.
 //!
-//! A WITH that is named twice is planned twice, and one that names another so four times: a statement of a kilobyte can
-//! have more parts than memory holds. CUBE groups by every choice of its columns, and several of them multiply. Both
-//! are counted on the parsed statement, before anything is planned.
+//! A WITH query that is referenced twice is planned twice, and nesting multiplies the copies, so a statement of one
+//! kilobyte can expand beyond the available memory. CUBE groups by every subset of its columns, and several CUBEs
+//! multiply. Both are counted on the syntax tree before planning.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -10,115 +10,115 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Query, Select, Statement, Visit, Visitor};
 
 use super::quantified;
-use crate::planning::sql_rejection::{GROUPINGS_MAX, SqlRefusal, TABLES_MAX};
+use crate::planning::sql_rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
 
-/// The most expressions that the planner writes out again. Each nesting of BETWEEN doubles what is in it.
+/// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
 const COPIES_MAX: u64 = 20_000;
 
-/// Refuses a statement that is too much.
-pub fn check(statement: &Statement) -> Result<(), SqlRefusal> {
-    match statement.visit(&mut Counting::default()) {
+/// Rejects a statement whose expansion exceeds a limit.
+pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
+    match statement.visit(&mut ExpansionCounter::default()) {
         ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(refused) => Err(refused),
+        ControlFlow::Break(rejection) => Err(rejection),
     }
 }
 
 #[derive(Default)]
-struct Counting {
-    /// The queries that the visit is in, from the outside.
+struct ExpansionCounter {
+    /// The enclosing queries, outermost first.
     queries: Vec<QueryExtent>,
-    /// How often the expressions that the visit is in are written out, from the outside.
-    written: Vec<u64>,
-    /// Expressions that are written out more than once, each time but the first.
+    /// The number of times that each enclosing expression is duplicated, outermost first.
+    multiplicities: Vec<u64>,
+    /// The total number of expression copies, not counting the originals.
     copies: u64,
 }
 
-/// One query.
+/// The table counts of one query.
 #[derive(Default)]
 struct QueryExtent {
-    /// Of its WITH, those not visited yet. The others come after them.
-    to_come: VecDeque<String>,
-    /// Tables that each of its WITH reads.
-    named: BTreeMap<String, u64>,
+    /// The names of its WITH queries that have not been visited yet. They are visited before its other subqueries.
+    pending_ctes: VecDeque<String>,
+    /// The number of tables that each of its WITH queries reads.
+    cte_tables: BTreeMap<String, u64>,
     tables: u64,
 }
 
-/// Names that differ by quotes and letter case only are taken for one: then more is counted, never less.
-fn spelled(name: &Ident) -> String {
+/// Normalizes a name, ignoring quotes and case. This can overestimate the size but never underestimates it.
+fn folded_name(name: &Ident) -> String {
     name.value.to_lowercase()
 }
 
-impl Counting {
-    /// What a table of this name reads.
-    fn read_by(&self, name: &ObjectName) -> u64 {
+impl ExpansionCounter {
+    /// Returns the number of tables that a reference to `name` expands to.
+    fn table_count(&self, name: &ObjectName) -> u64 {
         let name = match name.0.as_slice() {
-            [name] => name.as_ident().map(spelled),
+            [name] => name.as_ident().map(folded_name),
             _ => None,
         };
-        let read = |name: String| self.queries.iter().rev().find_map(|part| part.named.get(&name)).copied();
-        name.and_then(read).unwrap_or(1)
+        let lookup = |name: String| self.queries.iter().rev().find_map(|query| query.cte_tables.get(&name)).copied();
+        name.and_then(lookup).unwrap_or(1)
     }
 }
 
-impl Visitor for Counting {
-    type Break = SqlRefusal;
+impl Visitor for ExpansionCounter {
+    type Break = SqlRejection;
 
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRefusal> {
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRejection> {
         let with = query.with.iter().flat_map(|with| &with.cte_tables);
-        let to_come = with.map(|table| spelled(&table.alias.name)).collect();
-        self.queries.push(QueryExtent { to_come, ..QueryExtent::default() });
+        let pending_ctes = with.map(|table| folded_name(&table.alias.name)).collect();
+        self.queries.push(QueryExtent { pending_ctes, ..QueryExtent::default() });
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<SqlRefusal> {
-        // One that reads no table is planned as often as it is named all the same.
-        let tables = self.queries.pop().map_or(0, |part| part.tables).max(1);
+    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<SqlRejection> {
+        // A query without tables is still planned once per reference, so it counts as one.
+        let tables = self.queries.pop().map_or(0, |query| query.tables).max(1);
         if tables > TABLES_MAX {
-            return ControlFlow::Break(SqlRefusal::TooManyTables(tables));
+            return ControlFlow::Break(SqlRejection::TooManyTables(tables));
         }
         if let Some(outer) = self.queries.last_mut() {
-            match outer.to_come.pop_front() {
-                Some(name) => drop(outer.named.insert(name, tables)),
+            match outer.pending_ctes.pop_front() {
+                Some(name) => drop(outer.cte_tables.insert(name, tables)),
                 None => outer.tables = outer.tables.saturating_add(tables),
             }
         }
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<SqlRefusal> {
-        let written = self.written.last().copied().unwrap_or(1);
-        self.copies = self.copies.saturating_add(written - 1);
-        self.written.push(written.saturating_mul(times_written(expr)));
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<SqlRejection> {
+        let multiplicity = self.multiplicities.last().copied().unwrap_or(1);
+        self.copies = self.copies.saturating_add(multiplicity - 1);
+        self.multiplicities.push(multiplicity.saturating_mul(duplication_factor(expr)));
         match self.copies {
-            copies if copies > COPIES_MAX => ControlFlow::Break(SqlRefusal::TooManyCopies(copies)),
+            copies if copies > COPIES_MAX => ControlFlow::Break(SqlRejection::TooManyCopies(copies)),
             _ => ControlFlow::Continue(()),
         }
     }
 
-    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<SqlRefusal> {
-        self.written.pop();
+    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<SqlRejection> {
+        self.multiplicities.pop();
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<SqlRefusal> {
-        let tables = self.read_by(name);
-        if let Some(part) = self.queries.last_mut() {
-            part.tables = part.tables.saturating_add(tables);
+    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<SqlRejection> {
+        let tables = self.table_count(name);
+        if let Some(query) = self.queries.last_mut() {
+            query.tables = query.tables.saturating_add(tables);
         }
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<SqlRefusal> {
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<SqlRejection> {
         let GroupByExpr::Expressions(keys, _) = &select.group_by else { return ControlFlow::Continue(()) };
-        match product(keys) {
-            groupings if groupings > GROUPINGS_MAX => ControlFlow::Break(SqlRefusal::TooManyGroupings(groupings)),
+        match grouping_set_count(keys) {
+            groupings if groupings > GROUPINGS_MAX => ControlFlow::Break(SqlRejection::TooManyGroupings(groupings)),
             _ => ControlFlow::Continue(()),
         }
     }
 }
 
-/// How often the planner writes out what stands in an expression, at most.
-fn times_written(expr: &Expr) -> u64 {
+/// Returns the maximum number of times that the planner duplicates the operands of `expr`.
+fn duplication_factor(expr: &Expr) -> u64 {
     match expr {
         // `x >= a AND x <= b`, and `CASE WHEN x IS NOT NULL THEN x …`.
         Expr::Between { .. } => 2,
@@ -135,8 +135,8 @@ fn times_written(expr: &Expr) -> u64 {
     }
 }
 
-/// In how many ways rows are grouped by all of these keys together.
-fn product(keys: &[Expr]) -> u64 {
+/// Returns the number of grouping sets that `keys` produce together.
+fn grouping_set_count(keys: &[Expr]) -> u64 {
     keys.iter().map(groupings).fold(1, u64::saturating_mul)
 }
 
@@ -144,7 +144,7 @@ fn groupings(key: &Expr) -> u64 {
     match key {
         Expr::Cube(columns) => 1u64.checked_shl(columns.len().min(64) as u32).unwrap_or(u64::MAX),
         Expr::Rollup(columns) => columns.len() as u64 + 1,
-        Expr::GroupingSets(sets) => sets.iter().map(|set| product(set)).fold(0, u64::saturating_add),
+        Expr::GroupingSets(sets) => sets.iter().map(|set| grouping_set_count(set)).fold(0, u64::saturating_add),
         _ => 1,
     }
 }

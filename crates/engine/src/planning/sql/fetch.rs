@@ -1,21 +1,24 @@
-//! `FETCH FIRST n ROWS ONLY`, which DataFusion 55 does not plan, as `LIMIT n`.
+//! Rewrites `FETCH FIRST n ROWS ONLY`, which DataFusion 55 does not support, as `LIMIT n`.
 
 use datafusion::sql::sqlparser::ast::{Expr, Fetch, LimitClause, Query, Value};
 
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// Replaces the FETCH clause of a query with a LIMIT.
-pub fn rewrite(query: &mut Query) -> Result<(), SqlRefusal> {
+pub fn rewrite(query: &mut Query) -> Result<(), SqlRejection> {
     let Some(Fetch { with_ties, percent, quantity }) = query.fetch.take() else { return Ok(()) };
     if with_ties {
-        return Err(SqlRefusal::unsupported("FETCH ... WITH TIES", "use QUALIFY rank() OVER (ORDER BY ...) <= n"));
+        return Err(SqlRejection::unsupported("FETCH ... WITH TIES", "use QUALIFY rank() OVER (ORDER BY ...) <= n"));
     }
     if percent {
-        return Err(SqlRefusal::unsupported("FETCH ... PERCENT", "use QUALIFY cume_dist() OVER (ORDER BY ...) <= 0.1"));
+        return Err(SqlRejection::unsupported(
+            "FETCH ... PERCENT",
+            "use QUALIFY cume_dist() OVER (ORDER BY ...) <= 0.1",
+        ));
     }
     let no_limit = LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() };
     let LimitClause::LimitOffset { limit: limit @ None, .. } = query.limit_clause.get_or_insert(no_limit) else {
-        return Err(SqlRefusal::unsupported("FETCH together with LIMIT", "use one of them"));
+        return Err(SqlRejection::unsupported("FETCH together with LIMIT", "use one of them"));
     };
     *limit = Some(quantity.unwrap_or_else(|| Expr::value(Value::Number("1".to_owned(), false))));
     Ok(())

@@ -1,8 +1,8 @@
-//! Clauses that the parser reads and DataFusion's planner passes over.
+//! Rejects clauses that the parser accepts but DataFusion's planner ignores.
 //!
-//! A statement with one of them would be answered as if it were not there: `PREWHERE aqi = 1` with all rows. So every
-//! field of a query, a select and a table is named here, and those that nobody looks at must be empty. The patterns
-//! have no `..`: a new release of the parser with a new clause does not compile before somebody has decided about it.
+//! Such a clause would silently have no effect; for example, `PREWHERE aqi = 1` would return all rows. This module
+//! lists every field of a query, a select and a table, and requires the ignored ones to be empty. The patterns do not
+//! use `..`, so a new clause in a later parser release is a compile error until it has been reviewed.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -15,33 +15,33 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use crate::functions::datetime;
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
-/// Refuses a statement that has such a clause anywhere.
-pub fn check(statement: &Statement) -> Result<(), SqlRefusal> {
-    match statement.visit(&mut Unread) {
+/// Rejects a statement that contains an ignored clause.
+pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
+    match statement.visit(&mut IgnoredClauseFinder) {
         ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(clause) => Err(SqlRefusal::UnreadClause(clause)),
+        ControlFlow::Break(clause) => Err(SqlRejection::IgnoredClause(clause)),
     }
 }
 
-struct Unread;
+struct IgnoredClauseFinder;
 
-/// Whether a function computes one value from others, and collects none.
-pub fn is_of_values(name: &ObjectName) -> bool {
+/// Returns whether `name` is a scalar function, as opposed to an aggregate or window function.
+pub fn is_scalar_function(name: &ObjectName) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let mut functions = SessionStateDefaults::default_scalar_functions();
         functions.extend(datetime::functions());
-        let named = functions
+        let names = functions
             .iter()
             .flat_map(|function| std::iter::once(function.name().to_owned()).chain(function.aliases().iter().cloned()));
-        named.collect()
+        names.collect()
     });
     NAMES.contains(&name.to_string().to_lowercase())
 }
 
-/// Whether a call such as `quantile_cont(x, 0.5 ORDER BY y)` sorts by another value than it aggregates. The planner
-/// would aggregate `y`.
+/// Returns whether a call such as `quantile_cont(x, 0.5 ORDER BY y)` sorts by a value other than its argument. The
+/// planner would aggregate `y`.
 fn replaces_value(name: &ObjectName, list: &FunctionArgumentList) -> bool {
     let name = name.to_string().to_lowercase();
     let [value, _, ..] = list.args.as_slice() else { return false };
@@ -52,24 +52,24 @@ fn replaces_value(name: &ObjectName, list: &FunctionArgumentList) -> bool {
     (name.contains("percentile_") || name.contains("quantile_")) && list.clauses.iter().any(is_other)
 }
 
-/// The first clause of the list that is there.
-fn first(clauses: &[(bool, &'static str)]) -> ControlFlow<&'static str> {
-    match clauses.iter().find(|(is_there, _)| *is_there) {
+/// Breaks with the name of the first clause that is present.
+fn first_present(clauses: &[(bool, &'static str)]) -> ControlFlow<&'static str> {
+    match clauses.iter().find(|(is_present, _)| *is_present) {
         Some((_, name)) => ControlFlow::Break(*name),
         None => ControlFlow::Continue(()),
     }
 }
 
-/// ClickHouse's FINAL, which the parser takes for the table's new name.
+/// Returns whether `alias` is ClickHouse's FINAL, which the parser reads as a table alias.
 fn is_final(alias: &TableAlias) -> bool {
     !alias.explicit && alias.name.quote_style.is_none() && alias.name.value.eq_ignore_ascii_case("final")
 }
 
-impl Visitor for Unread {
+impl Visitor for IgnoredClauseFinder {
     type Break = &'static str;
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<&'static str> {
-        // FETCH is rewritten; pipe operators are the planner's to refuse or answer.
+        // FETCH is rewritten elsewhere, and the planner either supports or rejects pipe operators.
         let Query {
             with,
             body: _,
@@ -84,8 +84,8 @@ impl Visitor for Unread {
         } = query;
         let tables = || with.iter().flat_map(|with| &with.cte_tables);
         let is_from = |Cte { alias: _, query: _, from, materialized: _, closing_paren_token: _ }: &Cte| from.is_some();
-        first(&[
-            (tables().any(is_from), "FROM behind a query of WITH"),
+        first_present(&[
+            (tables().any(is_from), "FROM after a WITH query"),
             (!locks.is_empty(), "FOR UPDATE or FOR SHARE"),
             (for_clause.is_some(), "FOR XML or FOR JSON"),
             (settings.is_some(), "SETTINGS"),
@@ -94,7 +94,7 @@ impl Visitor for Unread {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<&'static str> {
-        // Hints and modifiers say how, not what.
+        // Hints and modifiers do not affect the result.
         let Select {
             select_token: _,
             optimizer_hints: _,
@@ -122,15 +122,15 @@ impl Visitor for Unread {
             flavor,
         } = select;
         let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) = group_by;
-        first(&[
-            (exclude.is_some(), "EXCLUDE behind the columns"),
+        first_present(&[
+            (exclude.is_some(), "EXCLUDE after the select list"),
             (into.is_some(), "INTO"),
             (prewhere.is_some(), "PREWHERE"),
-            (!connect_by.is_empty(), "START WITH and CONNECT BY"),
-            (!modifiers.is_empty(), "WITH behind GROUP BY"),
+            (!connect_by.is_empty(), "START WITH or CONNECT BY"),
+            (!modifiers.is_empty(), "a WITH modifier after GROUP BY"),
             (!distribute_by.is_empty(), "DISTRIBUTE BY"),
             (value_table_mode.is_some(), "SELECT AS STRUCT or AS VALUE"),
-            // Rows without columns would be answered.
+            // The planner would return rows without columns.
             (*flavor == SelectFlavor::FromFirstNoSelect, "FROM without a SELECT"),
         ])
     }
@@ -148,20 +148,20 @@ impl Visitor for Unread {
                 json_path,
                 sample,
                 index_hints,
-            } => first(&[
+            } => first_present(&[
                 (alias.as_ref().is_some_and(is_final), "FINAL"),
-                (!with_hints.is_empty(), "WITH behind a table"),
-                (version.is_some(), "the version of a table"),
+                (!with_hints.is_empty(), "a WITH table hint"),
+                (version.is_some(), "a table version clause"),
                 (*with_ordinality, "WITH ORDINALITY"),
-                (!partitions.is_empty(), "PARTITION behind a table"),
-                (json_path.is_some(), "a path behind a table"),
+                (!partitions.is_empty(), "PARTITION after a table name"),
+                (json_path.is_some(), "a JSON path after a table name"),
                 (sample.is_some(), "TABLESAMPLE or SAMPLE"),
-                (!index_hints.is_empty(), "an index behind a table"),
+                (!index_hints.is_empty(), "an index hint"),
             ]),
             TableFactor::Derived { lateral: _, subquery: _, alias: _, sample } => {
-                first(&[(sample.is_some(), "TABLESAMPLE or SAMPLE")])
+                first_present(&[(sample.is_some(), "TABLESAMPLE or SAMPLE")])
             }
-            // What else there is the planner answers whole or refuses.
+            // The planner either fully supports or rejects the other kinds of table.
             _ => ControlFlow::Continue(()),
         }
     }
@@ -170,21 +170,24 @@ impl Visitor for Unread {
         let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
         let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } =
             function;
-        first(&[(*parameters != FunctionArguments::None, "a second list of arguments")])?;
+        first_present(&[(*parameters != FunctionArguments::None, "a second argument list")])?;
         let is_replaced = matches!(args, FunctionArguments::List(list) if replaces_value(name, list));
-        first(&[(is_replaced, "ORDER BY another value in the arguments of a percentile")])?;
-        let is_collecting = match args {
+        first_present(&[(is_replaced, "ORDER BY on an expression other than the percentile's argument")])?;
+        let has_aggregate_clause = match args {
             FunctionArguments::List(FunctionArgumentList { duplicate_treatment, args: _, clauses }) => {
                 duplicate_treatment.is_some() || !clauses.is_empty()
             }
             FunctionArguments::None | FunctionArguments::Subquery(_) => false,
         };
-        let is_collecting =
-            is_collecting || filter.is_some() || null_treatment.is_some() || over.is_some() || !within_group.is_empty();
-        // The planner reads these of aggregates and of functions of windows only.
-        first(&[(
-            is_collecting && is_of_values(name),
-            "DISTINCT, ORDER BY, FILTER or OVER of a function of single values",
+        let has_aggregate_clause = has_aggregate_clause
+            || filter.is_some()
+            || null_treatment.is_some()
+            || over.is_some()
+            || !within_group.is_empty();
+        // The planner honors these clauses only for aggregate and window functions.
+        first_present(&[(
+            has_aggregate_clause && is_scalar_function(name),
+            "DISTINCT, ORDER BY, FILTER or OVER on a scalar function",
         )])
     }
 }

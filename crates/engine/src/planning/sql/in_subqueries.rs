@@ -1,12 +1,12 @@
-//! `x IN (SELECT …)` inside a larger condition, where it may be neither true nor false.
+//! Implements three-valued logic for `x IN (SELECT …)` inside a larger condition.
 //!
-//! As a condition of its own DataFusion 55 answers it right, but for some forms of NOT IN. Beside an OR or below a NOT
-//! it becomes a join that marks rows, and the mark says false where SQL says NULL (datafusion#21309): `x NOT IN (…) OR
-//! y` then takes rows that it should not. So NULL is worked out there: it is the answer if no value is equal and either
-//! a value of the subquery is NULL, or `x` is and there are any.
+//! As a top-level condition, DataFusion 55 evaluates it correctly, except for some forms of NOT IN. Under OR or NOT it
+//! becomes a mark join, whose mark is false where SQL requires NULL (datafusion#21309). `x NOT IN (…) OR y` then
+//! returns extra rows. This module computes the NULL case explicitly: the result is NULL if no value matches, and
+//! either the subquery returns a NULL, or `x` is NULL and the subquery is not empty.
 //!
-//! Where the value had to be cast to the type of `x`, it has the name of the column that it is made of, and a subquery
-//! that names this column outside as well cannot be planned. So it gets a name of its own.
+//! If the subquery's value is cast to the type of `x`, it keeps the name of the underlying column. Planning then fails
+//! if the subquery also has an outer reference to that column, so the value is given its own name.
 
 use std::sync::Arc;
 
@@ -20,43 +20,43 @@ use datafusion::logical_expr::{
 
 use crate::functions::opaque::opaque;
 
-/// Writes out such conditions of a filter.
+/// Rewrites such conditions in a filter.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let columns = Arc::clone(filter.input.schema());
     let mut is_changed = false;
     let conditions = split_conjunction_owned(filter.predicate).into_iter().map(|condition| {
-        let condition = turned(condition);
-        if matches!(&condition, Expr::InSubquery(question) if is_answered_right(question)) {
+        let condition = push_down_not(condition);
+        if matches!(&condition, Expr::InSubquery(test) if is_supported_at_top_level(test)) {
             return Ok(condition);
         }
-        let written = write_out(condition, &columns)?;
-        is_changed |= written.transformed;
-        Ok(written.data)
+        let rewritten = expand_condition(condition, &columns)?;
+        is_changed |= rewritten.transformed;
+        Ok(rewritten.data)
     });
     let conditions = conditions.collect::<Result<Vec<_>>>()?;
     filter.predicate = conjunction(conditions).unwrap_or_else(|| lit(true));
     Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), is_changed))
 }
 
-/// Names the value of a subquery that looks outside after the cast that it is. To run when operands have their types.
-pub fn name_value(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
-    let Expr::InSubquery(mut question) = expr else { return Ok(Transformed::no(expr)) };
-    let cast = match question.subquery.subquery.as_ref() {
-        LogicalPlan::Projection(projection) if !question.subquery.outer_ref_columns.is_empty() => {
+/// Names the output of a correlated subquery after its cast expression. Must run after type coercion.
+pub fn alias_cast_output(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
+    let Expr::InSubquery(mut test) = expr else { return Ok(Transformed::no(expr)) };
+    let cast = match test.subquery.subquery.as_ref() {
+        LogicalPlan::Projection(projection) if !test.subquery.outer_ref_columns.is_empty() => {
             projection.expr.first().filter(|value| matches!(value, Expr::Cast(_))).cloned().zip(Some(&projection.input))
         }
         _ => None,
     };
-    let Some((value, input)) = cast else { return Ok(Transformed::no(Expr::InSubquery(question))) };
+    let Some((value, input)) = cast else { return Ok(Transformed::no(Expr::InSubquery(test))) };
     let name = value.to_string();
     let plan = LogicalPlanBuilder::from(Arc::clone(input)).project([value.alias(name)])?.build()?;
-    question.subquery.subquery = Arc::new(plan);
-    Ok(Transformed::yes(Expr::InSubquery(question)))
+    test.subquery.subquery = Arc::new(plan);
+    Ok(Transformed::yes(Expr::InSubquery(test)))
 }
 
-/// `NOT (x IN (…))` as `x NOT IN (…)`.
-fn turned(condition: Expr) -> Expr {
+/// Rewrites `NOT (x IN (…))` as `x NOT IN (…)`.
+fn push_down_not(condition: Expr) -> Expr {
     match condition {
         Expr::Not(inner) => match *inner {
             Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
@@ -68,29 +68,30 @@ fn turned(condition: Expr) -> Expr {
     }
 }
 
-/// Whether it is as a condition of its own. NOT IN is so over a column and a subquery that does not look outside.
-fn is_answered_right(question: &InSubquery) -> bool {
-    !question.negated || (question.subquery.outer_ref_columns.is_empty() && question.expr.any_column_refs())
+/// Returns whether DataFusion evaluates `test` correctly as a top-level condition. For NOT IN, the value must reference
+/// a column and the subquery must be uncorrelated.
+fn is_supported_at_top_level(test: &InSubquery) -> bool {
+    !test.negated || (test.subquery.outer_ref_columns.is_empty() && test.expr.any_column_refs())
 }
 
-fn write_out(condition: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+fn expand_condition(condition: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     match condition {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-            let (left, right) = (write_out(*left, columns)?, write_out(*right, columns)?);
+            let (left, right) = (expand_condition(*left, columns)?, expand_condition(*right, columns)?);
             let is_changed = left.transformed || right.transformed;
             let both = BinaryExpr::new(Box::new(left.data), op, Box::new(right.data));
             Ok(Transformed::new_transformed(Expr::BinaryExpr(both), is_changed))
         }
-        // To a filter NULL is as good as false, as long as nothing turns it around.
+        // A filter treats NULL like false, as long as the test is not negated.
         Expr::InSubquery(InSubquery { negated: false, .. }) => Ok(Transformed::no(condition)),
         other => other.transform_up(|expr| match expr {
-            Expr::InSubquery(question) => {
-                let may_be_null = may_be_null(&question, columns)?;
-                // What stands around it may be turned around, and then NOT IN looks outside, which no join can.
-                let looks_outside = !question.subquery.outer_ref_columns.is_empty();
-                match may_be_null || question.negated || looks_outside {
-                    true => by_cases(question, may_be_null).map(Transformed::yes),
-                    false => Ok(Transformed::no(Expr::InSubquery(question))),
+            Expr::InSubquery(test) => {
+                let may_be_null = may_be_null(&test, columns)?;
+                // An enclosing negation could produce a correlated NOT IN, which no join can evaluate.
+                let is_correlated = !test.subquery.outer_ref_columns.is_empty();
+                match may_be_null || test.negated || is_correlated {
+                    true => as_case_expression(test, may_be_null).map(Transformed::yes),
+                    false => Ok(Transformed::no(Expr::InSubquery(test))),
                 }
             }
             other => Ok(Transformed::no(other)),
@@ -98,16 +99,16 @@ fn write_out(condition: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     }
 }
 
-fn may_be_null(question: &InSubquery, columns: &DFSchema) -> Result<bool> {
-    let values = question.subquery.subquery.schema();
-    Ok(question.expr.nullable(columns)? || values.fields().iter().any(|field| field.is_nullable()))
+fn may_be_null(test: &InSubquery, columns: &DFSchema) -> Result<bool> {
+    let values = test.subquery.subquery.schema();
+    Ok(test.expr.nullable(columns)? || values.fields().iter().any(|field| field.is_nullable()))
 }
 
-/// The answer worked out from whether there is an equal value, and from the NULLs where there may be any.
-fn by_cases(question: InSubquery, may_be_null: bool) -> Result<Expr> {
-    let InSubquery { expr, subquery, negated } = question;
+/// Builds a CASE expression that tests for a matching value and, if `may_be_null`, for NULLs.
+fn as_case_expression(test: InSubquery, may_be_null: bool) -> Result<Expr> {
+    let InSubquery { expr, subquery, negated } = test;
     let exists = |plan: LogicalPlan| -> Result<Expr> {
-        // Every row is compared with all that there are, and one is enough.
+        // Each outer row is joined with every row of the subquery, and one row is enough.
         let plan = match subquery.outer_ref_columns.is_empty() {
             true => LogicalPlanBuilder::from(plan).limit(0, Some(1))?.build()?,
             false => plan,
@@ -124,6 +125,6 @@ fn by_cases(question: InSubquery, may_be_null: bool) -> Result<Expr> {
         let is_unknown = exists(nulls)?.or(expr.is_null().and(exists(values.as_ref().clone())?));
         cases = cases.when(is_unknown, lit(ScalarValue::Boolean(None)));
     }
-    // Else it is simplified into the condition that it stands for.
+    // Hide the CASE, or the optimizer would simplify it back to the original condition.
     Ok(opaque(cases.otherwise(lit(negated))?, []))
 }

@@ -1,10 +1,9 @@
-//! Arithmetic with integers: exact, or an error.
+//! Makes integer arithmetic either exact or an error.
 //!
-//! Columns have 8 and 16 bits, and DataFusion 55 computes in the type of its operands and wraps (datafusion#17539,
-//! #21318): `aqi * aqi` of 200 is negative. So operands become 64 bits wide. Where the types of the columns and the
-//! constants show that the result fits into them, DataFusion's own operator computes it; elsewhere [`exact`] does,
-//! which fails instead of wrapping. Sums go the same way: DataFusion's own where the values are small, else
-//! [`exact_sum`].
+//! Columns have 8 and 16 bits, and DataFusion 55 computes in the operand type and wraps on overflow (datafusion#17539,
+//! #21318), so `aqi * aqi` is negative for 200. Operands are therefore widened to 64 bits. If the column types and
+//! constants prove that the result fits, DataFusion's operator is used. Otherwise, a [`CheckedOperator`] fails on
+//! overflow. Likewise, sums use DataFusion's function for small values and [`exact_sum`] for large ones.
 
 use std::sync::Arc;
 
@@ -16,31 +15,31 @@ use datafusion::logical_expr::{
     AggregateUDF, BinaryExpr, Expr, ExprSchemable, Operator, WindowFunctionDefinition, cast, lit,
 };
 
-use crate::functions::checked_arithmetic::Exact;
+use crate::functions::checked_arithmetic::CheckedOperator;
 use crate::functions::checked_sum::{SUMMED_TYPE, exact_sum};
 
-/// Values up to this can be summed in 64 bits over as many rows as there can be, 2^32.
+/// The largest magnitude that can be summed in 64 bits over the maximum of 2^32 rows.
 const SUMMED_MAX: u128 = 1 << 31;
 
-/// Decimals of up to this many digits can be summed in 128 bits over as many rows.
+/// The largest decimal precision that can be summed in 128 bits over 2^32 rows.
 const SUMMED_DIGITS_MAX: u8 = 28;
 
-/// Puts exact arithmetic in the place of an operator, a negation, or a sum over integers.
+/// Replaces an integer operator, negation or sum with an overflow-safe equivalent.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     match expr {
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) => match Exact::of(op) {
-            Some(exact) if is_integer(&left, columns) && is_integer(&right, columns) => {
-                compute(exact, *left, *right, columns)
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => match CheckedOperator::from_operator(op) {
+            Some(checked) if is_integer(&left, columns) && is_integer(&right, columns) => {
+                build_operation(checked, *left, *right, columns)
             }
             _ => Ok(Transformed::no(Expr::BinaryExpr(BinaryExpr { left, op, right }))),
         },
         Expr::Negative(inner) if is_integer(&inner, columns) && !matches!(*inner, Expr::Literal(..)) => {
-            match greatest(&inner, columns)? <= i64::MAX as u128 {
-                true => Ok(Transformed::yes(Expr::Negative(Box::new(wide(*inner, columns)?)))),
-                false => compute(Exact::Subtract, lit(0_i64), *inner, columns),
+            match magnitude_bound(&inner, columns)? <= i64::MAX as u128 {
+                true => Ok(Transformed::yes(Expr::Negative(Box::new(widen(*inner, columns)?)))),
+                false => build_operation(CheckedOperator::Subtract, lit(0_i64), *inner, columns),
             }
         }
-        // It computes in the type of its argument, of which the least has no opposite.
+        // `abs` computes in its argument's type, in which the minimum value cannot be negated.
         Expr::ScalarFunction(mut call)
             if call.name() == "abs" && call.args.iter().all(|arg| is_narrow(arg, columns)) =>
         {
@@ -48,13 +47,13 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
             Ok(Transformed::yes(Expr::ScalarFunction(call)))
         }
         Expr::AggregateFunction(mut call) => {
-            let changed = aggregate(&mut call.func, &mut call.params.args, columns)?;
+            let changed = rewrite_sum(&mut call.func, &mut call.params.args, columns)?;
             Ok(Transformed::new_transformed(Expr::AggregateFunction(call), changed))
         }
         Expr::WindowFunction(mut call) => {
             let changed = match &mut call.fun {
                 WindowFunctionDefinition::AggregateUDF(function) => {
-                    aggregate(function, &mut call.params.args, columns)?
+                    rewrite_sum(function, &mut call.params.args, columns)?
                 }
                 WindowFunctionDefinition::WindowUDF(_) => false,
             };
@@ -64,36 +63,36 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     }
 }
 
-/// The operator over 64 bits: DataFusion's own if the result fits whatever the values are.
-fn compute(exact: Exact, left: Expr, right: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let (most_left, most_right) = (greatest(&left, columns)?, greatest(&right, columns)?);
-    let most = match exact {
-        Exact::Add | Exact::Subtract => most_left.saturating_add(most_right),
-        Exact::Multiply => most_left.saturating_mul(most_right),
-        // The only quotient that does not fit is an error in DataFusion as well.
-        Exact::Divide | Exact::Modulo => most_left.min(i64::MAX as u128),
-        Exact::ShiftLeft => u128::MAX,
+/// Builds a 64-bit operation, using DataFusion's unchecked operator if overflow is impossible.
+fn build_operation(checked: CheckedOperator, left: Expr, right: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let (left_max, right_max) = (magnitude_bound(&left, columns)?, magnitude_bound(&right, columns)?);
+    let result_max = match checked {
+        CheckedOperator::Add | CheckedOperator::Subtract => left_max.saturating_add(right_max),
+        CheckedOperator::Multiply => left_max.saturating_mul(right_max),
+        // DataFusion already reports an error for the only quotient that overflows.
+        CheckedOperator::Divide | CheckedOperator::Modulo => left_max.min(i64::MAX as u128),
+        CheckedOperator::ShiftLeft => u128::MAX,
     };
     let is_wide = [&left, &right].into_iter().all(|side| side.get_type(columns).is_ok_and(|t| t == DataType::Int64));
-    let (left, right) = (wide(left, columns)?, wide(right, columns)?);
-    Ok(match most <= i64::MAX as u128 {
+    let (left, right) = (widen(left, columns)?, widen(right, columns)?);
+    Ok(match result_max <= i64::MAX as u128 {
         true => {
-            let own = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), exact.operator(), Box::new(right)));
-            Transformed::new_transformed(own, !is_wide)
+            let unchecked = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), checked.operator(), Box::new(right)));
+            Transformed::new_transformed(unchecked, !is_wide)
         }
-        false => Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(exact.function(), vec![left, right]))),
+        false => Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(checked.function(), vec![left, right]))),
     })
 }
 
-/// Gives a sum over integers or decimals that may be large an exact one; says whether it did.
-fn aggregate(function: &mut Arc<AggregateUDF>, args: &mut [Expr], columns: &DFSchema) -> Result<bool> {
+/// Replaces a sum of potentially large integers or decimals with an exact sum. Returns whether it did.
+fn rewrite_sum(function: &mut Arc<AggregateUDF>, args: &mut [Expr], columns: &DFSchema) -> Result<bool> {
     let [value] = args else { return Ok(false) };
     if function.name() != "sum" {
         return Ok(false);
     }
     let summed = match value.get_type(columns)? {
         DataType::Decimal128(digits, scale) if digits > SUMMED_DIGITS_MAX => DataType::Decimal256(digits, scale),
-        integer if integer.is_integer() && greatest(value, columns)? > SUMMED_MAX => SUMMED_TYPE,
+        integer if integer.is_integer() && magnitude_bound(value, columns)? > SUMMED_MAX => SUMMED_TYPE,
         _ => return Ok(false),
     };
     *function = exact_sum();
@@ -109,29 +108,31 @@ fn is_narrow(expr: &Expr, columns: &DFSchema) -> bool {
     is_integer(expr, columns) && !expr.get_type(columns).is_ok_and(|data_type| data_type == DataType::Int64)
 }
 
-fn wide(expr: Expr, columns: &DFSchema) -> Result<Expr> {
+fn widen(expr: Expr, columns: &DFSchema) -> Result<Expr> {
     Ok(match expr.get_type(columns)? {
         DataType::Int64 => expr,
         _ => cast(expr, DataType::Int64),
     })
 }
 
-/// No value of the expression is farther from 0 than this.
-fn greatest(expr: &Expr, columns: &DFSchema) -> Result<u128> {
+/// Returns an upper bound on the absolute value of `expr`.
+fn magnitude_bound(expr: &Expr, columns: &DFSchema) -> Result<u128> {
     Ok(match expr {
         Expr::Literal(value, _) => match value.cast_to(&DataType::Decimal128(38, 0)) {
             Ok(ScalarValue::Decimal128(value, ..)) => value.map_or(0, i128::unsigned_abs),
             _ => u128::MAX,
         },
-        Expr::Alias(alias) => greatest(&alias.expr, columns)?,
-        Expr::Negative(inner) => greatest(inner, columns)?,
-        Expr::Cast(cast) if is_integer(&cast.expr, columns) => greatest(&cast.expr, columns)?,
+        Expr::Alias(alias) => magnitude_bound(&alias.expr, columns)?,
+        Expr::Negative(inner) => magnitude_bound(inner, columns)?,
+        Expr::Cast(cast) if is_integer(&cast.expr, columns) => magnitude_bound(&cast.expr, columns)?,
         Expr::Case(case) => {
             let results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
-            results.map(|result| greatest(result, columns)).try_fold(0, |most, next| next.map(|next| next.max(most)))?
+            results
+                .map(|result| magnitude_bound(result, columns))
+                .try_fold(0, |max, next| next.map(|next| next.max(max)))?
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-            let (left, right) = (greatest(left, columns)?, greatest(right, columns)?);
+            let (left, right) = (magnitude_bound(left, columns)?, magnitude_bound(right, columns)?);
             match op {
                 Operator::Plus | Operator::Minus => left.saturating_add(right),
                 Operator::Multiply => left.saturating_mul(right),

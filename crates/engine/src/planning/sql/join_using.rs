@@ -1,12 +1,13 @@
-//! The columns that `JOIN … USING (c)` makes of two, named without a table.
+//! Resolves unqualified references to the merged columns of `JOIN … USING (c)`.
 //!
-//! SQL gives the value of whichever side has the row. DataFusion 55 gives the left side's, which is NULL where only the
-//! right has one (datafusion#22881), and calls the name ambiguous inside any expression and in the USING of a fourth
-//! table. So `c` is written out everywhere in the SELECT and its ORDER BY: as `a.c`, as `b.c` after a RIGHT JOIN, as
-//! `COALESCE(a.c, b.c)` after a FULL JOIN; and where a further join uses it, its USING becomes an ON.
+//! In SQL, the merged column has the value of whichever side has a row. DataFusion 55 returns the left value, which is
+//! NULL for right-only rows (datafusion#22881). It also reports the name as ambiguous inside expressions and in the
+//! USING clause of a fourth table. This module therefore expands `c` throughout the SELECT and its ORDER BY: to `a.c`,
+//! to `b.c` after a RIGHT JOIN, and to `COALESCE(a.c, b.c)` after a FULL JOIN. If a later join uses the column, its
+//! USING becomes ON.
 //!
-//! It also fails over two columns of different types, because the cast that one of them needs is no column. So once all
-//! names are known, every USING becomes an ON.
+//! DataFusion also fails if the two columns have different types, because the required cast is not a column. Once all
+//! names are resolved, every USING therefore becomes ON.
 
 use std::ops::ControlFlow;
 
@@ -24,35 +25,35 @@ use datafusion::sql::sqlparser::ast::{
 use super::column_scope::{ASOF_MARKER, NamedQueries, normalized, table_name};
 use super::function_call::call;
 use crate::functions::datetime::signatures::common_type;
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
-/// What a column that several tables share stands for.
+/// A merged column and the expression that it expands to.
 struct UsingColumn {
     name: Ident,
     value: Expr,
-    /// Some join gave it a value that is not simply the left side's.
-    is_other: bool,
+    /// Whether a RIGHT or FULL JOIN makes the value differ from the left side's column.
+    differs_from_left: bool,
 }
 
-/// Writes out the shared columns of a query's own SELECTs, and in subqueries that mean them. `named` are the queries of
-/// WITH.
-pub fn rewrite(query: &mut Query, named: &NamedQueries<'_>) -> Result<(), SqlRefusal> {
-    let SetExpr::Select(select) = query.body.as_mut() else { return rewrite_selects(&mut query.body, named) };
-    let shared = rewrite_select(select, named)?;
-    let outputs: Vec<&Ident> = select.projection.iter().filter_map(output).collect();
+/// Expands the merged columns in the query's own SELECTs and in subqueries that refer to them. `ctes` lists the WITH
+/// queries.
+pub fn rewrite(query: &mut Query, ctes: &NamedQueries<'_>) -> Result<(), SqlRejection> {
+    let SetExpr::Select(select) = query.body.as_mut() else { return rewrite_selects(&mut query.body, ctes) };
+    let shared = rewrite_select(select, ctes)?;
+    let outputs: Vec<&Ident> = select.projection.iter().filter_map(output_name).collect();
     if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_mut().map(|order_by| &mut order_by.kind) {
         for key in keys {
-            // A bare name means the output column of that name, if there is one.
-            if !matches!(&key.expr, Expr::Identifier(name) if outputs.iter().any(|output| is_same(output, name))) {
-                let _ = key.expr.visit(&mut Replacing::new(&shared, named));
+            // A bare name refers to the output column of that name, if there is one.
+            if !matches!(&key.expr, Expr::Identifier(name) if outputs.iter().any(|output| is_same_name(output, name))) {
+                let _ = key.expr.visit(&mut UsingColumnExpander::new(&shared, ctes));
             }
         }
     }
     Ok(())
 }
 
-/// A join by USING as one by ON. To run when the columns of `*` are known.
-pub fn forget(plan: LogicalPlan) -> PlanResult<Transformed<LogicalPlan>> {
+/// Converts a USING join to an ON join. Must run after `*` has been expanded.
+pub fn using_to_on(plan: LogicalPlan) -> PlanResult<Transformed<LogicalPlan>> {
     Ok(match plan {
         LogicalPlan::Join(join) if join.join_constraint == Planned::Using => {
             Transformed::yes(LogicalPlan::Join(Join { join_constraint: Planned::On, ..join }))
@@ -61,38 +62,41 @@ pub fn forget(plan: LogicalPlan) -> PlanResult<Transformed<LogicalPlan>> {
     })
 }
 
-/// Those of a UNION and its like; its ORDER BY knows output columns only.
-fn rewrite_selects(body: &mut SetExpr, named: &NamedQueries<'_>) -> Result<(), SqlRefusal> {
+/// Rewrites the SELECTs of a set operation, whose ORDER BY can refer only to output columns.
+fn rewrite_selects(body: &mut SetExpr, ctes: &NamedQueries<'_>) -> Result<(), SqlRejection> {
     match body {
-        SetExpr::Select(select) => rewrite_select(select, named).map(drop),
+        SetExpr::Select(select) => rewrite_select(select, ctes).map(drop),
         SetExpr::SetOperation { left, right, .. } => {
-            rewrite_selects(left, named).and_then(|()| rewrite_selects(right, named))
+            rewrite_selects(left, ctes).and_then(|()| rewrite_selects(right, ctes))
         }
         _ => Ok(()),
     }
 }
 
-/// Gives the columns that were written out.
-fn rewrite_select(select: &mut Select, named: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRefusal> {
+/// Rewrites one SELECT and returns its merged columns.
+fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRejection> {
     if select.from.iter().any(prefers_right_side) && expand_wildcard(select).is_none() {
-        return Err(SqlRefusal::unsupported("* over this LEFT JOIN with shared columns", "list the columns"));
+        return Err(SqlRejection::unsupported(
+            "SELECT * with this LEFT JOIN ... USING or NATURAL LEFT JOIN",
+            "list the columns",
+        ));
     }
-    let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
+    let has_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
     let mut shared = Vec::new();
     for from in &mut select.from {
-        shared.extend(shared_columns(from, has_all)?);
+        shared.extend(shared_columns(from, has_wildcard)?);
     }
     if !shared.is_empty() {
         for item in &mut select.projection {
-            name_or_replace(item, &shared)?;
+            prepare_select_item(item, &shared)?;
         }
-        let _ = visit_clauses(select, &mut Replacing::new(&shared, named));
+        let _ = visit_clauses(select, &mut UsingColumnExpander::new(&shared, ctes));
     }
     Ok(shared)
 }
 
-/// Tests whether `*` would show the right side's column of a LEFT JOIN with USING. Of two such columns, DataFusion
-/// keeps the one whose table comes first in the alphabet.
+/// Returns whether `*` would show the right side's column of a LEFT JOIN with USING. Of the two columns, DataFusion
+/// keeps the one whose table name sorts first.
 fn prefers_right_side(from: &TableWithJoins) -> bool {
     use JoinConstraint::{Natural, Using};
     use JoinOperator::{Left, LeftOuter};
@@ -144,8 +148,8 @@ pub fn expand_wildcard(select: &mut Select) -> Option<()> {
     Some(())
 }
 
-/// Everything of a SELECT that names columns of its FROM.
-fn visit_clauses(select: &mut Select, visitor: &mut Replacing<'_>) -> ControlFlow<()> {
+/// Visits every clause of a SELECT that can refer to the columns of its FROM.
+fn visit_clauses(select: &mut Select, visitor: &mut UsingColumnExpander<'_>) -> ControlFlow<()> {
     select.projection.visit(visitor)?;
     select.distinct.visit(visitor)?;
     select.selection.visit(visitor)?;
@@ -155,8 +159,8 @@ fn visit_clauses(select: &mut Select, visitor: &mut Replacing<'_>) -> ControlFlo
     select.qualify.visit(visitor)
 }
 
-/// Keeps the name of an output column whose expression is about to change.
-fn name_or_replace(item: &mut SelectItem, shared: &[UsingColumn]) -> Result<(), SqlRefusal> {
+/// Prepares a select item for expansion: aliases a merged column to preserve its name, and adds REPLACE to `*`.
+fn prepare_select_item(item: &mut SelectItem, shared: &[UsingColumn]) -> Result<(), SqlRejection> {
     match item {
         SelectItem::UnnamedExpr(Expr::Identifier(name)) if find(shared, name).is_some() => {
             let alias = name.clone();
@@ -168,10 +172,10 @@ fn name_or_replace(item: &mut SelectItem, shared: &[UsingColumn]) -> Result<(), 
     Ok(())
 }
 
-/// `*` has the left side's column: another value goes in its place.
-fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, shared: &[UsingColumn]) -> Result<(), SqlRefusal> {
-    let others = shared.iter().filter(|column| column.is_other);
-    let items: Vec<_> = others
+/// Adds a REPLACE option to `*` for each merged column whose value differs from the left side's.
+fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, shared: &[UsingColumn]) -> Result<(), SqlRejection> {
+    let replaced = shared.iter().filter(|column| column.differs_from_left);
+    let items: Vec<_> = replaced
         .map(|column| {
             let (expr, column_name) = (column.value.clone(), column.name.clone());
             Box::new(ReplaceSelectElement { expr, column_name, as_keyword: true })
@@ -179,24 +183,24 @@ fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, shared: &[UsingC
         .collect();
     let Some(first) = items.first() else { return Ok(()) };
     if options.opt_replace.is_some() || options.opt_exclude.is_some() || options.opt_except.is_some() {
-        return Err(SqlRefusal::SharedColumn(first.column_name.value.clone()));
+        return Err(SqlRejection::SharedColumn(first.column_name.value.clone()));
     }
     options.opt_replace = Some(ReplaceSelectItem { items });
     Ok(())
 }
 
-fn output(item: &SelectItem) -> Option<&Ident> {
+fn output_name(item: &SelectItem) -> Option<&Ident> {
     match item {
         SelectItem::ExprWithAlias { alias, .. } | SelectItem::UnnamedExpr(Expr::Identifier(alias)) => Some(alias),
         _ => None,
     }
 }
 
-/// What the columns of USING stand for after all joins of one FROM item. With `has_all` somebody wants `*`, for which
-/// an ON would have too many columns.
-fn shared_columns(from: &mut TableWithJoins, has_all: bool) -> Result<Vec<UsingColumn>, SqlRefusal> {
+/// Returns the merged columns after all joins of one FROM item. `has_wildcard` means that the select list contains `*`,
+/// which would have too many columns if USING became ON.
+fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<UsingColumn>, SqlRejection> {
     let mut shared: Vec<UsingColumn> = Vec::new();
-    for (before, join) in from.joins.iter_mut().enumerate() {
+    for (join_index, join) in from.joins.iter_mut().enumerate() {
         let is_right = matches!(join.join_operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_));
         let is_full = matches!(join.join_operator, JoinOperator::FullOuter(_));
         let Some(constraint) = constraint(&mut join.join_operator) else { continue };
@@ -204,56 +208,57 @@ fn shared_columns(from: &mut TableWithJoins, has_all: bool) -> Result<Vec<UsingC
             JoinConstraint::Using(names) => {
                 names.iter().filter_map(|name| name.0.last()?.as_ident().cloned()).collect()
             }
-            // Which columns a natural join shares is not written in the statement.
-            JoinConstraint::Natural if is_right || is_full => return Err(SqlRefusal::NaturalJoin),
+            // The syntax tree does not show which columns a natural join shares.
+            JoinConstraint::Natural if is_right || is_full => return Err(SqlRejection::NaturalJoin),
             _ => continue,
         };
-        let is_known = |name: &Ident| find(&shared, name).is_some();
-        let again = names.iter().find(|name| is_known(name)).cloned();
-        let is_plain = !is_right && !is_full && shared.iter().all(|column| !column.is_other);
-        // The planner itself can join a third table so.
-        let stays = has_all && before == 1 && is_plain;
-        if let Some(name) = again.as_ref().filter(|_| has_all && !stays) {
-            return Err(SqlRefusal::SharedColumn(name.value.clone()));
+        let is_merged = |name: &Ident| find(&shared, name).is_some();
+        let reused = names.iter().find(|name| is_merged(name)).cloned();
+        let is_plain = !is_right && !is_full && shared.iter().all(|column| !column.differs_from_left);
+        // The planner itself supports this for a third table.
+        let keeps_using = has_wildcard && join_index == 1 && is_plain;
+        if let Some(name) = reused.as_ref().filter(|_| has_wildcard && !keeps_using) {
+            return Err(SqlRejection::SharedColumn(name.value.clone()));
         }
         let mut conditions = Vec::new();
         for name in names {
-            let refused = || SqlRefusal::SharedColumn(name.value.clone());
-            let known = shared.iter().position(|column| is_same(&column.name, &name)).map(|place| shared.remove(place));
-            let was_other = known.as_ref().is_some_and(|column| column.is_other);
-            // Of several tables before, the statement does not say which has the column.
-            let left = known.map(|column| column.value).or_else(|| match before {
+            let rejection = || SqlRejection::SharedColumn(name.value.clone());
+            let existing =
+                shared.iter().position(|column| is_same_name(&column.name, &name)).map(|index| shared.remove(index));
+            let already_differs = existing.as_ref().is_some_and(|column| column.differs_from_left);
+            // With several preceding tables, the syntax tree does not show which one has the column.
+            let left = existing.map(|column| column.value).or_else(|| match join_index {
                 0 => column_of(&from.relation, &name),
                 _ => None,
             });
             let (left, right) = match (left, column_of(&join.relation, &name)) {
                 (Some(left), Some(right)) => (left, right),
-                _ if is_right || is_full || again.is_some() => return Err(refused()),
+                _ if is_right || is_full || reused.is_some() => return Err(rejection()),
                 _ => continue,
             };
-            let (own, other) = (Box::new(left.clone()), Box::new(right.clone()));
-            conditions.push(Expr::BinaryOp { left: own, op: BinaryOperator::Eq, right: other });
+            let (left_operand, right_operand) = (Box::new(left.clone()), Box::new(right.clone()));
+            conditions.push(Expr::BinaryOp { left: left_operand, op: BinaryOperator::Eq, right: right_operand });
             let value = match (is_right, is_full) {
                 (true, _) => in_common_type(right, left),
                 (_, true) => call("coalesce", vec![left, right]),
                 _ => in_common_type(left, right),
             };
-            shared.push(UsingColumn { name, value, is_other: was_other || is_right || is_full });
+            shared.push(UsingColumn { name, value, differs_from_left: already_differs || is_right || is_full });
         }
-        // The last column of an ASOF JOIN is its time.
+        // The last USING column of an ASOF JOIN is its time column.
         if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
             *op = BinaryOperator::GtEq;
         }
         let both =
             |left, right| Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) };
-        if let (Some(_), false, Some(condition)) = (again, stays, conditions.into_iter().reduce(both)) {
+        if let (Some(_), false, Some(condition)) = (reused, keeps_using, conditions.into_iter().reduce(both)) {
             *constraint = JoinConstraint::On(condition);
         }
     }
     Ok(shared)
 }
 
-/// An operator that no statement can spell. Its result is the left operand, in the common type of both.
+/// An internal operator that cannot be written in SQL. It returns the left operand in the common type of both operands.
 const SHARED_WITH: &str = "shared with";
 
 fn in_common_type(value: Expr, partner: Expr) -> Expr {
@@ -261,7 +266,8 @@ fn in_common_type(value: Expr, partner: Expr) -> Expr {
     Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(value), op, right: Box::new(partner) }))
 }
 
-/// Plans a shared column. A date that is matched with a timestamp, or either with an instant, gets that type.
+/// Plans a merged column. A date that is joined with a timestamp, or either of them with an instant, is promoted to
+/// that type.
 #[derive(Debug)]
 pub struct SharedColumns;
 
@@ -272,7 +278,7 @@ impl ExprPlanner for SharedColumns {
         }
         let types = [&expr.left, &expr.right].map(|side| side.get_type(columns).unwrap_or(DataType::Null));
         Ok(PlannerResult::Planned(match (common_type(&types[..1]), common_type(&types)) {
-            (Some(own), Some(common)) if own != common => cast(expr.left, common),
+            (Some(left_type), Some(common)) if left_type != common => cast(expr.left, common),
             _ => expr.left,
         }))
     }
@@ -291,63 +297,62 @@ fn constraint(join: &mut JoinOperator) -> Option<&mut JoinConstraint> {
     }
 }
 
-/// The column with the name of its table; `None` if the table has none.
+/// Returns `column` qualified with the table's name, or `None` if the table has no name.
 fn column_of(table: &TableFactor, column: &Ident) -> Option<Expr> {
     Some(Expr::CompoundIdentifier(vec![table_name(table)?, column.clone()]))
 }
 
-/// As the planner compares names: those without quotes by their lower case.
-fn is_same(one: &Ident, other: &Ident) -> bool {
-    normalized(one) == normalized(other)
+/// Compares names as the planner does, folding unquoted names to lower case.
+fn is_same_name(left: &Ident, right: &Ident) -> bool {
+    normalized(left) == normalized(right)
 }
 
 fn find<'a>(shared: &'a [UsingColumn], name: &Ident) -> Option<&'a UsingColumn> {
-    shared.iter().find(|column| is_same(&column.name, name))
+    shared.iter().find(|column| is_same_name(&column.name, name))
 }
 
-struct Replacing<'a> {
+struct UsingColumnExpander<'a> {
     shared: &'a [UsingColumn],
-    named: &'a NamedQueries<'a>,
-    /// The columns that are there in each of the subqueries in which the visit is, where that is known: names mean
-    /// those first.
-    inner: Vec<Option<Vec<Ident>>>,
+    ctes: &'a NamedQueries<'a>,
+    /// The columns of each enclosing subquery, if known. They shadow the merged columns.
+    scopes: Vec<Option<Vec<Ident>>>,
 }
 
-impl<'a> Replacing<'a> {
-    fn new(shared: &'a [UsingColumn], named: &'a NamedQueries<'a>) -> Replacing<'a> {
-        Replacing { shared, named, inner: Vec::new() }
+impl<'a> UsingColumnExpander<'a> {
+    fn new(shared: &'a [UsingColumn], ctes: &'a NamedQueries<'a>) -> UsingColumnExpander<'a> {
+        UsingColumnExpander { shared, ctes, scopes: Vec::new() }
     }
 
-    /// Whether a name surely means nothing within the subqueries.
-    fn is_from_outside(&self, name: &Ident) -> bool {
+    /// Returns whether `name` certainly does not resolve within any enclosing subquery.
+    fn is_outer_reference(&self, name: &Ident) -> bool {
         let lacks = |columns: &Option<Vec<Ident>>| {
-            columns.as_ref().is_some_and(|columns| columns.iter().all(|column| !is_same(column, name)))
+            columns.as_ref().is_some_and(|columns| columns.iter().all(|column| !is_same_name(column, name)))
         };
-        self.inner.iter().all(lacks)
+        self.scopes.iter().all(lacks)
     }
 }
 
-impl VisitorMut for Replacing<'_> {
+impl VisitorMut for UsingColumnExpander<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         let columns = match query.body.as_ref() {
-            SetExpr::Select(select) => self.named.columns_of_tables(select),
+            SetExpr::Select(select) => self.ctes.columns_of_tables(select),
             _ => None,
         };
-        self.inner.push(columns);
+        self.scopes.push(columns);
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
-        self.inner.pop();
+        self.scopes.pop();
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::Identifier(name) = expr
             && let Some(column) = find(self.shared, name)
-            && self.is_from_outside(name)
+            && self.is_outer_reference(name)
         {
             *expr = column.value.clone();
         }

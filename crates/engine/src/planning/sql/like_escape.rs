@@ -1,18 +1,19 @@
-//! `LIKE … ESCAPE '!'`: DataFusion 55 knows the backslash only, so the pattern is written with that.
+//! Supports `LIKE … ESCAPE '!'`. DataFusion 55 accepts only the backslash as an escape character, so the pattern is
+//! rewritten to use it.
 
 use datafusion::sql::sqlparser::ast::{Expr, Value};
 
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
-/// Writes the pattern of a LIKE with another escape character; other expressions stay.
-pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRefusal> {
+/// Rewrites a LIKE pattern that has a custom escape character. Other expressions are left unchanged.
+pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
     let (Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. }) = expr else {
         return Ok(());
     };
     let escape = match escape_char.as_ref().map(|escape| &escape.value) {
         None => return Ok(()),
         Some(Value::SingleQuotedString(escape)) if escape.chars().count() <= 1 => escape.chars().next(),
-        Some(other) => return Err(SqlRefusal::Escape(other.to_string())),
+        Some(other) => return Err(SqlRejection::Escape(other.to_string())),
     };
     if let Expr::Value(value) = pattern.as_mut()
         && let Value::SingleQuotedString(text) = &mut value.value
@@ -24,17 +25,17 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRefusal> {
 }
 
 fn with_backslash(pattern: &str, escape: Option<char>) -> String {
-    let mut written = String::with_capacity(pattern.len());
+    let mut rewritten = String::with_capacity(pattern.len());
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
         let is_escape = Some(character) == escape;
-        let letter = if is_escape { characters.next().unwrap_or(character) } else { character };
-        if letter == '\\' || (is_escape && matches!(letter, '%' | '_')) {
-            written.push('\\');
+        let literal = if is_escape { characters.next().unwrap_or(character) } else { character };
+        if literal == '\\' || (is_escape && matches!(literal, '%' | '_')) {
+            rewritten.push('\\');
         }
-        written.push(letter);
+        rewritten.push(literal);
     }
-    written
+    rewritten
 }
 
 #[cfg(test)]
@@ -42,15 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_is_written_with_the_backslash() {
-        for (pattern, escape, written) in [
+    fn rewrites_escape_character_to_backslash() {
+        for (pattern, escape, expected) in [
             ("100!%%", Some('!'), r"100\%%"),
             ("a!!_", Some('!'), "a!_"),
             (r"a\_", Some('!'), r"a\\_"),
             (r"a\%", Some('\\'), r"a\%"),
             (r"a\%", None, r"a\\%"),
         ] {
-            assert_eq!(with_backslash(pattern, escape), written, "{pattern}");
+            assert_eq!(with_backslash(pattern, escape), expected, "{pattern}");
         }
     }
 }

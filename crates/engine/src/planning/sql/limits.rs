@@ -1,10 +1,10 @@
-//! Conditions and offsets that stay where the statement has them.
+//! Inserts an unreachable LIMIT to block two incorrect optimizations in DataFusion 55.
 //!
-//! - DataFusion 55 moves a condition that names no column below an aggregate, also where this has a row for no rows at
-//!   all: `source = 'b'` over `'a' AS source, max(aqi)` gives one. So a LIMIT that nothing reaches stands
-//!   between: no condition moves below one. In a subquery that looks outside there can be none; there the condition is
-//!   tied to the columns of the aggregate.
-//! - It drops the order below an OFFSET without a LIMIT (datafusion#23534), so a LIMIT that nothing reaches is added.
+//! - DataFusion pushes a condition that references no column below an aggregate, even if the aggregate returns a row
+//!   for empty input. `source = 'b'` over `'a' AS source, max(aqi)` then returns one row instead of none. A LIMIT above
+//!   the aggregate prevents this, because conditions are never pushed below a LIMIT. A correlated subquery cannot
+//!   contain a LIMIT, so there the condition is made to depend on the aggregate's columns.
+//! - DataFusion drops the sort below an OFFSET that has no LIMIT (datafusion#23534).
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
 
 use crate::functions::opaque::opaque;
 
-/// More rows than there can be, with room for an offset above it.
-pub const EVERY_ROW: i64 = 1 << 62;
+/// A row limit that is never reached, and to which an offset can be added without overflow.
+pub const UNREACHABLE_LIMIT: i64 = 1 << 62;
 
-/// Ties the conditions of a filter, and gives an offset its limit.
+/// Keeps a filter above any grand-total aggregate, and adds a LIMIT to an OFFSET that has none.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Limit(mut limit) if limit.skip.is_some() && limit.fetch.is_none() => {
-            limit.fetch = Some(Box::new(lit(EVERY_ROW)));
+            limit.fetch = Some(Box::new(lit(UNREACHABLE_LIMIT)));
             Ok(Transformed::yes(LogicalPlan::Limit(limit)))
         }
         LogicalPlan::Filter(mut filter) => {
@@ -34,14 +34,14 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
                 filter.input = Arc::new(with_limits(Arc::unwrap_or_clone(filter.input))?);
                 return Ok(Transformed::yes(LogicalPlan::Filter(filter)));
             }
-            let tie = |condition: Expr| {
-                let is_about_totals = condition.column_refs().into_iter().all(|column| totals.contains(column));
-                match is_about_totals {
+            let pin = |condition: Expr| {
+                let uses_only_totals = condition.column_refs().into_iter().all(|column| totals.contains(column));
+                match uses_only_totals {
                     true => opaque(condition, totals.iter().cloned().map(Expr::Column)),
                     false => condition,
                 }
             };
-            let conditions = split_conjunction_owned(filter.predicate).into_iter().map(tie);
+            let conditions = split_conjunction_owned(filter.predicate).into_iter().map(pin);
             filter.predicate = conjunction(conditions).unwrap_or_else(|| lit(true));
             Ok(Transformed::yes(LogicalPlan::Filter(filter)))
         }
@@ -49,19 +49,20 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
 }
 
-/// The plan with a limit that nothing reaches above each aggregate that has a total row.
+/// Inserts an unreachable LIMIT above each aggregate that produces a grand-total row.
 fn with_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Limit(_) => Ok(plan),
         LogicalPlan::Aggregate(aggregate) if is_total(&aggregate.group_expr) => {
             let input = Arc::new(LogicalPlan::Aggregate(aggregate));
-            Ok(LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(EVERY_ROW))), input }))
+            Ok(LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(UNREACHABLE_LIMIT))), input }))
         }
         other => Ok(other.map_children(|child| with_limits(child).map(Transformed::yes))?.data),
     }
 }
 
-/// The columns that come out of an aggregate with a total row. Of a join only those of that side.
+/// Returns the output columns that derive from an aggregate with a grand-total row. For a join, only the sides that
+/// contain such an aggregate contribute.
 fn columns_over_totals(plan: &LogicalPlan) -> Vec<Column> {
     match plan {
         LogicalPlan::Join(join) => {
@@ -75,7 +76,7 @@ fn columns_over_totals(plan: &LogicalPlan) -> Vec<Column> {
     }
 }
 
-/// Whether there is such an aggregate below.
+/// Returns whether the plan contains an aggregate with a grand-total row.
 fn has_total(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(aggregate) if is_total(&aggregate.group_expr) => true,
@@ -83,7 +84,7 @@ fn has_total(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether these keys leave a row that stands for all rows, even if there are none.
+/// Returns whether grouping by `keys` may produce a grand-total row, which exists even for empty input.
 fn is_total(keys: &[Expr]) -> bool {
     keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)))
 }

@@ -1,4 +1,4 @@
-//! Replaces the plan nodes that stand for syntax which DataFusion 55 cannot plan, before the plan is analyzed.
+//! Replaces the placeholder nodes for syntax that DataFusion 55 cannot plan. Runs before the plan is analyzed.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;

@@ -1,49 +1,56 @@
-//! Rewrites that give SQL PostgreSQL's semantics where DataFusion 55 or its parser differ; see `docs/sql_dialect.md`.
+//! Rewrites that give SQL PostgreSQL's semantics where DataFusion 55 or its parser differ; see `docs/reference/sql_dialect.md`.
 //!
-//! A statement passes the gate ([`super::sql_policy`]), is written out ([`statement`]), planned by DataFusion, and its
-//! plan is written out while it is typed ([`analysis`]). Every file here is about one fault, says which, and can go
-//! when it is mended: a test asks DataFusion alone and fails on that day.
+//! A statement is validated ([`super::sql_policy`]), rewritten ([`statement`]) and planned by DataFusion. The plan is
+//! rewritten again during type analysis ([`analysis`]). Each module works around one documented upstream defect and can
+//! be removed once that defect is fixed. A test runs unmodified DataFusion and fails when that happens.
 //!
-//! Syntax that DataFusion lacks or plans differently, in the parsed statement and then in the plan ([`lowering`]):
-//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
+//! Syntax that DataFusion lacks or plans differently, handled in the parsed statement and then in the plan
+//! ([`lowering`]):
+//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified`] for `ANY` and
+//!   `ALL`;
 //! - [`output_names`] names the output columns and makes the names unique;
 //! - [`unsupported`] rejects other syntax by name.
 //!
-//! On the parsed statement:
-//! - [`ignored_clauses`] refuses what would be passed over;
-//! - [`precedence`] binds operators anew;
-//! - [`decimal_literals`] adds numbers of the statement, [`row_values`] compares rows of values;
-//! - [`named_windows`] are written out where they are used;
-//! - [`similar_to`], [`like_escape`] and [`join_using`], which asks [`column_scope`], write out what they mean;
+//! Rewrites of the parsed statement:
+//! - [`ignored_clauses`] rejects clauses that DataFusion would silently ignore;
+//! - [`precedence`] corrects operator precedence;
+//! - [`decimal_literals`] folds arithmetic on numeric literals, and [`row_values`] expands row comparisons;
+//! - [`named_windows`] inlines window definitions;
+//! - [`similar_to`], [`like_escape`] and [`join_using`] (with [`column_scope`]) expand to simpler syntax;
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
-//! - [`cast_labels`] tells casts apart.
+//! - [`cast_labels`] gives different casts different names.
 //!
-//! On the plan:
-//! - [`integers`] computes exactly, with [`checked_arithmetic`] and [`exact_sum`];
-//! - [`times`] and [`common_types`] choose PostgreSQL's types, [`session_time`] applies the session time zone,
-//!   [`range_frames`] reads distances between times, and [`interval_multiply`] multiplies intervals;
-//! - [`string_arguments`] spells out what must not be a dictionary;
-//! - [`in_lists`], [`negative_zero`] and [`intervals`] make equal what is equal, with [`canonical`];
-//! - [`in_subqueries`] and [`boolean_tests`] see to NULL, [`aggregate_subqueries`] to subqueries that always have a row;
-//! - [`cast_equalities`], [`limits`] and [`running_extrema`] keep conclusions back that do not hold, with [`opaque`];
-//! - [`correlated_keys`] lets a subquery be correlated by an expression;
-//! - [`outer_types`] tells subqueries of types that changed;
-//! - [`windows`] puts together those that are sorted alike;
-//! - [`nowcasts`] tells a window function what its window names;
-//! - [`multiset_operations`] counts rows in `INTERSECT ALL` and `EXCEPT ALL`;
-//! - [`percentile`] interpolates with all digits, [`sliding_windows`] add without a rest, [`rounded_casts`] round.
+//! Rewrites of the logical plan:
+//! - [`integers`] makes integer arithmetic exact, using [`checked_arithmetic`] and `exact_sum`;
+//! - [`times`] and [`common_types`] choose PostgreSQL's types, and [`session_time`] applies the session time zone;
+//! - [`range_frames`] parses temporal frame offsets, and [`interval_multiply`] multiplies intervals;
+//! - [`string_arguments`] decodes dictionaries for functions that do not accept them;
+//! - [`in_lists`], [`negative_zero`] and [`intervals`] make equal values compare equal, using [`canonical`];
+//! - [`in_subqueries`] and [`boolean_tests`] correct the handling of NULL;
+//! - [`aggregate_subqueries`] handles subqueries that always return a row;
+//! - [`cast_equalities`], [`limits`] and [`running_extrema`] block invalid optimizer inferences, using [`opaque`];
+//! - [`correlated_keys`] allows a subquery to be correlated by an expression;
+//! - [`outer_types`] propagates changed column types into correlated subqueries;
+//! - [`windows`] regroups window functions by sort key;
+//! - [`nowcasts`] passes a window's keys to `nowcast` as arguments;
+//! - [`multiset_operations`] counts duplicates in `INTERSECT ALL` and `EXCEPT ALL`;
+//! - [`percentile`] interpolates at full precision, and [`rounded_casts`] rounds numeric casts;
+//! - [`sliding_windows`] avoids residual rounding errors in moving sums.
 //!
 //! Aggregates, decimals and volatile functions:
-//! - [`aggregates`] lists the aggregate functions, with those of [`aggregate_macros`] and [`ordered_sets`];
-//! - [`aggregate_order`] honours `ORDER BY` in a call, [`aggregate_filters`] makes `FILTER` guard the arguments;
-//! - [`signed_results`] makes ranks signed, [`decimals`] keeps the digits of quotients and averages;
+//! - [`aggregates`] lists the aggregate functions, including those of [`aggregate_macros`] and [`ordered_sets`];
+//! - [`aggregate_order`] honors `ORDER BY` in a call, and [`aggregate_filters`] makes `FILTER` guard the arguments;
+//! - [`signed_results`] makes ranks signed, and [`decimals`] preserves the precision of quotients and averages;
 //! - [`volatile_calls`] and [`volatile_copies`] evaluate `random()` once per row.
 //!
-//! What would take a machine for itself is refused, or given up: [`expanded_size`] counts what a statement is when written out,
-//! [`bounded_rules`] what planning makes of it, [`string_limits`] what functions make of texts.
+//! Resource limits, which reject or abort statements that would monopolize a machine:
+//! - [`expanded_size`] limits the size of a statement after expansion;
+//! - [`bounded_rules`] limits the growth of the plan during planning;
+//! - [`string_limits`] limits the size of the strings that functions produce.
 //!
-//! On how the plan is carried out: [`plan_properties`] holds joins and totals to what their rows have,
-//! [`semi_joins`] compares less.
+//! Rewrites that affect execution:
+//! - [`plan_properties`] removes incorrect ordering and constant properties from joins and totals;
+//! - [`semi_joins`] deduplicates the subquery side of a semi join.
 
 pub mod aggregate_filters;
 pub mod aggregate_macros;
@@ -113,7 +120,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use crate::functions::{canonical, checked_arithmetic, datetime, interval_multiply, opaque, string_limits};
 
-/// Functions that plans name, here and at the nodes that hold the rows.
+/// Returns the internal functions that rewritten plans call, on the Leader and on the scanning nodes.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     let times = datetime::functions().filter(|function| datetime::INTERNAL.contains(&function.name()));
     checked_arithmetic::functions().chain(canonical::functions()).chain(times).chain([

@@ -1,8 +1,8 @@
-//! `INTERSECT ALL` and `EXCEPT ALL` count how often a row is there.
+//! Makes `INTERSECT ALL` and `EXCEPT ALL` count duplicate rows.
 //!
-//! DataFusion 55 plans both as joins that keep or drop all copies of a row together (datafusion#12955). So the copies
-//! of each side are numbered, and the number takes part in the comparison: the third copy on the left meets the third
-//! on the right.
+//! DataFusion 55 plans both as joins that keep or drop all duplicates of a row together (datafusion#12955). This
+//! rewrite numbers the duplicates on each side and adds the number to the join key, so the third duplicate on the left
+//! matches only the third on the right.
 
 use std::sync::Arc;
 
@@ -15,26 +15,26 @@ use datafusion::logical_expr::{
 
 use super::running_extrema;
 
-/// The names of the numbers; no column of a table is called so.
+/// The names of the row-number columns, chosen not to collide with any table column.
 const LEFT: &str = "copy of the left row";
 const RIGHT: &str = "copy of the right row";
 
-/// Numbers the copies of rows on both sides of such a join.
+/// Numbers the duplicate rows on both sides of a join that implements `INTERSECT ALL` or `EXCEPT ALL`.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    // Nothing else of SQL is planned as a join of this kind that takes NULL for equal. Without ALL the left side has no
-    // copies.
-    let is_counting = |join: &Join| {
+    // Only set operations are planned as semi or anti joins in which NULL equals NULL. Without ALL, the left side is
+    // already distinct.
+    let is_multiset_operation = |join: &Join| {
         matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
             && join.null_equality == NullEquality::NullEqualsNull
             && !matches!(join.left.as_ref(), LogicalPlan::Distinct(Distinct::All(_)))
     };
     let mut join = match plan {
-        LogicalPlan::Join(join) if is_counting(&join) => join,
+        LogicalPlan::Join(join) if is_multiset_operation(&join) => join,
         other => return Ok(Transformed::no(other)),
     };
     let columns = join.left.schema().columns();
-    let left = numbered(join.left, LEFT)?;
-    let right = numbered(join.right, RIGHT)?;
+    let left = number_duplicates(join.left, LEFT)?;
+    let right = number_duplicates(join.right, RIGHT)?;
     join.on.push((col(Column::from_name(LEFT)), col(Column::from_name(RIGHT))));
     let join = Join::try_new(
         left,
@@ -51,8 +51,8 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(LogicalPlan::Projection(rows)))
 }
 
-/// The rows with the number of each among its equals.
-fn numbered(rows: Arc<LogicalPlan>, name: &str) -> Result<Arc<LogicalPlan>> {
+/// Adds a column `name` that numbers each row among its duplicates.
+fn number_duplicates(rows: Arc<LogicalPlan>, name: &str) -> Result<Arc<LogicalPlan>> {
     let columns = rows.schema().columns().into_iter().map(Expr::Column).collect();
     let number = row_number().partition_by(columns).build()?.alias(name);
     Ok(Arc::new(running_extrema::rewrite(LogicalPlanBuilder::from(rows).window(vec![number])?.build()?)?.data))

@@ -1,8 +1,8 @@
-//! No value of a query is -0.0.
+//! Ensures that no value in a query is -0.0.
 //!
-//! In SQL it equals 0, but DataFusion 55 knows that only where it compares: in NULLIF, IN, CASE, `count(DISTINCT)`,
-//! ORDER BY and joins the two are different values. The files have none, ingest stores none, so it can only be
-//! computed: by `ceil(-0.4)` or `-1 * 0.0`. There the sign is taken off, at the end of each piece of arithmetic.
+//! In SQL, -0.0 equals 0. DataFusion 55 respects this only in comparisons; NULLIF, IN, CASE, `count(DISTINCT)`, ORDER
+//! BY and joins treat the two as different. Stored data never contains -0.0, so it can only be computed, as by
+//! `ceil(-0.4)` or `-1 * 0.0`. This rewrite normalizes the result of each outermost arithmetic expression.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -12,8 +12,8 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, lit};
 use super::cast_labels;
 use crate::functions::canonical::Canonical;
 
-/// Functions that return no negative zero unless they are given one.
-const PASSING_ON: [&str; 11] = [
+/// Functions that return a negative zero only if an argument is one.
+const ZERO_PRESERVING_FUNCTIONS: [&str; 11] = [
     "coalesce",
     "date_part",
     "nullif",
@@ -26,46 +26,51 @@ const PASSING_ON: [&str; 11] = [
     "positive_zero",
     cast_labels::NAME,
 ];
-/// Aggregates to whose result the sign of a zero makes no difference.
-const SUMMING: [&str; 3] = ["sum", "avg", "count"];
+/// Aggregates whose result does not depend on the sign of a zero.
+const SIGN_INSENSITIVE_AGGREGATES: [&str; 3] = ["sum", "avg", "count"];
 
-/// Takes the sign off the zeros that this expression may compute.
+/// Normalizes any negative zero that the expression may compute.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let is_float = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type.is_floating());
-    let bare = |expr: Box<Expr>| Box::new(Canonical::Zero.strip(*expr));
+    let strip = |expr: Box<Expr>| Box::new(Canonical::Zero.strip(*expr));
     Ok(match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right })
             if is_arithmetic(op) && (is_float(&left) || is_float(&right)) =>
         {
-            let is_open = [&left, &right].into_iter().any(|side| Canonical::Zero.is_form_of(side));
-            let computed = Expr::BinaryExpr(BinaryExpr::new(bare(left), op, bare(right)));
-            match is_open || !matches!(op, Operator::Plus | Operator::Minus) {
-                true => Transformed::yes(Canonical::Zero.of(computed)),
-                // Of two zeros without a sign neither the sum nor the difference has one.
+            let may_have_negative_zero = [&left, &right].into_iter().any(|side| Canonical::Zero.is_applied_to(side));
+            let computed = Expr::BinaryExpr(BinaryExpr::new(strip(left), op, strip(right)));
+            match may_have_negative_zero || !matches!(op, Operator::Plus | Operator::Minus) {
+                true => Transformed::yes(Canonical::Zero.wrap(computed)),
+                // The sum or difference of two positive zeros is never negative.
                 false => Transformed::no(computed),
             }
         }
-        // DataFusion compares with a constant as SQL does, and bounds can decide it if nothing is in the way.
+        // DataFusion compares with a constant correctly, and removing the wrapper lets statistics decide the
+        // comparison.
         Expr::BinaryExpr(BinaryExpr { left, op, right })
             if op.supports_propagation() && (is_constant(&left) || is_constant(&right)) =>
         {
-            Transformed::yes(Expr::BinaryExpr(BinaryExpr::new(bare(left), op, bare(right))))
+            Transformed::yes(Expr::BinaryExpr(BinaryExpr::new(strip(left), op, strip(right))))
         }
         Expr::Literal(ScalarValue::Float64(Some(value)), _) if value == 0.0 && value.is_sign_negative() => {
             Transformed::yes(lit(0.0))
         }
-        Expr::Negative(inner) if is_float(&inner) => Transformed::yes(Canonical::Zero.of(Expr::Negative(bare(inner)))),
-        Expr::Cast(cast) if may_round_to_zero(&cast.expr, cast.field.data_type(), columns) => {
-            Transformed::yes(Canonical::Zero.of(Expr::Cast(cast)))
+        Expr::Negative(inner) if is_float(&inner) => {
+            Transformed::yes(Canonical::Zero.wrap(Expr::Negative(strip(inner))))
         }
-        Expr::ScalarFunction(call) if !PASSING_ON.contains(&call.name()) => {
+        Expr::Cast(cast) if may_round_to_zero(&cast.expr, cast.field.data_type(), columns) => {
+            Transformed::yes(Canonical::Zero.wrap(Expr::Cast(cast)))
+        }
+        Expr::ScalarFunction(call) if !ZERO_PRESERVING_FUNCTIONS.contains(&call.name()) => {
             let call = Expr::ScalarFunction(call);
             match is_float(&call) {
-                true => Transformed::yes(Canonical::Zero.of(call)),
+                true => Transformed::yes(Canonical::Zero.wrap(call)),
                 false => Transformed::no(call),
             }
         }
-        Expr::AggregateFunction(mut call) if !call.params.distinct && SUMMING.contains(&call.func.name()) => {
+        Expr::AggregateFunction(mut call)
+            if !call.params.distinct && SIGN_INSENSITIVE_AGGREGATES.contains(&call.func.name()) =>
+        {
             call.params.args = call.params.args.into_iter().map(|arg| Canonical::Zero.strip(arg)).collect();
             Transformed::yes(Expr::AggregateFunction(call))
         }
@@ -85,7 +90,7 @@ fn is_constant(expr: &Expr) -> bool {
     }
 }
 
-/// Whether a cast gives a float that may be -0.0: from a text, or to fewer bits.
+/// Returns whether a cast may produce -0.0, as a cast from a string or to a narrower float can.
 fn may_round_to_zero(expr: &Expr, to: &DataType, columns: &DFSchema) -> bool {
     let is_exact = |from: DataType| match from.is_floating() {
         true => from.primitive_width() <= to.primitive_width(),

@@ -1,5 +1,6 @@
-//! `nowcast(x) OVER (PARTITION BY …, parameter ORDER BY utc)`: a window function is given its arguments only, so the
-//! time and the parameter of each row, which the window names, become arguments too.
+//! Supplies the implicit arguments of `nowcast(x) OVER (PARTITION BY …, parameter ORDER BY utc)`.
+//!
+//! A window function sees only its arguments, so the window's time and parameter keys are appended to them.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -8,10 +9,10 @@ use datafusion::logical_expr::{Expr, ExprSchemable, WindowFunctionDefinition};
 
 use crate::functions::nowcast::NAME;
 
-/// The column by which it is decided whether there is such a mean.
+/// The column that determines whether a NowCast is defined for a row.
 const PARAMETER: &str = "parameter";
 
-/// Adds them; refuses a window that does not say them.
+/// Appends the time and parameter arguments, or fails if the window does not specify them.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::WindowFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let is_nowcast = matches!(&call.fun, WindowFunctionDefinition::WindowUDF(function) if function.name() == NAME);
@@ -26,7 +27,8 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     };
     let (Some(parameter), Some(time)) = (parameter, time) else {
         return plan_err!(
-            "{NAME} counts hours of a site: write OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)"
+            "{NAME} requires a window over the hours of one site and parameter; use OVER (PARTITION BY \
+                 full_aqs_id, parameter ORDER BY utc)"
         );
     };
     call.params.args.extend([time, parameter]);

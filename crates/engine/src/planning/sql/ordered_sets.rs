@@ -17,7 +17,7 @@ use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_na
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 
 use super::percentile;
-use crate::functions::finalized_accumulator::OwnEnd;
+use crate::functions::finalized_accumulator::FinalizedAccumulator;
 
 /// Returns both functions.
 pub fn functions() -> [AggregateUDF; 2] {
@@ -53,15 +53,18 @@ impl AggregateUDFImpl for OrderedSet {
     }
 
     fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
-        let plain = |value: &DataType| match value {
+        let decoded = |value: &DataType| match value {
             DataType::Dictionary(_, values) => values.as_ref().clone(),
             other => other.clone(),
         };
         match (self.is_mode, arg_types) {
-            (true, [value]) => Ok(vec![plain(value)]),
-            (false, [value, fraction]) if fraction.is_numeric() => Ok(vec![plain(value), DataType::Float64]),
-            (true, _) => plan_err!("write mode() WITHIN GROUP (ORDER BY value)"),
-            (false, _) => plan_err!("write percentile_disc(fraction) WITHIN GROUP (ORDER BY value), with one fraction"),
+            (true, [value]) => Ok(vec![decoded(value)]),
+            (false, [value, fraction]) if fraction.is_numeric() => Ok(vec![decoded(value), DataType::Float64]),
+            (true, _) => plan_err!("invalid arguments for mode; use mode() WITHIN GROUP (ORDER BY value)"),
+            (false, _) => plan_err!(
+                "invalid arguments for percentile_disc; use percentile_disc(fraction) WITHIN GROUP (ORDER BY value) \
+                 with a single fraction"
+            ),
         }
     }
 
@@ -80,9 +83,9 @@ impl AggregateUDFImpl for OrderedSet {
         }
         let fraction = if self.is_mode { None } else { Some(percentile::fraction(self.name(), &args)?) };
         let order = args.order_bys.first().map(|key| key.options);
-        let end = move |collected: &mut dyn Accumulator| {
+        let finalize = move |collected: &mut dyn Accumulator| {
             let ScalarValue::List(list) = collected.evaluate()? else {
-                return internal_err!("array_agg returns a list");
+                return internal_err!("array_agg did not return a list");
             };
             if list.values().is_empty() {
                 return ScalarValue::try_from(list.value_type());
@@ -95,8 +98,8 @@ impl AggregateUDFImpl for OrderedSet {
             // A slice would keep all values alive.
             Ok(ScalarValue::try_from_array(&sorted, index)?.compacted())
         };
-        let collected = Box::new(ArrayAggAccumulator::try_new(args.return_type(), true)?);
-        Ok(Box::new(OwnEnd { collected, end: Arc::new(end) }))
+        let inner = Box::new(ArrayAggAccumulator::try_new(args.return_type(), true)?);
+        Ok(Box::new(FinalizedAccumulator { inner, finalize: Arc::new(finalize) }))
     }
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {

@@ -1,7 +1,8 @@
-//! Columns of a query as its subqueries see them.
+//! Propagates changed column types into correlated subqueries.
 //!
-//! A subquery keeps the type that a column outside had when the statement was planned. Where the column got another
-//! since, as the sum of a date and an interval does, the subquery has to hear of it, or unlike types are compared.
+//! An outer reference records the type that the column had when the statement was first planned. A later rewrite may
+//! change that type, as for the sum of a date and an interval. The reference must then be updated, or the subquery
+//! would compare mismatched types.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
 
-/// Tells the subqueries of this node the types of its columns.
+/// Updates the outer references in this node's subqueries to the types in `columns`.
 pub fn refresh(plan: LogicalPlan, columns: &DFSchema) -> Result<Transformed<LogicalPlan>> {
     plan.map_expressions(|expr| {
         expr.transform_up(|expr| {
@@ -33,21 +34,21 @@ fn refresh_subquery(subquery: Subquery, columns: &DFSchema) -> Result<Transforme
     if subquery.outer_ref_columns.is_empty() {
         return Ok(Transformed::no(subquery));
     }
-    let told = subquery.subquery.as_ref().clone().transform_up_with_subqueries(|node| {
-        let node = node.map_expressions(|expr| expr.transform_up(|expr| typed(expr, columns)))?;
+    let refreshed = subquery.subquery.as_ref().clone().transform_up_with_subqueries(|node| {
+        let node = node.map_expressions(|expr| expr.transform_up(|expr| with_current_type(expr, columns)))?;
         if node.transformed { node.map_data(LogicalPlan::recompute_schema) } else { Ok(node) }
     })?;
-    let outer = subquery.outer_ref_columns.into_iter().map(|column| Ok(typed(column, columns)?.data));
+    let outer = subquery.outer_ref_columns.into_iter().map(|column| Ok(with_current_type(column, columns)?.data));
     let outer_ref_columns = outer.collect::<Result<Vec<_>>>()?;
-    let subquery = Subquery { subquery: Arc::new(told.data), outer_ref_columns, ..subquery };
-    Ok(Transformed::new_transformed(subquery, told.transformed))
+    let subquery = Subquery { subquery: Arc::new(refreshed.data), outer_ref_columns, ..subquery };
+    Ok(Transformed::new_transformed(subquery, refreshed.transformed))
 }
 
-fn typed(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+fn with_current_type(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::OuterReferenceColumn(field, column) = &expr else { return Ok(Transformed::no(expr)) };
     match columns.qualified_field_from_column(column) {
-        Ok((_, now)) if now.data_type() != field.data_type() => {
-            Ok(Transformed::yes(Expr::OuterReferenceColumn(Arc::clone(now), column.clone())))
+        Ok((_, current)) if current.data_type() != field.data_type() => {
+            Ok(Transformed::yes(Expr::OuterReferenceColumn(Arc::clone(current), column.clone())))
         }
         _ => Ok(Transformed::no(expr)),
     }

@@ -23,7 +23,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::column_scope::{TAG, normalized, untagged};
 use super::subqueries;
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// Returns the schema with unique, untagged names. A number is skipped if another column already has that name.
 pub fn unique(schema: &SchemaRef) -> SchemaRef {
@@ -58,7 +58,7 @@ impl RelationPlanner for UniqueSubqueryColumns {
             TableFactor::Derived { lateral, subquery, alias, .. } if !lateral || alias.is_some() => (subquery, alias),
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
-        // DataFusion has read LATERAL by now. Setting it here only ends the recursion.
+        // DataFusion has already handled LATERAL. Setting it here only stops the recursion.
         let mut plan = context.plan(TableFactor::Derived { lateral: true, subquery, alias: None, sample: None })?;
         if let Some(names) = unique_names(plan.schema().fields()) {
             let columns = plan.schema().columns().into_iter().zip(names).map(|(column, name)| {
@@ -90,7 +90,7 @@ fn assign_in(body: &mut SetExpr, order_by: Option<&OrderBy>) {
     }
 }
 
-/// Gives an alias to each joined subquery that has none, so that two of them can have columns of the same name.
+/// Adds an alias to each joined subquery that has none, so that two of them can have columns of the same name.
 fn name_subqueries(select: &mut Select) {
     if !has_join(select) {
         return;
@@ -111,7 +111,7 @@ fn has_join(select: &Select) -> bool {
 
 fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
     let has_wildcard = select.projection.iter().any(is_wildcard);
-    let references = NameReferences::of(select, order_by);
+    let references = NameReferences::collect(select, order_by);
     let is_distinct_on = matches!(select.distinct, Some(Distinct::On(_)));
     let inputs = if references.in_order.is_empty() { HashSet::new() } else { known_inputs(select) };
     let mut seen = HashSet::new();
@@ -154,7 +154,7 @@ struct NameReferences {
 }
 
 impl NameReferences {
-    fn of(select: &Select, order_by: Option<&OrderBy>) -> NameReferences {
+    fn collect(select: &Select, order_by: Option<&OrderBy>) -> NameReferences {
         let mut keys: Vec<&Expr> = Vec::new();
         if let Some(OrderByKind::Expressions(order)) = order_by.map(|order_by| &order_by.kind) {
             keys.extend(order.iter().map(|key| &key.expr));
@@ -250,7 +250,7 @@ fn column_name(expr: &Expr) -> Option<String> {
 ///
 /// # Errors
 /// If a key is the name of several different output columns.
-pub fn resolve(query: &mut Query) -> Result<(), SqlRefusal> {
+pub fn resolve(query: &mut Query) -> Result<(), SqlRejection> {
     resolve_in(&mut query.body)?;
     if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_mut().map(|order_by| &mut order_by.kind)
         && let Some(select) = first_select(&query.body)
@@ -278,7 +278,7 @@ pub fn resolve(query: &mut Query) -> Result<(), SqlRefusal> {
     Ok(())
 }
 
-fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRefusal> {
+fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRejection> {
     use SetQuantifier::{AllByName, ByName, DistinctByName};
     match body {
         SetExpr::Select(select) => {
@@ -301,7 +301,7 @@ fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRefusal> {
     }
 }
 
-fn resolve_key(key: &mut Expr, projection: &[SelectItem]) -> Result<(), SqlRefusal> {
+fn resolve_key(key: &mut Expr, projection: &[SelectItem]) -> Result<(), SqlRejection> {
     let Expr::Identifier(name) = &*key else { return Ok(()) };
     let name = normalized(name);
     let mut columns: Vec<(&Expr, Option<&Ident>)> = Vec::new();
@@ -325,7 +325,7 @@ fn resolve_key(key: &mut Expr, projection: &[SelectItem]) -> Result<(), SqlRefus
         _ => first.to_string().eq_ignore_ascii_case(&other.to_string()),
     };
     if !columns.iter().all(|(expr, _)| is_same(expr)) {
-        return Err(SqlRefusal::AmbiguousKey(name));
+        return Err(SqlRejection::AmbiguousKey(name));
     }
     if let Some(alias) = alias {
         *key = Expr::Identifier(alias.clone());

@@ -1,8 +1,8 @@
-//! `percentile_cont`, also called `quantile_cont`, interpolated with all digits.
+//! `percentile_cont` (alias `quantile_cont`) with full-precision interpolation.
 //!
-//! DataFusion 55 cuts the way between two values to a millionth (datafusion#25266), so that a 98th percentile comes out
-//! too low. Everything else stays its own: which values it takes, how it collects them, when it is a minimum or a
-//! maximum.
+//! DataFusion 55 truncates the interpolation weight to six decimal places (datafusion#25266), which makes a 98th
+//! percentile too low. Only the final step is replaced. Argument handling, value collection and the simplification to
+//! `min` or `max` are delegated to DataFusion.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::functions::delegate;
-use crate::functions::finalized_accumulator::{OwnEnd, OwnGroupsEnd};
+use crate::functions::finalized_accumulator::{FinalizedAccumulator, FinalizedGroupsAccumulator};
 
 /// Returns the replacement for DataFusion's function.
 pub fn exact(function: Arc<AggregateUDF>) -> AggregateUDF {
@@ -27,29 +27,29 @@ pub fn exact(function: Arc<AggregateUDF>) -> AggregateUDF {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ExactPercentile(Arc<AggregateUDF>);
 
-/// The value below which this part of them lies, between 0 and 1; `None` without values. What lies between two values
-/// is on the straight line between them, as SQL:2003 defines it.
-fn interpolate(values: &mut [f64], part: f64) -> Option<f64> {
+/// Returns the percentile at `fraction` (0 to 1), or `None` if `values` is empty. Interpolates linearly between
+/// adjacent values, as SQL:2003 defines.
+fn interpolate(values: &mut [f64], fraction: f64) -> Option<f64> {
     let last = values.len().checked_sub(1)?;
-    let place = part * last as f64;
-    let below = (place.floor() as usize).min(last);
+    let position = fraction * last as f64;
+    let below = (position.floor() as usize).min(last);
     let (_, low, above) = values.select_nth_unstable_by(below, f64::total_cmp);
     let low = *low;
     let high = above.iter().copied().min_by(f64::total_cmp).unwrap_or(low);
-    let way = place - below as f64;
-    Some(if way > 0.0 { low + (high - low) * way } else { low })
+    let weight = position - below as f64;
+    Some(if weight > 0.0 { low + (high - low) * weight } else { low })
 }
 
-fn of_values(values: &dyn Array, part: f64) -> Result<Option<f64>> {
+fn percentile_of(values: &dyn Array, fraction: f64) -> Result<Option<f64>> {
     let values = cast(values, &DataType::Float64)?;
     let mut values: Vec<f64> = values.as_primitive::<Float64Type>().iter().flatten().collect();
-    Ok(interpolate(&mut values, part))
+    Ok(interpolate(&mut values, fraction))
 }
 
 /// Returns the second argument of the percentile function `name`.
 pub fn fraction(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
-    let nothing = RecordBatch::new_empty(Arc::new(Schema::empty()));
-    match args.exprs.get(1).map(|fraction| fraction.evaluate(&nothing)) {
+    let empty_batch = RecordBatch::new_empty(Arc::new(Schema::empty()));
+    match args.exprs.get(1).map(|fraction| fraction.evaluate(&empty_batch)) {
         Some(Ok(ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction))))) if (0.0..=1.0).contains(&fraction) => {
             Ok(fraction)
         }
@@ -57,11 +57,11 @@ pub fn fraction(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
     }
 }
 
-/// The part that is asked for, from the lower end.
-fn part_asked(args: &AccumulatorArgs<'_>) -> Result<f64> {
-    let part = fraction("percentile_cont", args)?;
+/// Returns the requested fraction, converted to ascending order.
+fn ascending_fraction(args: &AccumulatorArgs<'_>) -> Result<f64> {
+    let requested = fraction("percentile_cont", args)?;
     let is_descending = args.order_bys.first().is_some_and(|order| order.options.descending);
-    Ok(if is_descending { 1.0 - part } else { part })
+    Ok(if is_descending { 1.0 - requested } else { requested })
 }
 
 impl AggregateUDFImpl for ExactPercentile {
@@ -81,31 +81,34 @@ impl AggregateUDFImpl for ExactPercentile {
         if args.return_type().is_null() || args.expr_fields.first().is_none_or(|field| field.data_type().is_null()) {
             return self.0.accumulator(args);
         }
-        let (part, data_type) = (part_asked(&args)?, args.return_type().clone());
-        let end = move |collected: &mut dyn Accumulator| {
+        let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
+        let finalize = move |collected: &mut dyn Accumulator| {
             let state = collected.state()?.iter().map(ScalarValue::to_array).collect::<Result<Vec<ArrayRef>>>()?;
             let value = match state.first().and_then(|lists| lists.as_list_opt::<i32>()) {
-                Some(lists) if lists.len() == 1 => of_values(&lists.value(0), part)?,
-                _ => return exec_err!("percentile_cont collected no list"),
+                Some(lists) if lists.len() == 1 => percentile_of(&lists.value(0), fraction)?,
+                _ => return exec_err!("the state of percentile_cont is not a single list"),
             };
-            // A window goes on from here.
+            // Restore the state, because a window function continues to use this accumulator.
             collected.merge_batch(&state)?;
             ScalarValue::Float64(value).cast_to(&data_type)
         };
-        Ok(Box::new(OwnEnd { collected: self.0.accumulator(args)?, end: Arc::new(end) }))
+        Ok(Box::new(FinalizedAccumulator { inner: self.0.accumulator(args)?, finalize: Arc::new(finalize) }))
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let (part, data_type) = (part_asked(&args)?, args.return_type().clone());
-        let end = move |collected: &mut dyn GroupsAccumulator, emit_to| {
+        let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
+        let finalize = move |collected: &mut dyn GroupsAccumulator, emit_to| {
             let state = collected.state(emit_to)?;
             let Some(lists) = state.first().and_then(|lists| lists.as_list_opt::<i32>()) else {
-                return exec_err!("percentile_cont collected no lists");
+                return exec_err!("the state of percentile_cont is not a list array");
             };
-            let values = (0..lists.len()).map(|group| of_values(&lists.value(group), part));
+            let values = (0..lists.len()).map(|group| percentile_of(&lists.value(group), fraction));
             Ok(cast(&values.collect::<Result<Float64Array>>()?, &data_type)?)
         };
-        Ok(Box::new(OwnGroupsEnd { collected: self.0.create_groups_accumulator(args)?, end: Arc::new(end) }))
+        Ok(Box::new(FinalizedGroupsAccumulator {
+            inner: self.0.create_groups_accumulator(args)?,
+            finalize: Arc::new(finalize),
+        }))
     }
 
     /// Requires no sorted input, so that one query can have percentiles of several columns.
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_lies_on_the_line_between_two_values() {
+    fn interpolates_linearly_between_adjacent_values() {
         let check = |values: &[f64], part, expected: Option<f64>| {
             assert_eq!(interpolate(&mut values.to_vec(), part), expected, "{part} of {values:?}");
         };

@@ -16,10 +16,10 @@ use super::column_scope::normalized;
 use super::output_names::default_name;
 use super::{pivot_tokens, subqueries};
 use crate::planning::allow_list;
-use crate::planning::sql_rejection::{PIVOT_BYTES_MAX, SqlRefusal};
+use crate::planning::sql_rejection::{PIVOT_BYTES_MAX, SqlRejection};
 
 /// Rewrites every PIVOT of a statement. Must run before [`super::expanded_size`] measures it.
-pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRefusal> {
+pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
     statement.visit(&mut PivotExpansion { bytes: 0 }).break_value().map_or(Ok(()), Err)
 }
 
@@ -29,26 +29,26 @@ struct PivotExpansion {
 }
 
 impl VisitorMut for PivotExpansion {
-    type Break = SqlRefusal;
+    type Break = SqlRejection;
 
-    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
         self.expand(table).err().map_or(ControlFlow::Continue(()), ControlFlow::Break)
     }
 }
 
 impl PivotExpansion {
-    fn expand(&mut self, pivot: &mut TableFactor) -> Result<(), SqlRefusal> {
+    fn expand(&mut self, pivot: &mut TableFactor) -> Result<(), SqlRejection> {
         let TableFactor::Pivot { table, aggregate_functions, value_column, value_source, default_on_null, alias } =
             pivot
         else {
             return Ok(());
         };
         let PivotValueSource::List(values) = value_source else {
-            return Err(SqlRefusal::unsupported("PIVOT without a list of values", "write FOR column IN ('a', 'b')"));
+            return Err(SqlRejection::unsupported("PIVOT without a list of values", "write FOR column IN ('a', 'b')"));
         };
         let mut used = UsedColumns::default();
         if aggregate_functions.visit(&mut used).is_break() || value_column.visit(&mut used).is_break() {
-            return Err(SqlRefusal::unsupported("a subquery inside PIVOT (...)", "compute it in the pivoted table"));
+            return Err(SqlRejection::unsupported("a subquery inside PIVOT (...)", "compute it in the pivoted table"));
         }
         let mut columns = match default_on_null {
             None => {
@@ -57,7 +57,7 @@ impl PivotExpansion {
                 vec![SelectItem::Wildcard(WildcardAdditionalOptions { opt_exclude, ..Default::default() })]
             }
             Some(clause) => group_by_columns(clause)
-                .ok_or_else(|| SqlRefusal::unsupported("DEFAULT ON NULL", "apply coalesce to the result"))?,
+                .ok_or_else(|| SqlRejection::unsupported("DEFAULT ON NULL", "apply coalesce to the result"))?,
         };
         for value in values.iter() {
             let (condition, value_name) = matching(value_column, value)?;
@@ -79,7 +79,7 @@ impl PivotExpansion {
     }
 
     /// Adds the condition to the FILTER of each aggregate in `expr`.
-    fn filtered(&mut self, mut expr: Expr, condition: &Expr) -> Result<Expr, SqlRefusal> {
+    fn filtered(&mut self, mut expr: Expr, condition: &Expr) -> Result<Expr, SqlRejection> {
         self.bytes += expr.to_string().len();
         let mut has_aggregate = false;
         let _ = visit_expressions_mut(&mut expr, |expr| {
@@ -90,17 +90,20 @@ impl PivotExpansion {
                 has_aggregate = true;
                 self.bytes += condition.to_string().len();
                 function.filter = Some(Box::new(match function.filter.take() {
-                    Some(own) => binary(Expr::Nested(own), BinaryOperator::And, condition.clone()),
+                    Some(existing) => binary(Expr::Nested(existing), BinaryOperator::And, condition.clone()),
                     None => condition.clone(),
                 }));
             }
             ControlFlow::<()>::Continue(())
         });
         if self.bytes > PIVOT_BYTES_MAX {
-            return Err(SqlRefusal::PivotTooLarge);
+            return Err(SqlRejection::PivotTooLarge);
         }
         if !has_aggregate {
-            return Err(SqlRefusal::unsupported("PIVOT without an aggregate", "use one such as max(x) or count(*)"));
+            return Err(SqlRejection::unsupported(
+                "PIVOT without an aggregate",
+                "use an aggregate such as max(x) or count(*)",
+            ));
         }
         Ok(expr)
     }
@@ -117,7 +120,7 @@ fn group_by_columns(clause: &Expr) -> Option<Vec<SelectItem>> {
 }
 
 /// Returns the condition for the rows of one entry of the IN list, and the name of the entry.
-fn matching(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), SqlRefusal> {
+fn matching(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), SqlRejection> {
     let values = match &entry.expr {
         Expr::Tuple(values) => values.as_slice(),
         value => std::slice::from_ref(value),
@@ -138,7 +141,7 @@ fn matching(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), S
     }
     let condition = subqueries::balanced(conditions, &BinaryOperator::And).filter(|_| values.len() == columns.len());
     let condition = condition.ok_or_else(|| {
-        SqlRefusal::Syntax("each entry in the IN list of PIVOT needs one value per column after FOR".to_owned())
+        SqlRejection::Syntax("each entry in the IN list of PIVOT needs one value per column after FOR".to_owned())
     })?;
     Ok((condition, entry.alias.as_ref().map_or_else(|| names.join("_"), normalized)))
 }

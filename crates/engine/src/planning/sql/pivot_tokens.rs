@@ -1,20 +1,21 @@
-//! The forms of DuckDB's PIVOT that sqlparser 0.62 cannot parse, rewritten to one that it can.
+//! Rewrites the forms of DuckDB's PIVOT that sqlparser 0.62 cannot parse into one that it can.
 //!
 //! - `PIVOT t ON c IN (...) USING f(x) GROUP BY g` becomes `SELECT * FROM t PIVOT (f(x) FOR c IN (...) GROUP BY g)`.
-//! - `GROUP BY g` in there becomes `DEFAULT ON NULL (GROUP_BY(g))`, the only other clause that the parser allows.
+//! - The inner `GROUP BY g` becomes `DEFAULT ON NULL (GROUP_BY(g))`, the only other clause that the parser allows
+//!   there.
 //!
-//! The user's tokens keep their positions, so errors still point into the original text.
+//! The user's tokens keep their positions, so errors still point into the original statement.
 
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// The function whose arguments are the GROUP BY columns of a PIVOT.
 pub const GROUP_BY: &str = "\u{2063}group_by";
 
 /// Rewrites every PIVOT among the tokens.
-pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRefusal> {
+pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRejection> {
     if !tokens.iter().any(|token| keyword(token) == Keyword::PIVOT) {
         return Ok(());
     }
@@ -29,10 +30,10 @@ pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRefusal> {
     Ok(())
 }
 
-/// Returns whether a PIVOT statement starts at `start`.
-fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bool, SqlRefusal> {
+/// Rewrites the PIVOT statement that starts at `start`. Returns `false` if there is none.
+fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bool, SqlRejection> {
     use Keyword::{ANALYZE, EXPLAIN, FOR, FROM, GROUP, IN, LIMIT, ON, ORDER, USING};
-    let is_at = |at: usize, wanted| tokens.get(at).is_some_and(|token| keyword(token) == wanted);
+    let is_at = |at: usize, expected| tokens.get(at).is_some_and(|token| keyword(token) == expected);
     let may_start = tokens[..start].last().is_none_or(|before| {
         matches!(before.token, Token::LParen | Token::RParen) || matches!(keyword(before), EXPLAIN | ANALYZE)
     });
@@ -45,7 +46,7 @@ fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bo
     let group = find(tokens, using, &[GROUP, ORDER, LIMIT]);
     let end = find(tokens, group, &[ORDER, LIMIT]);
     if find(tokens, on, &[IN]) >= using {
-        return Err(SqlRefusal::unsupported("PIVOT without a list of values", "write ON column IN ('a', 'b')"));
+        return Err(SqlRejection::unsupported("PIVOT without a list of values", "write ON column IN ('a', 'b')"));
     }
     let aggregates = if using < group { tokens[using + 1..group].to_vec() } else { generated("count ( * )") };
     let rewritten = [

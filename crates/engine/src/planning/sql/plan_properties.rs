@@ -1,17 +1,18 @@
-//! Operators that claim no more of their rows than they have.
+//! Removes ordering and constant properties that DataFusion 55 derives incorrectly.
 //!
-//! DataFusion 55 knows too much, and leaves out sorts:
-//! - a column that is constant on one side of an outer join is taken for constant in its output, though it is NULL
-//!   where that side has no partner;
-//! - so is a constant key of ROLLUP, CUBE or GROUPING SETS, though it is NULL in the totals;
-//! - rows in the order of one side of a join are taken to be in that of the other as well, though they repeat for every
-//!   partner (datafusion#25052);
-//! - a column that is one constant in each part of a UNION is taken out of the keys of a sort; with a LIMIT the parts
-//!   then compare what they have found by the other keys alone, and leave out rows that come first (datafusion#23528);
-//! - of two sides that give one row each it knows more while it plans than when it checks the plan, and fails.
+//! The incorrect properties cause required sorts to be omitted, or the plan to fail:
+//! - A column that is constant on one side of an outer join is assumed constant in the output, although it is NULL in
+//!   unmatched rows.
+//! - A constant key of ROLLUP, CUBE or GROUPING SETS is assumed constant, although it is NULL in the totals.
+//! - Output ordered by one side of a join is assumed to be ordered by the other side too, although those rows repeat
+//!   for every match (datafusion#25052).
+//! - A column that is constant within each branch of a UNION is removed from the sort keys. With a LIMIT, the branches
+//!   then compare rows by the remaining keys only, and drop rows that sort first (datafusion#23528).
+//! - For a join of two single-row inputs, planning derives more properties than plan validation does, so validation
+//!   fails.
 //!
-//! So above each of them stands an operator that passes the rows on and claims neither constants nor an order. It costs
-//! a sort where the order did hold.
+//! A pass-through operator that declares no constants and no ordering is inserted above each affected operator. This
+//! costs an extra sort where the ordering was valid.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -33,31 +34,31 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 use crate::planning::unary_operator::unary_operator;
 
-/// Puts a [`FewerClaimsExec`] above each of them. To run once it is decided how joins are carried out, and before sorts
-/// and exchanges are.
+/// Inserts a [`FewerClaimsExec`] above each affected operator. Must run after join selection, and before sorts and
+/// exchanges are planned.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let above = |plan: Arc<dyn ExecutionPlan>| match claims(plan.as_ref()) {
+    let wrap = |plan: Arc<dyn ExecutionPlan>| match trusted_properties(plan.as_ref()) {
         Some(claims) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>)),
         None => Ok(Transformed::no(plan)),
     };
-    plan.transform_up(above).data()
+    plan.transform_up(wrap).data()
 }
 
-/// What holds of what such an operator claims.
+/// The properties of an operator that can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Claims {
-    /// Columns that it says are equal are.
-    Equal,
+enum TrustedProperties {
+    /// Column equivalences only.
+    Equivalences,
     None,
 }
 
-fn claims(plan: &dyn ExecutionPlan) -> Option<Claims> {
+fn trusted_properties(plan: &dyn ExecutionPlan) -> Option<TrustedProperties> {
     let groups = plan.downcast_ref::<AggregateExec>().map(AggregateExec::group_expr);
     if groups.is_some_and(|groups| !groups.is_single()) {
-        return Some(Claims::None);
+        return Some(TrustedProperties::None);
     }
     if plan.is::<UnionExec>() {
-        return Some(Claims::None);
+        return Some(TrustedProperties::None);
     }
     let join_type = None
         .or_else(|| Some(*plan.downcast_ref::<HashJoinExec>()?.join_type()))
@@ -65,33 +66,33 @@ fn claims(plan: &dyn ExecutionPlan) -> Option<Claims> {
         .or_else(|| Some(plan.downcast_ref::<SortMergeJoinExec>()?.join_type()))
         .or_else(|| plan.downcast_ref::<CrossJoinExec>().map(|_| JoinType::Inner))?;
     match join_type {
-        JoinType::Inner => Some(Claims::Equal),
-        JoinType::Left | JoinType::Right | JoinType::Full => Some(Claims::None),
-        // These give rows of one side as they are.
+        JoinType::Inner => Some(TrustedProperties::Equivalences),
+        JoinType::Left | JoinType::Right | JoinType::Full => Some(TrustedProperties::None),
+        // Semi, anti and mark joins return the rows of one side unchanged.
         _ => None,
     }
 }
 
-/// Passes rows on.
+/// A pass-through operator that declares only the trusted properties of its input.
 #[derive(Debug)]
 struct FewerClaimsExec {
     input: Arc<dyn ExecutionPlan>,
-    claims: Claims,
+    claims: TrustedProperties,
     properties: Arc<PlanProperties>,
 }
 
 impl FewerClaimsExec {
-    fn new(input: Arc<dyn ExecutionPlan>, claims: Claims) -> Result<FewerClaimsExec> {
-        let mut known = EquivalenceProperties::new(input.schema());
-        if claims == Claims::Equal {
-            // What is equal saves an exchange before the next join by it.
+    fn new(input: Arc<dyn ExecutionPlan>, claims: TrustedProperties) -> Result<FewerClaimsExec> {
+        let mut equivalences = EquivalenceProperties::new(input.schema());
+        if claims == TrustedProperties::Equivalences {
+            // Equivalences can save an exchange before a later join on the same key.
             let classes = input.properties().equivalence_properties().eq_group().iter();
-            let variable = |class: &EquivalenceClass| {
+            let without_literals = |class: &EquivalenceClass| {
                 EquivalenceClass::new(class.iter().filter(|expr| !expr.is::<Literal>()).cloned())
             };
-            known.add_equivalence_group(EquivalenceGroup::new(classes.map(variable)))?;
+            equivalences.add_equivalence_group(EquivalenceGroup::new(classes.map(without_literals)))?;
         }
-        let properties = PlanProperties::clone(input.properties()).with_eq_properties(known);
+        let properties = PlanProperties::clone(input.properties()).with_eq_properties(equivalences);
         Ok(FewerClaimsExec { input, claims, properties: Arc::new(properties) })
     }
 }
@@ -120,7 +121,7 @@ impl ExecutionPlan for FewerClaimsExec {
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         match inputs.first() {
             Some(input) => Ok(Arc::clone(input)),
-            None => internal_err!("it passes the rows of one operator on"),
+            None => internal_err!("FewerClaimsExec must have exactly one input"),
         }
     }
 
@@ -132,10 +133,11 @@ impl ExecutionPlan for FewerClaimsExec {
         CardinalityEffect::Equal
     }
 
-    /// Goes below, where the join takes it in and leaves out the columns that nobody needs. One that knows more of its
-    /// rows than this operator would say stays above: a sort may have been left out for it.
+    /// Pushes a projection of distinct columns below this operator, so that the join can absorb it and drop unused
+    /// columns. Any other projection stays above: it may declare properties that this operator would hide, and a sort
+    /// may already have been removed because of them.
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let columns = projection.expr().iter().map(|one| Some(one.expr.downcast_ref::<Column>()?.index()));
+        let columns = projection.expr().iter().map(|projected| Some(projected.expr.downcast_ref::<Column>()?.index()));
         match columns.collect::<Option<HashSet<usize>>>() {
             Some(columns) if columns.len() == projection.expr().len() => {
                 let below = make_with_child(projection, &self.input)?;

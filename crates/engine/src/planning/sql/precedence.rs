@@ -1,12 +1,13 @@
-//! Operators bound as SQL binds them, where the parser does otherwise (sqlparser 0.62, generic dialect).
+//! Corrects operator precedence where the parser (sqlparser 0.62, generic dialect) differs from SQL.
 //!
-//! - `a IS DISTINCT FROM b AND c`: the parser takes all of `b AND c` as the right side.
-//! - `a + b || c`: the parser joins `b || c` first; in PostgreSQL and DuckDB `||` binds weaker than arithmetic.
-//! - `a * b ^ 2`: to the parser `^` is a bitwise operator that binds weakly; in PostgreSQL and DuckDB it is the power,
-//!   and binds most strongly. It is written out as a function.
+//! - `a IS DISTINCT FROM b AND c`: the parser reads all of `b AND c` as the right operand.
+//! - `a + b || c`: the parser groups `b || c` first. In PostgreSQL and DuckDB, `||` has lower precedence than
+//!   arithmetic.
+//! - `a * b ^ 2`: the parser reads `^` as a low-precedence bitwise operator. In PostgreSQL and DuckDB it is
+//!   exponentiation, with the highest precedence. It is rewritten to a call of `power`.
 //!
-//! Parentheses stay in the tree as nodes of their own, so operands and operators of a chain without any, read from left
-//! to right, are those of the text. They are put together anew, by precedence climbing.
+//! Parentheses are separate nodes in the syntax tree, so an in-order traversal of an unparenthesized chain yields its
+//! operands and operators in source order. The tree is rebuilt from them by precedence climbing.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
@@ -17,19 +18,19 @@ use super::function_call::call;
 
 type OperatorChain = Peekable<IntoIter<(BinaryOperator, Expr)>>;
 
-/// Operands and the operators between them, as in the text.
+/// Operands and the operators between them, in source order.
 #[derive(Default)]
 struct Chain {
     operands: Vec<Expr>,
     operators: Vec<BinaryOperator>,
 }
 
-/// Binds the chain that starts at this expression anew, if the parser may have got it wrong. Its operands are not
-/// looked into.
+/// Rebuilds the operator chain rooted at `expr` if the parser may have grouped it incorrectly. Does not descend into
+/// the operands.
 pub fn rebind(expr: &mut Expr) {
-    let flatten = if has_swallowed(expr) {
+    let flatten = if has_misparsed_distinct(expr) {
         flatten_conditions
-    } else if has_other_strength(expr) {
+    } else if has_misparsed_terms(expr) {
         flatten_terms
     } else {
         return;
@@ -43,27 +44,27 @@ pub fn rebind(expr: &mut Expr) {
     *expr = climb(first, &mut rest, 0);
 }
 
-/// How strongly an operator binds, among those of one kind of chain.
-fn strength(operator: &BinaryOperator) -> u8 {
+/// Returns the precedence of an operator. Values are comparable only within one kind of chain.
+fn precedence(operator: &BinaryOperator) -> u8 {
     match operator {
         BinaryOperator::Or => 0,
         BinaryOperator::And => 1,
         BinaryOperator::Plus | BinaryOperator::Minus => 3,
         BinaryOperator::Multiply | BinaryOperator::Divide | BinaryOperator::Modulo => 4,
         BinaryOperator::BitwiseXor => 5,
-        // PostgreSQL has one strength for all others.
+        // PostgreSQL has a single precedence level for all other operators.
         _ => 2,
     }
 }
 
-fn climb(mut left: Expr, rest: &mut OperatorChain, least: u8) -> Expr {
-    while let Some((op, mut right)) = rest.next_if(|(operator, _)| strength(operator) >= least) {
-        let own = strength(&op);
-        while let Some(next) = rest.peek().map(|(operator, _)| strength(operator)).filter(|next| *next > own) {
+fn climb(mut left: Expr, rest: &mut OperatorChain, min_precedence: u8) -> Expr {
+    while let Some((op, mut right)) = rest.next_if(|(operator, _)| precedence(operator) >= min_precedence) {
+        let current = precedence(&op);
+        while let Some(next) = rest.peek().map(|(operator, _)| precedence(operator)).filter(|next| *next > current) {
             right = climb(right, rest, next);
         }
         left = match op {
-            // Of floats, as everywhere: the power of whole numbers may be a fraction.
+            // Compute in floating point, because a power of integers may be a fraction.
             BinaryOperator::BitwiseXor => call("power", vec![product(float_one(), left), right]),
             op => Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) },
         };
@@ -92,14 +93,16 @@ fn is_term(operator: &BinaryOperator) -> bool {
     is_bitwise || matches!(operator, Plus | Minus | Multiply | Divide | Modulo | StringConcat)
 }
 
-/// Whether the right side of some `IS DISTINCT FROM` of the chain goes on over a connective.
-fn has_swallowed(expr: &Expr) -> bool {
+/// Returns whether the right operand of an `IS DISTINCT FROM` in the chain wrongly extends over AND or OR.
+fn has_misparsed_distinct(expr: &Expr) -> bool {
     match expr {
-        Expr::BinaryOp { left, op, right } if is_connective(op) => has_swallowed(left) || has_swallowed(right),
-        Expr::UnaryOp { op: UnaryOperator::Not, expr } => has_swallowed(expr),
+        Expr::BinaryOp { left, op, right } if is_connective(op) => {
+            has_misparsed_distinct(left) || has_misparsed_distinct(right)
+        }
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => has_misparsed_distinct(expr),
         Expr::IsDistinctFrom(_, right) | Expr::IsNotDistinctFrom(_, right) => match right.as_ref() {
             Expr::BinaryOp { op, .. } => is_connective(op),
-            other => has_swallowed(other),
+            other => has_misparsed_distinct(other),
         },
         _ => false,
     }
@@ -125,38 +128,38 @@ fn flatten_conditions(expr: Expr, chain: &mut Chain) {
     }
 }
 
-/// Flattens what stands behind an operator that binds more strongly than the connectives: only the first operand is its
-/// own.
-fn flatten_around(behind: Expr, chain: &mut Chain, wrap: impl FnOnce(Box<Expr>) -> Expr) {
+/// Flattens the expression that follows an operator with higher precedence than AND and OR, and applies `wrap` to its
+/// first operand only.
+fn flatten_around(following: Expr, chain: &mut Chain, wrap: impl FnOnce(Box<Expr>) -> Expr) {
     let first = chain.operands.len();
-    flatten_conditions(behind, chain);
+    flatten_conditions(following, chain);
     let operand = take(&mut chain.operands[first]);
     chain.operands[first] = wrap(Box::new(operand));
 }
 
-/// The expression; something small stays in its place.
+/// Takes the expression, leaving a NULL literal in its place.
 fn take(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::value(Value::Null))
 }
 
-/// Whether `||` stands in a chain with arithmetic, or `^` anywhere in one.
-fn has_other_strength(expr: &Expr) -> bool {
-    fn look(expr: &Expr, joins: &mut bool, computes: &mut bool, raises: &mut bool) {
+/// Returns whether the chain contains `^`, or mixes `||` with arithmetic.
+fn has_misparsed_terms(expr: &Expr) -> bool {
+    fn visit(expr: &Expr, has_concat: &mut bool, has_arithmetic: &mut bool, has_power: &mut bool) {
         if let Expr::BinaryOp { left, op, right } = expr
             && is_term(op)
         {
             match op {
-                BinaryOperator::StringConcat => *joins = true,
-                BinaryOperator::BitwiseXor => *raises = true,
-                _ => *computes = true,
+                BinaryOperator::StringConcat => *has_concat = true,
+                BinaryOperator::BitwiseXor => *has_power = true,
+                _ => *has_arithmetic = true,
             }
-            look(left, joins, computes, raises);
-            look(right, joins, computes, raises);
+            visit(left, has_concat, has_arithmetic, has_power);
+            visit(right, has_concat, has_arithmetic, has_power);
         }
     }
-    let (mut joins, mut computes, mut raises) = (false, false, false);
-    look(expr, &mut joins, &mut computes, &mut raises);
-    raises || (joins && computes)
+    let (mut has_concat, mut has_arithmetic, mut has_power) = (false, false, false);
+    visit(expr, &mut has_concat, &mut has_arithmetic, &mut has_power);
+    has_power || (has_concat && has_arithmetic)
 }
 
 fn flatten_terms(expr: Expr, chain: &mut Chain) {
@@ -185,8 +188,8 @@ mod tests {
         Parser::new(&dialect).try_with_sql(text).and_then(|mut parser| parser.parse_expr()).unwrap()
     }
 
-    /// The same without parentheses, so that only the tree counts.
-    fn bare(mut expr: Expr) -> Expr {
+    /// Removes parentheses, so that only the tree structure is compared.
+    fn without_parentheses(mut expr: Expr) -> Expr {
         let _ = visit_expressions_mut(&mut expr, |expr| {
             if let Expr::Nested(inner) = expr {
                 *expr = take(inner);
@@ -197,8 +200,8 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_without_parentheses_reads_as_with_them() {
-        for (text, meant) in [
+    fn applies_postgresql_precedence() {
+        for (text, expected) in [
             ("a IS DISTINCT FROM b AND c", "(a IS DISTINCT FROM b) AND c"),
             ("a IS NOT DISTINCT FROM b OR c AND d", "(a IS NOT DISTINCT FROM b) OR (c AND d)"),
             ("x AND a IS DISTINCT FROM b OR c", "(x AND (a IS DISTINCT FROM b)) OR c"),
@@ -216,15 +219,19 @@ mod tests {
             ("a ^ b ^ c", "power(1e0 * power(1e0 * a, b), c)"),
             ("a & b ^ 2 + c", "a & (power(1e0 * b, 2) + c)"),
         ] {
-            let mut read = parse(text);
-            rebind(&mut read);
-            assert_eq!(bare(read), bare(parse(meant)), "{text}");
+            let mut parsed = parse(text);
+            rebind(&mut parsed);
+            assert_eq!(without_parentheses(parsed), without_parentheses(parse(expected)), "{text}");
         }
         assert_ne!(
-            bare(parse("a IS DISTINCT FROM b AND c")),
-            bare(parse("(a IS DISTINCT FROM b) AND c")),
-            "mended upstream"
+            without_parentheses(parse("a IS DISTINCT FROM b AND c")),
+            without_parentheses(parse("(a IS DISTINCT FROM b) AND c")),
+            "fixed upstream; remove the workaround"
         );
-        assert_ne!(bare(parse("a + 1 || b")), bare(parse("(a + 1) || b")), "mended upstream");
+        assert_ne!(
+            without_parentheses(parse("a + 1 || b")),
+            without_parentheses(parse("(a + 1) || b")),
+            "fixed upstream; remove the workaround"
+        );
     }
 }

@@ -20,7 +20,7 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Value};
 
 use super::subqueries::balanced;
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// Returns how many copies of an operand of `expr` the rewrites in this module make, at most.
 pub fn copies(expr: &ast::Expr) -> u64 {
@@ -48,7 +48,7 @@ fn is_membership(op: &BinaryOperator, is_any: bool) -> bool {
 }
 
 /// Rewrites a comparison with an array, and a test for membership in a subquery.
-pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRefusal> {
+pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
     let Some((left, op, right, is_any)) = parts(expr) else { return Ok(()) };
     let (is_membership, negated) = (is_membership(op, is_any), !is_any);
     let left = Box::new(ast::Expr::Nested(Box::new(left.clone())));
@@ -59,14 +59,17 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRefusal> {
         return Ok(());
     }
     let list = elements(right).ok_or_else(|| {
-        SqlRefusal::unsupported("this operand of ANY or ALL", "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension")
+        SqlRejection::unsupported(
+            "this operand of ANY or ALL",
+            "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension",
+        )
     })?;
     if is_membership && !list.is_empty() {
         *expr = ast::Expr::InList { expr: left, list, negated };
         return Ok(());
     }
     if list.len() > 1 && calls_random(&left) {
-        return Err(SqlRefusal::unsupported("random() before ANY or ALL", "compute the value in a subquery"));
+        return Err(SqlRejection::unsupported("random() before ANY or ALL", "compute the value in a subquery"));
     }
     let compare = |element| {
         let right = Box::new(ast::Expr::Nested(Box::new(element)));
@@ -113,7 +116,7 @@ fn elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
     }
 }
 
-/// Parses PostgreSQL's text form of a one-dimensional array, such as `{a, "b c", NULL}`.
+/// Parses PostgreSQL's text format for a one-dimensional array, such as `{a, "b c", NULL}`.
 fn parse_array(text: &str) -> Option<Vec<Value>> {
     let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
     let mut values = Vec::new();
@@ -162,17 +165,18 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let name = names.save(&expr);
         let reduced = expr.transform_up(|expr| match (is_reduced(&expr), expr, inputs.first()) {
             (true, Expr::SetComparison(comparison), _) => compare_with_extremes(comparison).map(Transformed::yes),
-            (true, Expr::InSubquery(test), Some(input)) => look_up(test, input).map(Transformed::yes),
+            (true, Expr::InSubquery(test), Some(input)) => lower_in_subquery(test, input).map(Transformed::yes),
             (_, other, _) => Ok(Transformed::no(other)),
         })?;
         Ok(reduced.update_data(|expr| name.restore(expr)))
     })
 }
 
-/// `x < ANY (values)` holds if it holds for the least or the greatest value, and `x < ALL (values)` if for both.
+/// Rewrites a comparison to use the subquery's minimum and maximum. `x < ANY (values)` holds if it holds for either of
+/// them, and `x < ALL (values)` if it holds for both.
 fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetComparison) -> Result<Expr> {
     let compare = |extreme: fn(Expr) -> Expr| -> Result<Expr> {
-        Ok(binary_expr(expr.as_ref().clone(), op, total(values(&subquery)?, extreme(value()))?))
+        Ok(binary_expr(expr.as_ref().clone(), op, aggregate_subquery(values(&subquery)?, extreme(value()))?))
     };
     let is_any = quantifier == SetQuantifier::Any;
     let outcome = match (op, is_any) {
@@ -186,10 +190,10 @@ fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetCo
 }
 
 /// Rewrites `x IN (values)` with a correlated scalar subquery, which DataFusion turns into a hash join.
-fn look_up(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema) -> Result<Expr> {
-    let outcome = if is_total(&subquery.subquery) {
-        // DataFusion cannot correlate a condition on a total.
-        (*expr).eq(total(values(&subquery)?, max(value()))?)
+fn lower_in_subquery(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema) -> Result<Expr> {
+    let outcome = if is_ungrouped_aggregate(&subquery.subquery) {
+        // DataFusion cannot decorrelate a condition on an ungrouped aggregate.
+        (*expr).eq(aggregate_subquery(values(&subquery)?, max(value()))?)
     } else {
         let outer = expr.as_ref().clone().transform_up(|expr| match expr {
             Expr::Column(column) => {
@@ -197,21 +201,22 @@ fn look_up(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema)
             }
             other => Ok(Transformed::no(other)),
         })?;
-        let is_found = total(values(&subquery)?.filter(value().eq(outer.data))?, max(value()))?.is_not_null();
+        let is_found =
+            aggregate_subquery(values(&subquery)?.filter(value().eq(outer.data))?, max(value()))?.is_not_null();
         is_found.or(expr.is_null().and(unknown()))
     };
     let is_in = any(outcome, &subquery)?;
     Ok(if negated { !is_in } else { is_in })
 }
 
-/// Returns whether the plan aggregates without groups. `LogicalPlan::max_rows` cannot tell: it counts a `SELECT`
-/// without `FROM` as no row.
-fn is_total(plan: &LogicalPlan) -> bool {
+/// Returns whether the plan is an ungrouped aggregate. `LogicalPlan::max_rows` is unsuitable here, because it reports
+/// zero rows for a `SELECT` without `FROM`.
+fn is_ungrouped_aggregate(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Aggregate, Distinct, Filter, Limit, Projection, Sort, SubqueryAlias};
     match plan {
         Aggregate(aggregate) => aggregate.group_expr.is_empty(),
         Projection(_) | SubqueryAlias(_) | Filter(_) | Sort(_) | Limit(_) | Distinct(_) => {
-            plan.inputs().into_iter().all(is_total)
+            plan.inputs().into_iter().all(is_ungrouped_aggregate)
         }
         _ => false,
     }
@@ -219,7 +224,7 @@ fn is_total(plan: &LogicalPlan) -> bool {
 
 /// Extends the outcome of ANY over the values that are not NULL to subqueries that are empty or contain a NULL.
 fn any(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
-    let has_null = total(values(subquery)?, bool_or(value().is_null()))?;
+    let has_null = aggregate_subquery(values(subquery)?, bool_or(value().is_null()))?;
     Ok(outcome.or(has_null.clone().and(unknown())).and(has_null.is_not_null()))
 }
 
@@ -234,7 +239,7 @@ fn value() -> Expr {
     Expr::Column(Column::new(Some("__values"), "__value"))
 }
 
-fn total(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
+fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
     let total = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
     let column = total.schema().columns().into_iter().map(Expr::Column);
     Ok(scalar_subquery(Arc::new(total.project(column)?.build()?)))

@@ -1,7 +1,8 @@
 //! Offsets of `RANGE` frames over dates, times and intervals.
 //!
-//! DataFusion 55 reads a number without a unit as months, computes the ends of a frame in the type of the sort key,
-//! which drops the hours beside a date, and has no ranges over times of day or intervals.
+//! DataFusion 55 has three limitations here. It reads a number without a unit as months. It computes frame bounds in
+//! the type of the sort key, which drops the hours if the key is a date. It does not support ranges over times of day
+//! or intervals.
 
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
@@ -15,8 +16,8 @@ use crate::functions::datetime::call;
 use crate::functions::datetime::signatures::is_instant;
 use crate::functions::datetime::text::parse_interval;
 
-/// Parses the offsets and gives the sort key a type that holds them. Runs before type coercion, and before
-/// [`super::intervals::rewrite_windows`] turns a key that is an interval into nanoseconds.
+/// Parses the offsets and casts the sort key to a type precise enough for them. Runs before type coercion, and before
+/// [`super::intervals::rewrite_windows`] converts an interval key to nanoseconds.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::WindowFunction(window) = &mut expr else { return Ok(Transformed::no(expr)) };
     let WindowFunctionParams { window_frame: frame, order_by, .. } = &mut window.params;
@@ -54,8 +55,8 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     Ok(Transformed::yes(expr))
 }
 
-/// Rejects days and months as the distance between instants. DataFusion would count them in UTC, and the session is in
-/// another zone.
+/// Rejects frame offsets in days or months over instants. Called for sessions outside UTC, because DataFusion would
+/// count the days in UTC.
 pub fn check_local_days(window: &WindowFunctionParams, columns: &DFSchema) -> Result<()> {
     let has_days = |bound: &WindowFrameBound| match bound {
         WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) => {
@@ -68,7 +69,8 @@ pub fn check_local_days(window: &WindowFunctionParams, columns: &DFSchema) -> Re
         && is_instant(&key.expr.get_type(columns)?)
     {
         return plan_err!(
-            "RANGE with days or months over instants is supported only in UTC; write '24 hours', or ORDER BY utc::timestamp"
+            "RANGE with an offset in days or months over TIMESTAMPTZ is supported only in UTC; write '24 hours', \
+                 or ORDER BY utc::timestamp"
         );
     }
     Ok(())

@@ -18,21 +18,21 @@ use crate::functions::canonical::Canonical;
 /// Up to this scale, decimals below 9e9 are exact in a float before the division, so it rounds once.
 const DIVIDED_SCALE_MAX: i8 = 6;
 
-/// Rounds the operand of such a cast.
+/// Rounds the operand of a numeric cast as PostgreSQL would.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut expr else {
         return Ok(Transformed::no(expr));
     };
     let to = field.data_type();
     let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
-        Ok(from) if from.is_floating() && to.is_integer() && !Canonical::Whole.is_form_of(value) => {
+        Ok(from) if from.is_floating() && to.is_integer() && !Canonical::Integer.is_applied_to(value) => {
             match is_extracted(value, columns) {
                 // In PostgreSQL `extract` is a `numeric`, whose halves are rounded away from zero.
-                true => |value| Canonical::Whole.of(round(vec![value])),
-                false => |value| Canonical::Whole.of(value),
+                true => |value| Canonical::Integer.wrap(round(vec![value])),
+                false => |value| Canonical::Integer.wrap(value),
             }
         }
-        Ok(from) if from.is_floating() && to.is_decimal() => |value| Canonical::Digits.of(value),
+        Ok(from) if from.is_floating() && to.is_decimal() => |value| Canonical::Digits.wrap(value),
         Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) if scale > 0 && to.is_integer() => {
             |value| round(vec![value])
         }

@@ -1,27 +1,27 @@
-//! `(a, b) IN ((1, 2), (3, 4))` and `(a, b) = (1, 2)`: rows of values, compared column by column.
+//! Expands row comparisons such as `(a, b) IN ((1, 2), (3, 4))` and `(a, b) = (1, 2)` into column comparisons.
 //!
-//! DataFusion 55 makes a struct of each side, which is not available here. So the comparison is written out. What
-//! stands on the left is repeated, so it must be columns.
+//! DataFusion 55 would build a struct from each side, and structs are not allowed here. The expansion repeats the left
+//! side, so that side must consist of plain columns.
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator};
 
-/// Writes out a comparison of rows; everything else stays as it is.
+/// Expands a row comparison. Other expressions are left unchanged.
 pub fn rewrite(expr: &mut Expr) {
-    let written = match expr {
+    let expanded = match expr {
         Expr::InList { expr: row, list, negated } => {
             let Some(columns) = columns(row) else { return };
-            let rows = list.iter().map(|other| same(columns, other)).collect::<Option<Vec<Expr>>>();
+            let rows = list.iter().map(|other| row_equality(columns, other)).collect::<Option<Vec<Expr>>>();
             let any = rows.and_then(|rows| join(rows, BinaryOperator::Or));
             any.map(|any| if *negated { not(any) } else { any })
         }
         Expr::BinaryOp { left, op: op @ (BinaryOperator::Eq | BinaryOperator::NotEq), right } => {
-            let equal = columns(left).and_then(|columns| same(columns, right));
+            let equal = columns(left).and_then(|columns| row_equality(columns, right));
             equal.map(|equal| if *op == BinaryOperator::NotEq { not(equal) } else { equal })
         }
         _ => return,
     };
-    if let Some(written) = written {
-        *expr = written;
+    if let Some(expanded) = expanded {
+        *expr = expanded;
     }
 }
 
@@ -31,7 +31,7 @@ fn columns(row: &Expr) -> Option<&[Expr]> {
     columns.iter().all(is_column).then_some(columns)
 }
 
-fn same(columns: &[Expr], values: &Expr) -> Option<Expr> {
+fn row_equality(columns: &[Expr], values: &Expr) -> Option<Expr> {
     let Expr::Tuple(values) = values else { return None };
     if values.len() != columns.len() {
         return None;
@@ -44,7 +44,7 @@ fn same(columns: &[Expr], values: &Expr) -> Option<Expr> {
     join(columns.iter().zip(values).map(equal).collect(), BinaryOperator::And)
 }
 
-/// All of them with this operator between, in parentheses.
+/// Combines the conditions with `op`, in parentheses.
 fn join(conditions: Vec<Expr>, op: BinaryOperator) -> Option<Expr> {
     let joined = conditions.into_iter().reduce(|left, right| Expr::BinaryOp {
         left: Box::new(left),

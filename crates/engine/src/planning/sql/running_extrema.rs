@@ -1,10 +1,12 @@
-//! `ORDER BY` a running minimum or maximum.
+//! Preserves `ORDER BY` on a running minimum or maximum.
 //!
-//! DataFusion 55 takes the values of `max(x) OVER (ORDER BY t)` for sorted, because they only grow, and leaves out a
-//! sort by them. But they are NULL until the first `x` that is not, whatever place the sort has for NULL. And a window
-//! that is divided by such values and by others may find that the order which it counted on is not there, and fail. So
-//! a key that comes out of a window is hidden, and sorted by. That of a window becomes a column first, because the
-//! optimizer may take apart what is computed in several keys, and then some are no more the same.
+//! DataFusion 55 assumes that `max(x) OVER (ORDER BY t)` is sorted because it never decreases, and omits a sort on it.
+//! But the value is NULL until the first non-NULL `x`, regardless of where the sort places NULLs. A window partitioned
+//! by such a value and by other keys can also fail, because the ordering that it relied on does not hold.
+//!
+//! Any key derived from a window function is therefore made opaque to the optimizer, which forces the sort. The keys of
+//! a window are first projected as columns. Otherwise the optimizer could extract common subexpressions, and keys that
+//! were equal would no longer match.
 
 use std::sync::Arc;
 
@@ -16,10 +18,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Window};
 
 use crate::functions::opaque::opaque;
 
-/// What such a key of a window is called, with its number.
-const KEY: &str = "__running_";
+/// The name prefix of the projected window keys, followed by an index.
+const KEY_PREFIX: &str = "__running_";
 
-/// Hides such keys of a sort and of a window.
+/// Makes sort keys and window keys opaque if they derive from a window function.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Sort(mut sort) => {
@@ -34,22 +36,22 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
 }
 
-/// Makes columns of the keys that come out of a window, below it, and takes them away again above.
+/// Projects the affected keys as opaque columns below the window, and removes those columns above it.
 fn hide_keys(window: Window) -> Result<Transformed<LogicalPlan>> {
     let Window { input, mut window_expr, schema } = window;
     let mut hidden: Vec<Expr> = Vec::new();
     for expr in &mut window_expr {
         let name = NamePreserver::new_for_projection().save(expr);
         let Some(function) = function(expr) else { continue };
-        // With one of them all: the window could still count on the order of the others.
+        // If one key is affected, hide all of them: the window could still rely on the ordering of the others.
         if !keys(function).any(|key| is_running(key, &input)) {
             continue;
         }
         for key in keys(function) {
-            let place = hidden.iter().position(|known| known == key).unwrap_or(hidden.len());
-            let column = Expr::Column(Column::new_unqualified(format!("{KEY}{place}")));
+            let index = hidden.iter().position(|existing| existing == key).unwrap_or(hidden.len());
+            let column = Expr::Column(Column::new_unqualified(format!("{KEY_PREFIX}{index}")));
             let key = std::mem::replace(key, column);
-            if place == hidden.len() {
+            if index == hidden.len() {
                 hidden.push(key);
             }
         }
@@ -59,7 +61,7 @@ fn hide_keys(window: Window) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(LogicalPlan::Window(Window { input, window_expr, schema })));
     }
     let columns = input.schema().columns().into_iter().map(Expr::Column);
-    let keys = hidden.into_iter().enumerate().map(|(place, key)| opaque(key, []).alias(format!("{KEY}{place}")));
+    let keys = hidden.into_iter().enumerate().map(|(index, key)| opaque(key, []).alias(format!("{KEY_PREFIX}{index}")));
     let below = LogicalPlanBuilder::from(input).project(columns.chain(keys))?.build()?;
     let window = LogicalPlan::Window(Window::try_new(window_expr, Arc::new(below))?);
     let columns = schema.columns().into_iter().map(Expr::Column);
@@ -79,7 +81,7 @@ fn keys(function: &mut WindowFunction) -> impl Iterator<Item = &mut Expr> {
     params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr))
 }
 
-/// Hides a key that comes out of a window, and says whether it is one.
+/// Makes a key opaque if it derives from a window function. Returns whether it did.
 fn hide(key: &mut Expr, input: &Arc<LogicalPlan>) -> bool {
     let is_running = is_running(key, input);
     if is_running {
@@ -89,22 +91,24 @@ fn hide(key: &mut Expr, input: &Arc<LogicalPlan>) -> bool {
 }
 
 fn is_running(key: &Expr, input: &Arc<LogicalPlan>) -> bool {
-    key.column_refs().into_iter().any(|column| is_of_window(input, column))
+    key.column_refs().into_iter().any(|column| derives_from_window(input, column))
 }
 
-/// Whether a window below computes this column, or something that it is made of.
-fn is_of_window(plan: &LogicalPlan, column: &Column) -> bool {
-    let Some(place) = plan.schema().maybe_index_of_column(column) else { return false };
+/// Returns whether `column` is computed by a window in `plan`, directly or indirectly.
+fn derives_from_window(plan: &LogicalPlan, column: &Column) -> bool {
+    let Some(index) = plan.schema().maybe_index_of_column(column) else { return false };
     match plan {
-        LogicalPlan::Window(window) => !window.input.schema().has_column(column) || is_of_window(&window.input, column),
+        LogicalPlan::Window(window) => {
+            !window.input.schema().has_column(column) || derives_from_window(&window.input, column)
+        }
         LogicalPlan::Projection(projection) => {
-            let made_of = projection.expr.get(place).map(Expr::column_refs).unwrap_or_default();
-            made_of.into_iter().any(|column| is_of_window(&projection.input, column))
+            let sources = projection.expr.get(index).map(Expr::column_refs).unwrap_or_default();
+            sources.into_iter().any(|column| derives_from_window(&projection.input, column))
         }
         LogicalPlan::SubqueryAlias(alias) => {
-            let column = Column::from(alias.input.schema().qualified_field(place));
-            is_of_window(&alias.input, &column)
+            let column = Column::from(alias.input.schema().qualified_field(index));
+            derives_from_window(&alias.input, &column)
         }
-        other => other.inputs().into_iter().any(|input| is_of_window(input, column)),
+        other => other.inputs().into_iter().any(|input| derives_from_window(input, column)),
     }
 }

@@ -1,8 +1,7 @@
-//! `x IN (SELECT y …)` looks for each `y` once.
+//! Deduplicates the subquery of `x IN (SELECT y …)`.
 //!
-//! DataFusion 55 compares a row with all its equals in the subquery before it keeps or drops it: a season of readings
-//! among their own concentrations is billions of pairs, and computes for seconds without a pause. So the subquery is
-//! made distinct.
+//! DataFusion 55 compares a row with every matching row of the subquery before it keeps or drops it. Matching a season
+//! of readings against their own concentrations produces billions of pairs and runs for seconds without yielding.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Distinct, Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
-/// Leaves one of each row on the side of a join that only says whether there is one.
+/// An optimizer rule that deduplicates the right side of semi, anti and mark joins.
 #[derive(Debug)]
-pub struct DistinctPartners;
+pub struct DeduplicateSemiJoins;
 
-impl OptimizerRule for DistinctPartners {
+impl OptimizerRule for DeduplicateSemiJoins {
     fn name(&self) -> &str {
         "distinct_partners"
     }
@@ -27,9 +26,9 @@ impl OptimizerRule for DistinctPartners {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::Join(join) = plan else { return Ok(Transformed::no(plan)) };
-        let only_asks = matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark);
-        // With a further condition equals are not alike.
-        if !only_asks || join.filter.is_some() || join.on.is_empty() || is_distinct(&join.right) {
+        let is_existence_test = matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark);
+        // A join filter may distinguish between rows with equal keys.
+        if !is_existence_test || join.filter.is_some() || join.on.is_empty() || is_distinct(&join.right) {
             return Ok(Transformed::no(LogicalPlan::Join(join)));
         }
         let keys: Option<BTreeSet<_>> = join.on.iter().map(|(_, key)| key.try_as_col().cloned()).collect();
@@ -40,7 +39,7 @@ impl OptimizerRule for DistinctPartners {
     }
 }
 
-/// Whether there are no two rows alike.
+/// Returns whether the plan is known to produce no duplicate rows.
 fn is_distinct(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(Distinct::All(_)) => true,

@@ -63,22 +63,23 @@ impl SessionTime<'_> {
         lit(self.zone.name())
     }
 
-    /// Returns the replacement of a cast, if it needs one. A cast that is not strict gives NULL for an invalid string.
+    /// Returns the replacement for a cast, if it needs one. A non-strict cast returns NULL for an invalid string.
     fn convert(&self, value: &Expr, to: &DataType, is_strict: bool) -> Result<Option<Expr>> {
         let from = value.get_type(self.columns)?;
         let converted = match (&from, to) {
             (number, Timestamp(..) | Date32 | Date64 | Time32(_) | Time64(_)) if number.is_numeric() => {
                 return plan_err!(
-                    "a number is not a date or time; quote it, as in '2020-08-21', or use to_timestamp(seconds)"
+                    "cannot cast a number to a date or time; quote it, as in '2020-08-21', or use \
+                         to_timestamp(seconds)"
                 );
             }
             (Timestamp(..) | Date32 | Date64 | Duration(_) | Interval(_), number) if number.is_numeric() => {
                 return plan_err!(
-                    "a date, time or interval is not a number; use extract(epoch FROM ...) for its seconds"
+                    "cannot cast a date, time or interval to a number; use extract(epoch FROM ...) to get seconds"
                 );
             }
             (string, Timestamp(..) | Date32) if is_string(string) => self.parse(value, is_instant(to), is_strict)?,
-            (Duration(_), Interval(_)) => Canonical::Days.of(value.clone()),
+            (Duration(_), Interval(_)) => Canonical::Days.wrap(value.clone()),
             (string, Interval(_)) if is_string(string) => match literal_str(value).filter(|_| is_strict) {
                 Some(text) => lit(ScalarValue::IntervalMonthDayNano(Some(parse_interval(text)?))),
                 None => call("parse_interval", vec![cast(value.clone(), DataType::Utf8), lit(is_strict)])?,
@@ -123,21 +124,22 @@ impl SessionTime<'_> {
 
     /// Prepares a timestamp for a cast to another unit.
     fn in_unit(&self, time: Expr, unit: TimeUnit) -> Result<Expr> {
-        let own_type = time.get_type(self.columns)?;
-        let Timestamp(own, _) = own_type else { return Ok(time) };
+        let source_type = time.get_type(self.columns)?;
+        let Timestamp(source_unit, _) = source_type else { return Ok(time) };
         let step = match unit {
             // DataFusion 55 removes a widening cast from a comparison by cutting the fraction off the other side.
-            _ if own < unit => return call("in_microseconds", vec![time]),
-            TimeUnit::Second if own > unit => SECOND,
-            TimeUnit::Millisecond if own > unit => 1000,
+            _ if source_unit < unit => return call("in_microseconds", vec![time]),
+            TimeUnit::Second if source_unit > unit => SECOND,
+            TimeUnit::Millisecond if source_unit > unit => 1000,
             _ => return Ok(time),
         };
         // PostgreSQL rounds.
         let interval = |micros: i64| lit(ScalarValue::new_interval_mdn(0, 0, micros * 1000));
-        call("date_bin", vec![interval(step), cast(time, in_micros(&own_type)) + interval(step / 2)])
+        call("date_bin", vec![interval(step), cast(time, in_micros(&source_type)) + interval(step / 2)])
     }
 
-    /// Parses a string; a literal is parsed at once, so that an error is reported without reading a row.
+    /// Parses a string as a timestamp. A literal is parsed during planning, so an error is reported before any row is
+    /// read.
     fn parse(&self, string: &Expr, is_instant: bool, is_strict: bool) -> Result<Expr> {
         if let Some(text) = literal_str(string).filter(|_| is_strict) {
             let time = parse_timestamp(text, is_instant.then(|| self.zone.into()))?;
@@ -199,7 +201,7 @@ impl SessionTime<'_> {
             }
             ("to_date", [text]) if has_string(text) => cast(self.parse(text, false, true)?, Date32),
             ("to_date", [number]) if number.get_type(self.columns)?.is_numeric() => {
-                return plan_err!("to_date takes a string, as in to_date('20200821', '%Y%m%d')");
+                return plan_err!("to_date requires a string argument, as in to_date('20200821', '%Y%m%d')");
             }
             ("to_timestamp", [time]) if has_instant(time) => time.clone(),
             (name, [text]) if name.starts_with("to_timestamp") && has_string(text) => {
@@ -272,10 +274,10 @@ impl SessionTime<'_> {
     }
 }
 
-/// Translates a format of DuckDB's `strftime` to one of chrono, which `to_char` takes.
+/// Translates a DuckDB `strftime` format to the chrono format that `to_char` expects.
 fn chrono_format(format: Option<&str>) -> Result<String> {
     let Some(format) = format else {
-        return plan_err!("the format of strftime must be a constant; use CASE around it");
+        return plan_err!("the format of strftime must be a constant; use CASE to choose between several calls");
     };
     let (mut translated, mut characters) = (String::new(), format.chars());
     while let Some(character) = characters.next() {

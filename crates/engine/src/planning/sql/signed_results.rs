@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Expr, cast};
 /// The functions that return `UInt64`.
 const UNSIGNED: [&str; 5] = ["row_number", "rank", "dense_rank", "ntile", "approx_distinct"];
 
-/// Casts the results of those functions.
+/// Casts the results of the `UNSIGNED` functions to `Int64`.
 #[derive(Debug)]
 pub struct SignedResults;
 

@@ -1,48 +1,48 @@
-//! `SIMILAR TO` as SQL means it: about the whole text, with `%` and `_` as in LIKE.
+//! Standard `SIMILAR TO`: the pattern must match the whole string, and `%` and `_` work as in LIKE.
 //!
-//! DataFusion 55 takes the pattern as a regular expression that may match anywhere. So the pattern is written as the
-//! regular expression that it means, and the operator becomes `~`.
+//! DataFusion 55 treats the pattern as an unanchored regular expression. The pattern is therefore translated to an
+//! equivalent regular expression, and the operator is replaced by `~`.
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value};
 
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
-/// Puts `~` in the place of a `SIMILAR TO`; other expressions stay. Fails on a pattern that is no constant text.
-pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRefusal> {
+/// Replaces `SIMILAR TO` by `~`. Other expressions are left unchanged. Fails if the pattern is not a string constant.
+pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
     let Expr::SimilarTo { negated, expr: text, pattern, escape_char } = expr else { return Ok(()) };
-    let Expr::Value(value) = pattern.as_ref() else { return Err(SqlRefusal::PatternNotConstant) };
+    let Expr::Value(value) = pattern.as_ref() else { return Err(SqlRejection::PatternNotConstant) };
     let escape = match escape_char.as_ref().map(|escape| &escape.value) {
         None => Some('\\'),
         Some(Value::SingleQuotedString(escape)) => {
             let mut characters = escape.chars();
             match (characters.next(), characters.next()) {
                 (escape, None) => escape,
-                _ => return Err(SqlRefusal::Escape(escape.clone())),
+                _ => return Err(SqlRejection::Escape(escape.clone())),
             }
         }
-        Some(other) => return Err(SqlRefusal::Escape(other.to_string())),
+        Some(other) => return Err(SqlRejection::Escape(other.to_string())),
     };
     let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
-    let meant = match &value.value {
+    let regex = match &value.value {
         Value::SingleQuotedString(pattern) => Value::SingleQuotedString(to_regex(pattern, escape)),
         Value::Null => Value::Null,
-        _ => return Err(SqlRefusal::PatternNotConstant),
+        _ => return Err(SqlRejection::PatternNotConstant),
     };
     let left = std::mem::replace(text, Box::new(Expr::value(Value::Null)));
-    *expr = Expr::Nested(Box::new(Expr::BinaryOp { left, op, right: Box::new(Expr::value(meant)) }));
+    *expr = Expr::Nested(Box::new(Expr::BinaryOp { left, op, right: Box::new(Expr::value(regex)) }));
     Ok(())
 }
 
-/// Of the pattern's own signs `| * + ? { } ( ) [ ]` mean the same in both; what else a regular expression knows is a
-/// letter.
+/// Translates a `SIMILAR TO` pattern. The metacharacters `| * + ? { } ( ) [ ]` keep their meaning; all other regular
+/// expression metacharacters are escaped.
 fn to_regex(pattern: &str, escape: Option<char>) -> String {
     let mut regex = String::from("^(?s:");
     let mut characters = pattern.chars().peekable();
-    // In brackets: how many characters were there before.
+    // Inside a bracket expression: the number of characters read so far.
     let mut in_brackets: Option<usize> = None;
     while let Some(character) = characters.next() {
         if Some(character) == escape {
-            push_letter(characters.next().unwrap_or(character), &mut regex);
+            push_literal(characters.next().unwrap_or(character), &mut regex);
         } else if let Some(before) = in_brackets {
             match character {
                 ']' if before > 0 => regex.push(']'),
@@ -58,7 +58,7 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
                         }
                     }
                 }
-                other => push_letter(other, &mut regex),
+                other => push_literal(other, &mut regex),
             }
             in_brackets = match character {
                 ']' if before > 0 => None,
@@ -74,7 +74,7 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
                     in_brackets = Some(0);
                 }
                 '|' | '*' | '+' | '?' | '{' | '}' | '(' | ')' => regex.push(character),
-                letter => push_letter(letter, &mut regex),
+                literal => push_literal(literal, &mut regex),
             }
         }
     }
@@ -82,12 +82,12 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
     regex
 }
 
-/// A character that stands for itself, inside brackets or not.
-fn push_letter(letter: char, regex: &mut String) {
-    if "\\.+*?()|[]{}^$#&-~".contains(letter) {
+/// Appends a literal character, escaped so that it is valid both inside and outside brackets.
+fn push_literal(character: char, regex: &mut String) {
+    if "\\.+*?()|[]{}^$#&-~".contains(character) {
         regex.push('\\');
     }
-    regex.push(letter);
+    regex.push(character);
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_becomes_the_regular_expression_that_it_means() {
+    fn translates_pattern_to_anchored_regex() {
         for (pattern, escape, regex) in [
             ("PM%", Some('\\'), "^(?s:PM.*)$"),
             ("(CO|NO)_?", Some('\\'), "^(?s:(CO|NO).?)$"),

@@ -1,4 +1,4 @@
-//! A parsed statement, written so that DataFusion's planner reads what SQL means.
+//! Applies the syntax rewrites to a parsed statement, so that DataFusion's planner interprets it correctly.
 
 use std::ops::ControlFlow;
 
@@ -13,15 +13,15 @@ use super::{
     output_names, precedence, quantified, row_values, similar_to, table_functions, time_syntax, unsupported,
     volatile_copies,
 };
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
-/// Refuses clauses that would be passed over, and writes out what would be read otherwise.
-pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRefusal> {
+/// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
+pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRejection> {
     ignored_clauses::check(statement)?;
     statement.visit(&mut Desugaring).break_value().map_or(Ok(()), Err)?;
-    match statement.visit(&mut Rewriting { named: NamedQueries::new(table), names_windows: false }) {
+    match statement.visit(&mut Rewriting { named: NamedQueries::new(table), uses_named_windows: false }) {
         ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
-        ControlFlow::Break(refused) => Err(refused),
+        ControlFlow::Break(rejection) => Err(rejection),
     }
 }
 
@@ -29,94 +29,95 @@ pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRefus
 struct Desugaring;
 
 impl VisitorMut for Desugaring {
-    type Break = SqlRefusal;
+    type Break = SqlRejection;
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         output_names::assign(query);
-        going_on(fetch::rewrite(query))
+        break_on_error(fetch::rewrite(query))
     }
 
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
-        going_on(output_names::resolve(query))
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        break_on_error(output_names::resolve(query))
     }
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
-        going_on(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
+        break_on_error(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
-        going_on(unsupported::check_table(table))
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
+        break_on_error(unsupported::check_table(table))
     }
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRefusal> {
-        going_on(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
+        break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }
 
+/// The second pass, which applies the remaining rewrites.
 struct Rewriting<'a> {
     named: NamedQueries<'a>,
-    /// Somewhere a window is named.
-    names_windows: bool,
+    /// Whether any expression visited so far refers to a named window.
+    uses_named_windows: bool,
 }
 
-fn going_on(result: Result<(), SqlRefusal>) -> ControlFlow<SqlRefusal> {
+fn break_on_error(result: Result<(), SqlRejection>) -> ControlFlow<SqlRejection> {
     match result {
         Ok(()) => ControlFlow::Continue(()),
-        Err(refused) => ControlFlow::Break(refused),
+        Err(rejection) => ControlFlow::Break(rejection),
     }
 }
 
 impl VisitorMut for Rewriting<'_> {
-    type Break = SqlRefusal;
+    type Break = SqlRejection;
 
-    /// From the outside in: a chain is bound anew as a whole, before its operands are looked at.
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRefusal> {
+    /// Runs top-down, so that an operator chain is regrouped as a whole before its operands are visited.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
         if let Expr::Function(function) = expr {
             let name = function.name.to_string().to_lowercase();
-            // Those are for what is written here; called by hand they break its rules.
-            if super::functions().any(|own| own.name() == name) {
-                return ControlFlow::Break(SqlRefusal::DeniedFunction(name));
+            // Internal functions are reserved for rewrites; a direct call could violate their preconditions.
+            if super::functions().any(|internal| internal.name() == name) {
+                return ControlFlow::Break(SqlRejection::DeniedFunction(name));
             }
         }
-        self.names_windows |= named_windows::names_one(expr);
+        self.uses_named_windows |= named_windows::uses_named_window(expr);
         precedence::rebind(expr);
         row_values::rewrite(expr);
-        going_on(like_escape::rewrite(expr).and_then(|()| similar_to::rewrite(expr)))
+        break_on_error(like_escape::rewrite(expr).and_then(|()| similar_to::rewrite(expr)))
     }
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
-        self.named.note(query);
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        self.named.register(query);
         ControlFlow::Continue(())
     }
 
-    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRefusal> {
-        going_on(table_functions::rewrite(table))
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
+        break_on_error(table_functions::rewrite(table))
     }
 
-    fn pre_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<SqlRefusal> {
+    fn pre_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<SqlRejection> {
         match &value.value {
-            // The planner would read a float, which is another number.
+            // The planner would parse it as a float and change its value.
             Value::Number(digits, _)
                 if digits.bytes().all(|digit| digit.is_ascii_digit()) && digits.parse::<u64>().is_err() =>
             {
-                ControlFlow::Break(SqlRefusal::LargeInteger(digits.clone()))
+                ControlFlow::Break(SqlRejection::LargeInteger(digits.clone()))
             }
             _ => ControlFlow::Continue(()),
         }
     }
 
-    /// From the inside out: what stands within parentheses is a number by then.
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRefusal> {
+    /// Runs bottom-up, so that parenthesized arithmetic has already been folded to a literal.
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
         decimal_literals::rewrite(expr);
         time_syntax::rewrite(expr);
-        going_on(table_functions::rewrite_call(expr))
+        break_on_error(table_functions::rewrite_call(expr))
     }
 
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
-        if self.names_windows {
-            going_on(named_windows::rewrite(query))?;
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        if self.uses_named_windows {
+            break_on_error(named_windows::rewrite(query))?;
         }
-        going_on(join_using::rewrite(query, &self.named))?;
+        break_on_error(join_using::rewrite(query, &self.named))?;
         distinct_on::encode(query);
         ControlFlow::Continue(())
     }

@@ -1,8 +1,8 @@
-//! Texts in plain types, where a function of DataFusion 55 knows no dictionaries.
+//! Decodes dictionary arguments for the DataFusion 55 functions that do not accept them.
 //!
-//! The table's texts are dictionaries. Comparing, grouping, counting and sorting them is known; most aggregates, and
-//! patterns that are computed, end in an error about the type, some of them only at the nodes that hold the rows. The
-//! length of such a text is a dictionary as well, of numbers, which functions of numbers do not take.
+//! The table's string columns are dictionary-encoded. Comparing, grouping, counting and sorting support this. Most
+//! aggregates and non-constant patterns fail with a type error, some only on the scanning nodes. The length of such a
+//! string is a dictionary of integers, which numeric functions reject as well.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -11,13 +11,13 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, cast};
 
 use crate::wire_predicate::is_regex;
 
-/// Aggregates that take dictionaries.
-const KNOWING: [&str; 3] = ["count", "min", "max"];
+/// Aggregates that accept dictionaries.
+const DICTIONARY_AGGREGATES: [&str; 3] = ["count", "min", "max"];
 
-/// Spells the texts out that such a function is given.
+/// Casts dictionary arguments to plain types where the function requires it.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let mut changed = false;
-    let mut plain = |expr: Expr| match expr.get_type(columns) {
+    let mut decode = |expr: Expr| match expr.get_type(columns) {
         Ok(DataType::Dictionary(_, values)) if values.is_string() => {
             changed = true;
             cast(expr, DataType::Utf8View)
@@ -25,20 +25,20 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         _ => expr,
     };
     let expr = match expr {
-        Expr::AggregateFunction(mut call) if !KNOWING.contains(&call.func.name()) => {
-            call.params.args = call.params.args.into_iter().map(&mut plain).collect();
+        Expr::AggregateFunction(mut call) if !DICTIONARY_AGGREGATES.contains(&call.func.name()) => {
+            call.params.args = call.params.args.into_iter().map(&mut decode).collect();
             for key in &mut call.params.order_by {
-                key.expr = plain(key.expr.clone());
+                key.expr = decode(key.expr.clone());
             }
             Expr::AggregateFunction(call)
         }
         Expr::Like(mut like) if !matches!(*like.pattern, Expr::Literal(..)) => {
-            like.expr = Box::new(plain(*like.expr));
-            like.pattern = Box::new(plain(*like.pattern));
+            like.expr = Box::new(decode(*like.expr));
+            like.pattern = Box::new(decode(*like.pattern));
             Expr::Like(like)
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_regex(op) && !matches!(*right, Expr::Literal(..)) => {
-            let (left, right) = (Box::new(plain(*left)), Box::new(plain(*right)));
+            let (left, right) = (Box::new(decode(*left)), Box::new(decode(*right)));
             Expr::BinaryExpr(BinaryExpr { left, op, right })
         }
         Expr::ScalarFunction(mut call) => {

@@ -7,20 +7,22 @@ use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident,
 
 use super::function_call::call;
 use super::subqueries::{derived, select, table_alias};
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 const SERIES: &str = "generate_series";
 const HOURS: &str = "hours";
-/// The functions that may stand in `FROM`.
+/// The functions that may appear in `FROM`.
 pub const NAMES: [&str; 2] = [SERIES, HOURS];
 
 /// Replaces a call in `FROM` by a subquery. Its arguments must have been rewritten.
-pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRefusal> {
+pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRejection> {
     let TableFactor::Table { name, alias, args: Some(args), .. } = table else { return Ok(()) };
-    let Some(name) = NAMES.into_iter().find(|known| is_called(name, known)) else { return Ok(()) };
+    let Some(name) = NAMES.into_iter().find(|candidate| is_called(name, candidate)) else { return Ok(()) };
     let values = args.args.drain(..).map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
-        _ => Err(SqlRefusal::Syntax(format!("{name} takes no named arguments; pass them by position"))),
+        _ => {
+            Err(SqlRejection::Syntax(format!("function {name} does not accept named arguments; pass them by position")))
+        }
     });
     let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
     let alias = alias.take().unwrap_or_else(|| table_alias(name));
@@ -31,11 +33,11 @@ pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRefusal> {
 }
 
 /// Rewrites a call in an expression.
-pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRefusal> {
+pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRejection> {
     match expr {
         Expr::Function(function) if is_called(&function.name, SERIES) => *expr = call("unnest", vec![expr.clone()]),
         Expr::Function(function) if is_called(&function.name, HOURS) => {
-            return Err(SqlRefusal::Syntax(format!("{HOURS} is a table: write FROM {HOURS}(…)")));
+            return Err(SqlRejection::Syntax(format!("{HOURS} is a table function; use it as FROM {HOURS}(…)")));
         }
         _ => {}
     }

@@ -1,12 +1,12 @@
-//! Date and time expressions in the parsed statement.
+//! Rewrites date and time expressions in the parsed statement.
 //!
 //! - DataFusion 55 plans `AT TIME ZONE` as a change of label (datafusion#12218). It becomes `timezone(zone, time)`.
-//! - Its interval literals take neither `02:00:00` nor, in a window frame, an unquoted number.
+//! - Its interval literals accept neither `02:00:00` nor, in a window frame, an unquoted number.
 //! - It applies a minus sign before an interval literal to the first field only.
-//! - It takes the type of a `CASE` from the first branch. A string that may be a time is hidden until
+//! - It takes the type of a `CASE` from the first branch. A string that may be a time is left untyped until
 //!   [`super::common_types`] has seen the other branches.
-//! - DuckDB's `INTERVAL (n) HOUR` is a product.
-//! - `make_date(year(t), month(t), 1)` needs integers, and our fields are floats.
+//! - DuckDB's `INTERVAL (n) HOUR` becomes a multiplication.
+//! - `make_date(year(t), month(t), 1)` needs integers, but our field functions return floats.
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Interval,
@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::function_call::call;
-use crate::functions::datetime::text::{parse_timestamp, spell_out_interval};
+use crate::functions::datetime::text::{expand_interval_time, parse_timestamp};
 
 /// Rewrites one expression.
 pub fn rewrite(expr: &mut Expr) {
@@ -48,7 +48,7 @@ pub fn rewrite(expr: &mut Expr) {
         Expr::Interval(Interval { value, leading_field, .. }) => match value.as_mut() {
             Expr::Value(ValueWithSpan { value, .. }) => {
                 if let Value::Number(text, _) | Value::SingleQuotedString(text) = value {
-                    *value = Value::SingleQuotedString(spell_out_interval(text));
+                    *value = Value::SingleQuotedString(expand_interval_time(text));
                 }
             }
             count @ Expr::Nested(_) if leading_field.is_some() => {

@@ -1,10 +1,11 @@
-//! The types of date and time expressions while a statement is planned.
+//! Assigns types to date and time expressions during planning.
 //!
-//! - `TIMESTAMP` and `TIMESTAMPTZ` have microseconds, as in PostgreSQL. DataFusion's nanoseconds end in 2262.
-//! - A date to which an interval is added becomes a timestamp first. DataFusion 55 keeps the date and drops the hours
-//!   (datafusion#19527). Likewise, a timestamp in seconds becomes finer if the interval may have a fraction of a second.
-//! - The days between two dates are a number, but DataFusion 55 computes its bounds as a duration and then fails to
-//!   compare them. The difference is hidden from the optimizer.
+//! - `TIMESTAMP` and `TIMESTAMPTZ` have microsecond precision, as in PostgreSQL. DataFusion's nanosecond timestamps
+//!   overflow in 2262.
+//! - A date is promoted to a timestamp before an interval is added. DataFusion 55 keeps the date and drops the hours
+//!   (datafusion#19527). Likewise, a timestamp in seconds is promoted if the interval may have a fraction of a second.
+//! - The difference of two dates is a number of days, but DataFusion 55 computes its bounds as a duration and then
+//!   fails to compare them. The difference is therefore hidden from the optimizer.
 
 use std::sync::Arc;
 
@@ -62,7 +63,7 @@ impl ExprPlanner for TimePlanner {
         let (Ok(left_type), Ok(right_type)) = (left.get_type(columns), right.get_type(columns)) else {
             return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
         };
-        // DataFusion finds no type for a string literal in these places.
+        // DataFusion cannot infer the type of a string literal in these positions.
         if literal_str(&right).is_some() {
             match (&op, &left_type) {
                 (Plus, DataType::Timestamp(..)) | (_, DataType::Interval(_) | DataType::Duration(_))
@@ -71,33 +72,33 @@ impl ExprPlanner for TimePlanner {
                     right = cast(right, INTERVAL);
                 }
                 (Minus, DataType::Timestamp(..)) => right = cast(right, in_micros(&left_type)),
-                // What looks like a date now may become an instant, and the time of day must not be dropped.
+                // The date may later be promoted to an instant, so the literal's time of day must be kept.
                 (Minus, DataType::Date32) if literal_str(&right).is_some_and(|text| text.contains(':')) => {}
                 (Minus, DataType::Date32) | (Eq | NotEq, DataType::Boolean) => right = cast(right, left_type),
                 _ => {}
             }
         }
-        let is_length = matches!(right_type, DataType::Interval(_) | DataType::Duration(_));
-        if is_length && !matches!(op, Minus | StringConcat) && literal_str(&left).is_some() {
+        let is_interval = matches!(right_type, DataType::Interval(_) | DataType::Duration(_));
+        if is_interval && !matches!(op, Minus | StringConcat) && literal_str(&left).is_some() {
             left = cast(left, INTERVAL);
         }
         if matches!(op, Plus | Minus) {
-            left = fine_enough(left, &right, columns)?;
-            right = fine_enough(right, &left, columns)?;
+            left = promote_for_interval(left, &right, columns)?;
+            right = promote_for_interval(right, &left, columns)?;
         }
         Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
     }
 }
 
-/// Converts a date or timestamp to a type that holds what is added to it. It calls a function rather than casting,
-/// because a column that looks like a date now may become an instant by [`common_types`].
-fn fine_enough(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
+/// Promotes a date or timestamp to a type precise enough for the added interval. Uses a function instead of a cast,
+/// because [`common_types`] may later promote a date column to an instant.
+fn promote_for_interval(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
     let types = (expr.get_type(columns), added.get_type(columns));
-    let (Ok(own), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return Ok(expr) };
-    let is_whole = matches!(added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
+    let (Ok(expr_type), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return Ok(expr) };
+    let is_whole_seconds = matches!(added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
         if interval.nanoseconds % SECOND_NANOS == 0);
-    match own {
-        DataType::Timestamp(TimeUnit::Second, _) if is_whole => Ok(expr),
+    match expr_type {
+        DataType::Timestamp(TimeUnit::Second, _) if is_whole_seconds => Ok(expr),
         DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second, _) => {
             call("in_microseconds", vec![expr])
         }
@@ -105,8 +106,8 @@ fn fine_enough(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
     }
 }
 
-/// Hides the days between two dates. Runs after type coercion.
-pub fn hide_days(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+/// Hides the difference of two dates from the optimizer. Runs after type coercion.
+pub fn hide_date_difference(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let is_date = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type == DataType::Date32);
     let is_days = matches!(&expr, Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right })
         if is_date(left) && is_date(right));

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::planning::allow_list;
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 const FOR_UNPIVOT: &str = "use UNION ALL with one SELECT per column";
 const FOR_ARRAYS: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
@@ -35,7 +35,7 @@ const PHRASES: [(&str, &str, &str); 15] = [
 ];
 
 /// Checks the tokens of a statement before it is parsed.
-pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRefusal> {
+pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRejection> {
     let words = tokens.iter().filter_map(|token| match &token.token {
         Token::Whitespace(_) => None,
         Token::Word(word) if word.quote_style.is_none() => Some(word.value.as_str()),
@@ -47,17 +47,17 @@ pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRefusal> {
     for (phrase, feature, alternative) in PHRASES {
         let phrase: Vec<&str> = phrase.split(' ').collect();
         let is_phrase = |words: &[&str]| {
-            words.iter().zip(&phrase).all(|(word, wanted)| *wanted == "_" || word.eq_ignore_ascii_case(wanted))
+            words.iter().zip(&phrase).all(|(word, expected)| *expected == "_" || word.eq_ignore_ascii_case(expected))
         };
         if words.windows(phrase.len()).any(is_phrase) {
-            return Err(SqlRefusal::unsupported(feature, alternative));
+            return Err(SqlRejection::unsupported(feature, alternative));
         }
     }
     Ok(())
 }
 
 /// Checks the joins of a SELECT.
-pub fn check_joins(select: &Select) -> Result<(), SqlRefusal> {
+pub fn check_joins(select: &Select) -> Result<(), SqlRejection> {
     for join in select.from.iter().flat_map(|from| &from.joins) {
         let (feature, alternative) = match join.join_operator {
             JoinOperator::Semi(_) => ("SEMI JOIN", "use LEFT SEMI JOIN or WHERE EXISTS (...)"),
@@ -69,13 +69,13 @@ pub fn check_joins(select: &Select) -> Result<(), SqlRefusal> {
             }
             _ => continue,
         };
-        return Err(SqlRefusal::unsupported(feature, alternative));
+        return Err(SqlRejection::unsupported(feature, alternative));
     }
     Ok(())
 }
 
 /// Checks one item of FROM.
-pub fn check_table(table: &TableFactor) -> Result<(), SqlRefusal> {
+pub fn check_table(table: &TableFactor) -> Result<(), SqlRejection> {
     let (feature, alternative) = match table {
         TableFactor::Unpivot { .. } => ("UNPIVOT", FOR_UNPIVOT),
         TableFactor::MatchRecognize { .. } => ("MATCH_RECOGNIZE", "use the window functions lag and lead"),
@@ -84,20 +84,20 @@ pub fn check_table(table: &TableFactor) -> Result<(), SqlRefusal> {
         TableFactor::TableFunction { .. } => ("TABLE(...)", "call the function directly in FROM"),
         _ => return Ok(()),
     };
-    Err(SqlRefusal::unsupported(feature, alternative))
+    Err(SqlRejection::unsupported(feature, alternative))
 }
 
 /// Checks one expression, but not its operands.
-pub fn check_expr(expr: &Expr) -> Result<(), SqlRefusal> {
+pub fn check_expr(expr: &Expr) -> Result<(), SqlRejection> {
     use BinaryOperator::{Arrow, ArrowAt, AtArrow, HashArrow, HashLongArrow, LongArrow, PGOverlap};
     let (feature, alternative) = match expr {
         Expr::Function(function) => {
             let name = function.name.to_string().to_lowercase();
             if ["md5", "sha1", "sha224", "sha256", "sha384", "sha512", "digest"].contains(&name.as_str()) {
-                return Err(SqlRefusal::unsupported(format!("the function {name}"), "compute hashes in the client"));
+                return Err(SqlRejection::unsupported(format!("the function {name}"), "compute hashes in the client"));
             }
             // Checked here because the plan has only the canonical name.
-            return if allow_list::is_denied(&name) { Err(SqlRefusal::DeniedFunction(name)) } else { Ok(()) };
+            return if allow_list::is_denied(&name) { Err(SqlRejection::DeniedFunction(name)) } else { Ok(()) };
         }
         Expr::Array(_) | Expr::InUnnest { .. } => ("an array outside ANY or ALL", FOR_ARRAYS),
         Expr::CompoundFieldAccess { access_chain, .. }
@@ -113,10 +113,10 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRefusal> {
             ("JSON access", "use string functions such as split_part")
         }
         Expr::BinaryOp { op: op @ (AtArrow | ArrowAt | PGOverlap), .. } => {
-            return Err(SqlRefusal::unsupported(format!("the operator {op}"), FOR_ARRAYS));
+            return Err(SqlRejection::unsupported(format!("the operator {op}"), FOR_ARRAYS));
         }
         Expr::UnaryOp { op, .. } if !matches!(op, UnaryOperator::Not | UnaryOperator::Plus | UnaryOperator::Minus) => {
-            return Err(SqlRefusal::unsupported(format!("the operator {op}"), "use a function such as abs or sqrt"));
+            return Err(SqlRejection::unsupported(format!("the operator {op}"), "use a function such as abs or sqrt"));
         }
         Expr::BinaryOp { op: BinaryOperator::DuckIntegerDivide | BinaryOperator::MyIntegerDivide, .. } => {
             ("the operator // or DIV", "use /, which truncates when both operands are integers")
@@ -130,5 +130,5 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRefusal> {
         Expr::IsNormalized { .. } => ("IS NORMALIZED", "normalize strings before loading them"),
         _ => return Ok(()),
     };
-    Err(SqlRefusal::unsupported(feature, alternative))
+    Err(SqlRejection::unsupported(feature, alternative))
 }

@@ -19,7 +19,7 @@ use datafusion::optimizer::AnalyzerRule;
 
 use crate::functions::opaque::opaque;
 
-/// The rule. It must be the first of the analyzer.
+/// An analyzer rule that extracts volatile calls into columns. It must be the first analyzer rule.
 #[derive(Debug)]
 pub struct VolatileCalls;
 
@@ -50,8 +50,8 @@ fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool> {
     Ok(plan.apply_with_subqueries(stop_at)? == TreeNodeRecursion::Stop)
 }
 
-fn unsupported<T>(place: &str) -> Result<T> {
-    plan_err!("random() and uuid() are not supported in {place}; compute them as a column of a subquery in FROM")
+fn unsupported<T>(context: &str) -> Result<T> {
+    plan_err!("random() and uuid() are not supported in {context}; compute them as a column of a subquery in FROM")
 }
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ struct ExtractedCalls {
 
 impl ExtractedCalls {
     fn rewrite(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        // It becomes a join, which evaluates it once and not once per outer row.
+        // A correlated subquery becomes a join, which would evaluate the call once instead of once per outer row.
         if let LogicalPlan::Subquery(subquery) = &node
             && !subquery.outer_ref_columns.is_empty()
             && is_volatile_plan(&subquery.subquery)?
@@ -98,7 +98,7 @@ impl ExtractedCalls {
             Ok(Transformed::yes(LogicalPlanBuilder::from(input).project(columns)?.build()?))
         })?;
         Ok(Transformed::yes(match node.data.recompute_schema()? {
-            // These pass the new columns on.
+            // These nodes would expose the new columns in their output.
             node @ (LogicalPlan::Filter(_) | LogicalPlan::Sort(_) | LogicalPlan::Window(_)) => {
                 LogicalPlanBuilder::from(node).project(output)?.build()?
             }
@@ -120,9 +120,9 @@ impl ExtractedCalls {
             call if call.is_volatile_node() => {
                 self.count += 1;
                 let name = format!("__volatile_{}", self.count);
-                // The number keeps the optimizer from taking two calls for the same value.
+                // The number prevents the optimizer from merging two calls.
                 self.columns.push(opaque(call, [lit(self.count)]).alias(&name));
-                // The optimizer would put the call back in the place of a column that is referenced only once.
+                // The optimizer would inline the call again if the column were referenced only once.
                 let column = Expr::Column(Column::new_unqualified(name));
                 Ok(Transformed::yes(opaque(column.clone(), [column])))
             }
@@ -131,9 +131,9 @@ impl ExtractedCalls {
         replaced.data()
     }
 
-    /// Does the same, but gives equal keys the same columns: functions over one window see one order.
+    /// Like `extract`, but maps equal keys to the same columns, so that functions over one window see the same order.
     fn extract_key(&mut self, key: Expr) -> Result<Expr> {
-        if let Some((_, extracted)) = self.keys.iter().find(|(known, _)| *known == key) {
+        if let Some((_, extracted)) = self.keys.iter().find(|(original, _)| *original == key) {
             return Ok(extracted.clone());
         }
         let extracted = self.extract(key.clone())?;

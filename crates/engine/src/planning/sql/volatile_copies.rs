@@ -16,20 +16,20 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::{cast_labels, function_call, ignored_clauses};
-use crate::planning::sql_rejection::SqlRefusal;
+use crate::planning::sql_rejection::SqlRejection;
 
 const VOLATILE: [&str; 3] = ["random", "rand", "uuid"];
 
 /// Rejects or rewrites the statement.
-pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRefusal> {
+pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
     if !has_call(statement) {
         return Ok(());
     }
     VisitMut::visit(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
 }
 
-fn is_named(name: &ObjectName, wanted: &str) -> bool {
-    matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(wanted)))
+fn is_named(name: &ObjectName, expected: &str) -> bool {
+    matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(expected)))
 }
 
 fn is_call(expr: &Expr) -> bool {
@@ -41,12 +41,13 @@ fn has_call(node: &impl Visit) -> bool {
         .is_break()
 }
 
-/// Whether it is the call of an aggregate or window function.
+/// Returns whether the expression is a call of an aggregate or window function.
 fn is_aggregate(expr: &Expr) -> bool {
-    matches!(expr, Expr::Function(function) if !ignored_clauses::is_of_values(&function.name))
+    matches!(expr, Expr::Function(function) if !ignored_clauses::is_scalar_function(&function.name))
 }
 
-/// Whether it has a call outside of aggregates and window functions, whose results are computed once.
+/// Returns whether the expression has a volatile call outside aggregates and window functions, whose results are
+/// computed once.
 fn has_direct_call(expr: &Expr) -> bool {
     let mut outside = expr.clone();
     let _ = visit_expressions_mut(&mut outside, |part| {
@@ -84,7 +85,7 @@ struct VolatileCopies {
 }
 
 impl VolatileCopies {
-    /// Labels the calls in `expr` if it is among those `seen`.
+    /// Labels the volatile calls in `expr` if an equal expression is already in `seen`.
     fn label_if_repeated(&mut self, expr: &mut Expr, seen: &mut HashSet<String>) {
         if !has_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
             return;
@@ -101,14 +102,14 @@ impl VolatileCopies {
 }
 
 impl VisitorMut for VolatileCopies {
-    type Break = SqlRefusal;
+    type Break = SqlRejection;
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRefusal> {
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         for table in query.with.iter().flat_map(|with| &with.cte_tables) {
             if has_call(&table.query) || self.tables.iter().any(|other| references(&table.query, other) > 0) {
                 let name = &table.alias.name;
                 if references(query, name) - references(&table.query, name) > 1 {
-                    return ControlFlow::Break(SqlRefusal::VolatileWith(name.value.clone()));
+                    return ControlFlow::Break(SqlRejection::VolatileWith(name.value.clone()));
                 }
                 self.tables.push(name.clone());
             }
@@ -116,14 +117,14 @@ impl VisitorMut for VolatileCopies {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRefusal> {
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
         let (mut items, mut aggregates) = (HashSet::new(), HashSet::new());
         for item in &mut select.projection {
             if let SelectItem::ExprWithAlias { expr, alias } = item
                 && has_direct_call(expr)
                 && (mentions(&select.having, alias) || mentions(&select.qualify, alias))
             {
-                return ControlFlow::Break(SqlRefusal::VolatileAlias(alias.value.clone()));
+                return ControlFlow::Break(SqlRejection::VolatileAlias(alias.value.clone()));
             }
             let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
             let _ = visit_expressions_mut(expr, |part| {

@@ -1,7 +1,7 @@
-//! Windows that are computed together have the same keys.
+//! Regroups window functions so that all functions in one plan node have the same sort keys.
 //!
-//! DataFusion computes all windows of a node over rows that are sorted once, and relies on their keys being the same.
-//! What is written out here may change the keys of one and not of another. So they are put together anew.
+//! DataFusion sorts the input of a window node once and assumes that all its functions share the keys. Our rewrites may
+//! change the keys of some functions but not others.
 
 use std::sync::Arc;
 
@@ -11,16 +11,16 @@ use datafusion::logical_expr::expr::Sort;
 use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Window};
 
-/// Keys of a sort, and of each whether it divides the rows.
+/// Sort keys, each with a flag that is true for a PARTITION BY key.
 type Keys = Vec<(Sort, bool)>;
 
-/// A node for each set of keys. The columns stay as they were.
+/// Splits a window node into one node per distinct set of keys. The output columns are unchanged.
 pub fn regroup(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Window(window) = plan else { return Ok(Transformed::no(plan)) };
     let mut groups: Vec<(Keys, Vec<Expr>)> = Vec::new();
     for function in &window.window_expr {
         let keys = keys(function)?;
-        match groups.iter_mut().find(|(known, _)| *known == keys) {
+        match groups.iter_mut().find(|(existing, _)| *existing == keys) {
             Some((_, functions)) => functions.push(function.clone()),
             None => groups.push((keys, vec![function.clone()])),
         }
@@ -35,11 +35,11 @@ pub fn regroup(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(LogicalPlanBuilder::from(stacked).project(columns)?.build()?))
 }
 
-/// What the rows have to be sorted by.
+/// Returns the sort keys that a window function requires.
 fn keys(function: &Expr) -> Result<Keys> {
     match function {
         Expr::WindowFunction(function) => generate_sort_key(&function.params.partition_by, &function.params.order_by),
         Expr::Alias(alias) => keys(&alias.expr),
-        other => internal_err!("{other} is no window function"),
+        other => internal_err!("{other} is not a window function"),
     }
 }

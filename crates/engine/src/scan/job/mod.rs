@@ -1,172 +1,172 @@
-//! Which zones are looked at together, by one job.
+//! Groups the zones of a scan into jobs.
 //!
-//! Of each zone is decided here what there is to do: nothing, where its bounds or its index answer; else which of its
-//! rows are looked at. Zones that leave something to do are put into jobs of about the same work, in the order of the
-//! partitions: a selective query looks at a zone or two of each, and a job, a message and a wake-up for each of those
-//! would cost more than the looks.
+//! A zone needs no job if its bounds or its index determine the result. For every other zone, this module chooses how
+//! its rows are filtered. Those zones are grouped, in partition order, into jobs of roughly equal work. Jobs may span
+//! partitions: a selective query scans one or two zones of each, and a job, a message and a wake-up per partition would
+//! cost more than the scanning.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
-use overlay_core::lengths::in_32_bits;
+use overlay_core::lengths::to_u32;
 
 use super::evaluation::Evaluation;
 use super::parquet_scan::FileScan;
 use super::{ScanJobs, ZoneOutcome};
-use crate::message::{How, ZoneAnswer};
+use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::PartitionOnDisk;
-use crate::storage::store::{HeldPartition, PartitionStorage};
+use crate::storage::store::{MemoryPartition, PartitionStorage};
 use crate::storage::zone::Zone;
 use crate::storage::zone_index::Verdict;
 
-/// To hand a job over, take its result and send it costs as much as comparing some zones, so a job takes several, of
-/// one partition or of several: this many that are compared, or half as many of which every row is taken. Fewer: more
-/// hand-overs and messages, and smaller blocks. More: worse shared among threads, and others wait longer for their
-/// turn.
+/// The number of compared zones per job. A zone whose rows are all returned counts double.
+///
+/// Dispatching a job and sending its result costs as much as comparing several zones. A smaller value means more
+/// handoffs, more messages and smaller blocks. A larger value balances threads less evenly and delays other queries.
 const ZONES_PER_JOB: usize = 8;
 
-/// The same of a partition in its file: to read a zone is much more than to compare it.
+/// The number of zones per job for a partition on disk. Reading a zone costs much more than comparing it.
 const ZONES_PER_READ: usize = 4;
 
-/// So many zones that are compared are looked at by who asks, without a turn and a change of threads, which would take
-/// longer: a zone takes 20 µs, and 200 µs if all its rows match.
-const ZONES_LOOKED_AT_HERE: usize = 2;
+/// The maximum number of compared zones that the calling task scans inline. Queueing and switching threads would take
+/// longer: a zone takes 20 µs, or 200 µs if all its rows match.
+const INLINE_ZONES_MAX: usize = 2;
 
-/// Partitions that are told of at once, where none of their zones needs a look. It bounds a message.
-const PARTITIONS_TOLD_MAX: usize = 256;
+/// The maximum number of partitions in one task that are resolved without scanning. Bounds the message size.
+const RESOLVED_PARTITIONS_MAX: usize = 256;
 
-/// What is to be done for some zones.
+/// The work of one job.
 pub(super) enum Task {
-    /// Looked at by one job, one after the other.
+    /// Zones in memory, scanned in order.
     Zones(Zones),
-    /// Read from the partition's file and looked at by one job.
+    /// Zones that must first be read from a partition's file.
     Read(FileScan),
 }
 
-/// Zones in memory that one job is about.
+/// The in-memory zones of one job.
 #[derive(Default)]
 pub(super) struct Zones {
-    /// What needs no look, a partition's together.
-    pub told: Vec<ZoneOutcome>,
-    pub looks: Vec<ZoneLook>,
+    /// The outcomes that needed no scan, grouped by partition.
+    pub resolved: Vec<ZoneOutcome>,
+    pub pending: Vec<PendingZone>,
 }
 
-/// A zone that is looked at.
-pub(super) struct ZoneLook {
-    pub asked: PartitionId,
-    pub held: Arc<HeldPartition>,
+/// A zone whose rows must be scanned.
+pub(super) struct PendingZone {
+    pub requested: PartitionId,
+    pub partition: Arc<MemoryPartition>,
     pub zone: u32,
-    pub look: RowRange,
+    pub selection: FilterMethod,
 }
 
 impl Task {
-    /// The partitions that a job has to do with; none if it has nothing to look at.
-    pub fn asked(&self) -> Vec<PartitionId> {
+    /// Returns the partitions that this task scans. The list is empty if there is nothing to scan.
+    pub fn partitions(&self) -> Vec<PartitionId> {
         match self {
             Task::Zones(zones) => {
-                let mut asked: Vec<PartitionId> = zones.looks.iter().map(|look| look.asked).collect();
-                asked.dedup();
-                asked
+                let mut partitions: Vec<PartitionId> = zones.pending.iter().map(|pending| pending.requested).collect();
+                partitions.dedup();
+                partitions
             }
-            Task::Read(file) => vec![file.asked],
+            Task::Read(file) => vec![file.requested],
         }
     }
 
-    /// Whether there is less to do than to hand it over.
+    /// Returns whether running the task inline is cheaper than dispatching it.
     pub fn is_tiny(&self) -> bool {
-        let is_compared = |look: &ZoneLook| matches!(look.look, RowRange::Compare(_));
+        let is_compared = |pending: &PendingZone| matches!(pending.selection, FilterMethod::Compare(_));
         match self {
-            Task::Zones(Zones { looks, .. }) => looks.len() <= ZONES_LOOKED_AT_HERE && looks.iter().all(is_compared),
+            Task::Zones(Zones { pending, .. }) => pending.len() <= INLINE_ZONES_MAX && pending.iter().all(is_compared),
             Task::Read(_) => false,
         }
     }
 }
 
-impl ZoneLook {
+impl PendingZone {
     pub fn entry(&self) -> &Zone {
-        &self.held.zones[self.zone as usize]
+        &self.partition.zones[self.zone as usize]
     }
 
-    /// What DataFusion is to evaluate of it.
+    /// Returns the evaluation state and the rows, if DataFusion evaluates the predicate for this zone.
     pub fn evaluation(&mut self) -> Option<(&mut Evaluation, &ZoneRows)> {
-        match &mut self.look {
-            RowRange::Evaluate(evaluation) => Some((evaluation, &self.held.zones[self.zone as usize].rows)),
-            RowRange::Compare(_) | RowRange::TakeAll => None,
+        match &mut self.selection {
+            FilterMethod::Evaluate(evaluation) => Some((evaluation, &self.partition.zones[self.zone as usize].rows)),
+            FilterMethod::Compare(_) | FilterMethod::TakeAll => None,
         }
     }
 
-    /// What was computed for it before it is looked at.
-    pub fn cpu_before(&self) -> Duration {
-        match &self.look {
-            RowRange::Evaluate(evaluation) => evaluation.cpu,
-            RowRange::Compare(_) | RowRange::TakeAll => Duration::ZERO,
+    /// Returns the CPU time already spent evaluating the predicate.
+    pub fn evaluation_cpu(&self) -> Duration {
+        match &self.selection {
+            FilterMethod::Evaluate(evaluation) => evaluation.cpu,
+            FilterMethod::Compare(_) | FilterMethod::TakeAll => Duration::ZERO,
         }
     }
 }
 
 impl Zones {
     fn is_empty(&self) -> bool {
-        self.told.is_empty() && self.looks.is_empty()
+        self.resolved.is_empty() && self.pending.is_empty()
     }
 
-    /// Whether they are enough for a job.
+    /// Returns whether there is enough work for one job.
     fn is_full(&self) -> bool {
-        self.told.len() >= PARTITIONS_TOLD_MAX || self.fitting() < self.looks.len()
+        self.resolved.len() >= RESOLVED_PARTITIONS_MAX || self.fitting_count() < self.pending.len()
     }
 
-    /// How many of the zones one job takes; at least one if there is one.
-    fn fitting(&self) -> usize {
+    /// Returns how many of the pending zones fit in one job: at least one, unless there are none.
+    fn fitting_count(&self) -> usize {
         let mut weight = 0;
-        let fits = self.looks.iter().take_while(|look| {
+        let fits = self.pending.iter().take_while(|pending| {
             let fits = weight < ZONES_PER_JOB;
-            weight += look.look.weight();
+            weight += pending.selection.weight();
             fits
         });
         fits.count()
     }
 }
 
-/// Which rows of a zone are looked at.
-pub(super) enum RowRange {
+/// How the matching rows of a zone are selected.
+pub(super) enum FilterMethod {
     /// DataFusion evaluates the predicate.
     Evaluate(Evaluation),
-    /// These conditions are compared.
+    /// The terms at these indices are compared directly.
     Compare(Vec<usize>),
-    /// None: the bounds say that every row matches.
+    /// The zone's bounds prove that every row matches.
     TakeAll,
 }
 
-impl RowRange {
-    /// How much work it is: rows that leave cost more than rows that are compared.
+impl FilterMethod {
+    /// Returns the relative cost. Returning rows costs more than comparing them.
     fn weight(&self) -> usize {
         match self {
-            RowRange::Compare(_) => 1,
-            RowRange::Evaluate(_) | RowRange::TakeAll => 2,
+            FilterMethod::Compare(_) => 1,
+            FilterMethod::Evaluate(_) | FilterMethod::TakeAll => 2,
         }
     }
 }
 
-/// What is to be done, job by job, as somebody comes to ask for it: what was cancelled meanwhile is not even looked up.
+/// A lazy iterator over the tasks of a scan. After cancellation, the remaining partitions are not examined.
 pub(super) struct Tasks {
     jobs: Arc<ScanJobs>,
     partitions: std::vec::IntoIter<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
-    /// For the next job, and what did not fit into the last.
+    /// The zones for the next job, including those that did not fit in the previous one.
     zones: Zones,
-    /// Zones of a partition in its file, after those in memory.
-    file: Option<File>,
+    /// The remaining zones of a partition on disk. They follow the zones in memory.
+    file: Option<PendingFile>,
 }
 
-/// What its bounds decide is known when the file is open.
-struct File {
-    asked: PartitionId,
+/// The zones to read from one file. Their bounds are checked once the file is open.
+struct PendingFile {
+    requested: PartitionId,
     on_disk: Arc<PartitionOnDisk>,
     zones: Vec<u32>,
 }
 
 impl Tasks {
-    /// For these partitions, with the zones that are wanted of each; `None`: all.
+    /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
     pub fn new(jobs: &Arc<ScanJobs>, partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
         Tasks { jobs: Arc::clone(jobs), partitions: partitions.into_iter(), zones: Zones::default(), file: None }
     }
@@ -177,93 +177,104 @@ impl Iterator for Tasks {
 
     fn next(&mut self) -> Option<Task> {
         while self.file.is_none() && !self.zones.is_full() {
-            let Some((asked, stored, wanted)) = self.partitions.next() else { break };
+            let Some((requested, stored, zone_ids)) = self.partitions.next() else { break };
             match stored {
-                PartitionStorage::InMemory(held) => self.jobs.look_at(asked, &held, wanted, &mut self.zones),
+                PartitionStorage::InMemory(partition) => {
+                    self.jobs.plan_partition(requested, &partition, zone_ids, &mut self.zones)
+                }
                 PartitionStorage::OnDisk(on_disk) => {
-                    let zones = wanted.unwrap_or_else(|| (0..on_disk.zone_count()).collect());
-                    self.file = Some(File { asked, on_disk, zones }).filter(|file| !file.zones.is_empty());
+                    let zones = zone_ids.unwrap_or_else(|| (0..on_disk.zone_count()).collect());
+                    self.file = Some(PendingFile { requested, on_disk, zones }).filter(|file| !file.zones.is_empty());
                 }
             }
         }
         if !self.zones.is_empty() {
-            let rest = self.zones.looks.split_off(self.zones.fitting());
-            return Some(Task::Zones(std::mem::replace(&mut self.zones, Zones { told: Vec::new(), looks: rest })));
+            let rest = self.zones.pending.split_off(self.zones.fitting_count());
+            return Some(Task::Zones(std::mem::replace(
+                &mut self.zones,
+                Zones { resolved: Vec::new(), pending: rest },
+            )));
         }
         let mut file = self.file.take()?;
         let rest = file.zones.split_off(ZONES_PER_READ.min(file.zones.len()));
         let zones = std::mem::replace(&mut file.zones, rest);
-        let read = Task::Read(FileScan::new(file.asked, Arc::clone(&file.on_disk), zones));
+        let read = Task::Read(FileScan::new(file.requested, Arc::clone(&file.on_disk), zones));
         self.file = Some(file).filter(|file| !file.zones.is_empty());
         Some(read)
     }
 }
 
 impl ScanJobs {
-    /// Adds what is to be done for a partition. Zones that need no look are told together: a selective query has many.
-    pub(super) fn look_at(
+    /// Adds the zones of one partition to `job`. Zones that need no scan are reported in a single outcome, because a
+    /// selective query has many of them.
+    pub(super) fn plan_partition(
         &self,
-        asked: PartitionId,
-        held: &Arc<HeldPartition>,
-        wanted: Option<Vec<u32>>,
+        requested: PartitionId,
+        partition: &Arc<MemoryPartition>,
+        zone_ids: Option<Vec<u32>>,
         job: &mut Zones,
     ) {
-        if self.is_over() {
-            job.told.push(ZoneOutcome::Skipped(asked));
+        if self.should_stop() {
+            job.resolved.push(ZoneOutcome::Skipped(requested));
             return;
         }
-        let wanted = wanted.unwrap_or_else(|| (0..in_32_bits(held.zones.len())).collect());
-        let terms = self.filter.resolve(&held.typed);
-        let may_match = if terms.is_none() { self.filter.may_match(&held.map) } else { Vec::new() };
-        let mut told = Vec::new();
-        for zone in wanted {
-            let Some(entry) = held.zones.get(zone as usize) else {
-                let why = format!("no zone {zone} in a partition of {}", held.zones.len());
-                job.told.push(ZoneOutcome::Failed(asked, why));
+        let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
+        let terms = self.filter.resolve(&partition.index);
+        let may_match = if terms.is_none() { self.filter.may_match(&partition.map) } else { Vec::new() };
+        let mut resolved = Vec::new();
+        for zone in zone_ids {
+            let Some(entry) = partition.zones.get(zone as usize) else {
+                let message = format!("zone {zone} does not exist; the partition has {} zones", partition.zones.len());
+                job.resolved.push(ZoneOutcome::Failed(requested, message));
                 continue;
             };
             let rows = entry.rows.len() as u64;
-            let mut tell = |how: How, matched: u64| {
-                told.push(ZoneAnswer { rows: matched, ..self.answer(asked, entry, held.zones.len(), how) });
+            let mut resolve = |access: ZoneAccess, matched: u64| {
+                resolved.push(ZoneResult {
+                    rows: matched,
+                    ..self.empty_result(requested, entry, partition.zones.len(), access)
+                });
             };
-            let look = match &terms {
-                None if may_match.get(zone as usize).copied().unwrap_or(true) => RowRange::Evaluate(Evaluation::new()),
+            let selection = match &terms {
+                None if may_match.get(zone as usize).copied().unwrap_or(true) => {
+                    FilterMethod::Evaluate(Evaluation::new())
+                }
                 None => {
-                    tell(How::ZoneMap, 0);
+                    resolve(ZoneAccess::ZoneMap, 0);
                     continue;
                 }
                 Some(terms) => match terms.verdict(zone as usize) {
                     Verdict::NoRow => {
-                        tell(How::ZoneMap, 0);
+                        resolve(ZoneAccess::ZoneMap, 0);
                         continue;
                     }
-                    Verdict::EveryRow if self.may_tell_counts() => {
-                        tell(How::ZoneMap, rows);
+                    Verdict::EveryRow if self.counts_suffice() => {
+                        resolve(ZoneAccess::ZoneMap, rows);
                         continue;
                     }
                     Verdict::EveryRow => {
-                        if let Some(states) = self.pre_aggregated(held.typed.pre_aggregates(zone as usize)) {
-                            let answer = self.answer(asked, entry, held.zones.len(), How::Index);
-                            told.push(Self::hand_out_groups(answer, states));
+                        if let Some(states) = self.pre_aggregated(partition.index.pre_aggregates(zone as usize)) {
+                            let result = self.empty_result(requested, entry, partition.zones.len(), ZoneAccess::Index);
+                            resolved.push(Self::emit_states(result, states));
                             continue;
                         }
-                        RowRange::TakeAll
+                        FilterMethod::TakeAll
                     }
-                    Verdict::Open(open) => {
-                        let may_count = self.may_tell_counts() && self.filter.may_use_index();
+                    Verdict::Undecided(open) => {
+                        let may_count = self.counts_suffice() && self.filter.may_use_index();
                         if let Some(count) = may_count.then(|| terms.count(zone as usize, &entry.rows, &open)).flatten()
                         {
-                            tell(How::Index, count);
+                            resolve(ZoneAccess::Index, count);
                             continue;
                         }
-                        RowRange::Compare(open)
+                        FilterMethod::Compare(open)
                     }
                 },
             };
-            job.looks.push(ZoneLook { asked, held: Arc::clone(held), zone, look });
+            job.pending.push(PendingZone { requested, partition: Arc::clone(partition), zone, selection });
         }
-        if !told.is_empty() {
-            job.told.push(ZoneOutcome::Answered(told, Duration::ZERO));
+        if !resolved.is_empty() {
+            job.resolved.push(ZoneOutcome::Completed(resolved, Duration::ZERO));
         }
     }
 }

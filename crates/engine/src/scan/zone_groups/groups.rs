@@ -1,4 +1,4 @@
-//! The groups of a zone: which row is of which, and what their rows come to.
+//! Assigns the rows of a zone to groups and aggregates each group.
 
 use std::hint::select_unpredictable;
 use std::ops::Range;
@@ -10,65 +10,66 @@ use arrow::datatypes::{Float64Type, Int16Type, Int64Type};
 use datafusion::error::Result;
 use overlay_columnar::zone_rows::ZoneRows;
 
-use super::{Places, RunOfRow, Values, joint_codes, refine};
+use super::{RunLookup, ValueIndexing, Values, joint_codes, refine};
 use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
 use crate::aggregation::merge::halves;
-use crate::aggregation::{OpenState, StateKind, to_numbers};
+use crate::aggregation::{BoundState, StateKind, to_numbers};
 use crate::scan::predicate::Matches;
 
-/// Up to so many codes, totals are kept by code, and not by group: then rows are added up as they stand. The tables are
-/// made for each total of each zone, and have to stay small beside its rows.
+/// The number of key codes below which totals are indexed by code instead of by group, so rows are aggregated in place.
+/// A table is allocated for each aggregate of each zone and must stay small relative to the zone.
 const DENSE_MAX: usize = 1 << 11;
 
-/// Of a zone one row in so many has to match for that: all rows are gone through.
+/// Indexing by code visits every row, so it is used only if at least one row in `DENSE_ROWS` matches.
 const DENSE_ROWS: usize = 4;
 
-/// Below it are numbers of which those of a zone, with their count beside them, fit into 64 bits. Measurements in tenths
-/// are ([`all_tenths`]).
+/// The magnitude below which a zone's sum and count fit together in 64 bits. Measurements in tenths ([`all_tenths`])
+/// are below it.
 const SMALL: u64 = 1 << 34;
-/// The count takes so many of them; a zone has half as many rows as fit, and one from a file may have more.
+/// The number of bits for the count. It covers twice the usual zone size; a zone read from a file may be larger.
 const COUNT_BITS: u32 = 14;
 
-/// Of each group the count of its values, their sum, and what is beyond it.
+/// Per group: the number of values, their fixed-point sum, and the floating-point remainder.
 type Sums = (Vec<i64>, Vec<i128>, Vec<f64>);
 
 /// The groups of a zone.
 pub(super) struct Groups {
     members: Members,
-    /// Of each group a row that has its keys.
+    /// One representative row per group, from which its keys are read.
     pub rows: Vec<u32>,
-    /// The rows of all groups together.
+    /// The number of rows in all groups.
     matching: usize,
 }
 
-/// Which row belongs to which group.
+/// The mapping from rows to groups.
 enum Members {
-    /// Rows that follow each other, as all of a run do; `kept` has a bit for each row that matches, unless all do.
-    Spans { spans: Vec<RowSpan>, kept: Vec<u64> },
-    /// One by one.
+    /// Ranges of consecutive rows, such as runs. `mask` has a bit set for each matching row, and is empty if all rows
+    /// match.
+    Spans { spans: Vec<RowSpan>, mask: Vec<u64> },
+    /// The matching rows, and the group of each.
     Rows { rows: Vec<u32>, groups: Vec<u32> },
-    /// All rows of the zone, by code. Those that do not match have the last of so many; `groups` are the codes of the
-    /// groups.
+    /// A code below `count` for every row of the zone. Non-matching rows have the last code. `groups` lists the code of
+    /// each group.
     Codes { codes: Vec<u32>, count: usize, groups: Vec<u32> },
 }
 
 struct RowSpan {
     group: u32,
     rows: Range<usize>,
-    /// How many of them match.
+    /// The number of matching rows in the range.
     matching: usize,
 }
 
 impl Groups {
-    pub fn of<'a>(zone: &ZoneRows, matches: &Matches, keys: impl Iterator<Item = &'a Values>) -> Result<Groups> {
-        let (of_runs, of_rows): (Vec<_>, Vec<_>) = keys.partition(|key| matches!(key.places, Places::Runs));
-        let mut keys = of_rows.into_iter().map(Values::codes).collect::<Result<Vec<_>>>()?;
-        // A day has one date: what is the same in all rows tells no groups apart.
+    pub fn build<'a>(zone: &ZoneRows, matches: &Matches, keys: impl Iterator<Item = &'a Values>) -> Result<Groups> {
+        let (run_keys, row_keys): (Vec<_>, Vec<_>) = keys.partition(|key| matches!(key.indexing, ValueIndexing::Runs));
+        let mut keys = row_keys.into_iter().map(Values::codes).collect::<Result<Vec<_>>>()?;
+        // A key that is constant in the zone, such as the date, does not distinguish groups.
         keys.retain(|key| key.count > 1);
         if keys.is_empty() {
-            return Groups::by_run(zone, matches, &of_runs);
+            return Groups::by_run(zone, matches, &run_keys);
         }
-        for key in of_runs {
+        for key in run_keys {
             keys.push(key.codes()?);
         }
         let (codes, count) = joint_codes(zone, &keys);
@@ -76,22 +77,22 @@ impl Groups {
             return Ok(Groups::by_code(codes, count, matches));
         }
         let mut rows = Vec::with_capacity(matches.rows);
-        matches.each_span(zone, |span| rows.extend(span.start as u32..span.end as u32));
+        matches.for_each_span(zone, |span| rows.extend(span.start as u32..span.end as u32));
         let mut groups = vec![0; rows.len()];
         let count = refine(&mut groups, 1, rows.iter().map(|row| codes[*row as usize]), count);
-        let mut some_rows = vec![0; count];
+        let mut representatives = vec![0; count];
         for (row, group) in rows.iter().zip(&groups) {
-            some_rows[*group as usize] = *row;
+            representatives[*group as usize] = *row;
         }
-        Ok(Groups { members: Members::Rows { rows, groups }, rows: some_rows, matching: matches.rows })
+        Ok(Groups { members: Members::Rows { rows, groups }, rows: representatives, matching: matches.rows })
     }
 
-    /// By keys that are the same over a run, or by none.
+    /// Groups by keys that are constant within each run, or by no keys.
     fn by_run(zone: &ZoneRows, matches: &Matches, keys: &[&Values]) -> Result<Groups> {
-        let kept: Option<Vec<u64>> = matches.kept().map(|kept| kept.bit_chunks().iter_padded().collect());
+        let mask: Option<Vec<u64>> = matches.mask().map(|mask| mask.bit_chunks().iter_padded().collect());
         let span = |rows: Range<usize>| RowSpan {
             group: 0,
-            matching: kept.as_ref().map_or(rows.len(), |kept| count_set(kept, &rows)),
+            matching: mask.as_ref().map_or(rows.len(), |kept| count_set(kept, &rows)),
             rows,
         };
         let mut runs: Vec<(usize, RowSpan)> = match keys {
@@ -101,7 +102,7 @@ impl Groups {
         runs.retain(|(_, span)| span.matching > 0);
         let (mut groups, mut count) = (vec![0; runs.len()], runs.len().min(1));
         for key in keys {
-            // Beside the id of a site, its name and place tell no more groups apart.
+            // Once every run is its own group, further keys (a site's name and location after its ID) add nothing.
             if count < runs.len() {
                 let key = key.codes()?;
                 count = refine(&mut groups, count, runs.iter().map(|(run, _)| key.codes[*run]), key.count);
@@ -121,36 +122,36 @@ impl Groups {
                 _ => spans.push(RowSpan { group, ..span }),
             }
         }
-        Ok(Groups { members: Members::Spans { spans, kept: kept.unwrap_or_default() }, rows, matching: matches.rows })
+        Ok(Groups { members: Members::Spans { spans, mask: mask.unwrap_or_default() }, rows, matching: matches.rows })
     }
 
-    /// Of rows with so many codes.
+    /// Groups rows by `codes`, which are all below `count`.
     fn by_code(mut codes: Vec<u32>, count: usize, matches: &Matches) -> Groups {
-        let others = count as u32;
-        if let Some(kept) = matches.kept() {
-            fill_unset(&mut codes, kept, others);
+        let excluded_code = count as u32;
+        if let Some(mask) = matches.mask() {
+            fill_unset(&mut codes, mask, excluded_code);
         }
         let (mut first_rows, mut unseen) = (vec![None; count], count);
         for (row, code) in codes.iter().enumerate() {
             if let Some(first @ None) = first_rows.get_mut(*code as usize) {
                 *first = Some(row as u32);
                 unseen -= 1;
-                // The first sites have all hours of the day.
+                // Usually exits early, because the first sites cover all hours of the day.
                 if unseen == 0 {
                     break;
                 }
             }
         }
-        let (groups, rows) = (0..others).zip(first_rows).filter_map(|(code, row)| Some((code, row?))).unzip();
+        let (groups, rows) = (0..excluded_code).zip(first_rows).filter_map(|(code, row)| Some((code, row?))).unzip();
         Groups { members: Members::Codes { codes, count: count + 1, groups }, rows, matching: matches.rows }
     }
 
-    /// Adds the columns of one state.
-    pub fn add_up(
+    /// Computes one aggregate state for all groups and appends its columns to `columns`.
+    pub fn aggregate(
         &self,
-        state: &OpenState,
+        state: &BoundState,
         argument: Option<&Values>,
-        runs: &RunOfRow,
+        runs: &RunLookup,
         columns: &mut Vec<ArrayRef>,
     ) -> Result<()> {
         let Some(argument) = argument else {
@@ -163,54 +164,56 @@ impl Groups {
             columns.push(Arc::new(Int64Array::from(counts)));
             return Ok(());
         }
-        match &argument.places {
-            Places::Rows => self.add_values(state, &argument.values, |row| row, columns),
-            Places::Codes(codes) => self.add_values(state, &argument.values, |row| usize::from(codes[row]), columns),
-            Places::Runs => {
-                let runs = runs.of_each_row();
-                self.add_values(state, &argument.values, |row| runs[row] as usize, columns)
+        match &argument.indexing {
+            ValueIndexing::Rows => self.aggregate_values(state, &argument.values, |row| row, columns),
+            ValueIndexing::Codes(codes) => {
+                self.aggregate_values(state, &argument.values, |row| usize::from(codes[row]), columns)
+            }
+            ValueIndexing::Runs => {
+                let runs = runs.runs_of_all_rows();
+                self.aggregate_values(state, &argument.values, |row| runs[row] as usize, columns)
             }
         }
     }
 
-    /// The same, where `place` says for each row where its value stands.
-    fn add_values(
+    /// Like `aggregate`, with `index_of` mapping each row to its index in `values`.
+    fn aggregate_values(
         &self,
-        state: &OpenState,
+        state: &BoundState,
         values: &ArrayRef,
-        place: impl Fn(usize) -> usize + Copy,
+        index_of: impl Fn(usize) -> usize + Copy,
         columns: &mut Vec<ArrayRef>,
     ) -> Result<()> {
         let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
-        let whole = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
+        let int_array = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
         match state.kind {
-            StateKind::Count => columns.push(whole(self.counts(nulls, place))),
+            StateKind::Count => columns.push(int_array(self.counts(nulls, index_of))),
             StateKind::Sum => {
-                let (counts, sums, beyond) = match state.is_float {
-                    true => self.float_sums(values, nulls, place)?,
-                    false => self.whole_sums(values, nulls, place)?,
+                let (counts, sums, remainders) = match state.is_float {
+                    true => self.float_sums(values, nulls, index_of)?,
+                    false => self.integer_sums(values, nulls, index_of)?,
                 };
                 let (high, low) = sums.into_iter().map(halves).unzip();
-                columns.extend([whole(counts), whole(high), whole(low)]);
+                columns.extend([int_array(counts), int_array(high), int_array(low)]);
                 if state.is_float {
-                    let beyond = if beyond.is_empty() { vec![0.0; self.rows.len()] } else { beyond };
-                    columns.push(Arc::new(Float64Array::from(beyond)));
+                    let remainders = if remainders.is_empty() { vec![0.0; self.rows.len()] } else { remainders };
+                    columns.push(Arc::new(Float64Array::from(remainders)));
                 }
             }
             StateKind::Min | StateKind::Max => {
                 let is_min = state.kind == StateKind::Min;
-                let worst = if is_min { i64::MAX } else { i64::MIN };
-                let numbers = numbers(values, worst)?;
+                let identity = if is_min { i64::MAX } else { i64::MIN };
+                let numbers = numbers(values, identity)?;
                 let found = match is_min {
-                    true => self.fold(worst, |best, row| numbers[place(row)].min(best)),
-                    false => self.fold(worst, |best, row| numbers[place(row)].max(best)),
+                    true => self.fold(identity, |best, row| numbers[index_of(row)].min(best)),
+                    false => self.fold(identity, |best, row| numbers[index_of(row)].max(best)),
                 };
-                if !found.contains(&worst) {
+                if !found.contains(&identity) {
                     // Every group has a value.
-                    columns.push(whole(found));
+                    columns.push(int_array(found));
                     return Ok(());
                 }
-                let counts = self.counts(nulls, place);
+                let counts = self.counts(nulls, index_of);
                 let found = found.into_iter().zip(counts).map(|(found, count)| (count > 0).then_some(found));
                 columns.push(Arc::new(found.collect::<Int64Array>()));
             }
@@ -218,7 +221,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Of each group how many rows it has.
+    /// Returns the number of rows in each group.
     fn sizes(&self) -> Vec<i64> {
         let Members::Spans { spans, .. } = &self.members else { return self.fold(0, |size, _| size + 1) };
         let mut sizes = vec![0; self.rows.len()];
@@ -226,31 +229,31 @@ impl Groups {
         sizes
     }
 
-    /// Of each group how many values it has.
-    fn counts(&self, nulls: Option<&NullBuffer>, place: impl Fn(usize) -> usize + Copy) -> Vec<i64> {
+    /// Returns the number of non-null values in each group.
+    fn counts(&self, nulls: Option<&NullBuffer>, index_of: impl Fn(usize) -> usize + Copy) -> Vec<i64> {
         match nulls {
             None => self.sizes(),
             Some(nulls) => {
                 let mut is_valid = vec![1_u8; nulls.len()];
                 fill_nulls(&mut is_valid, Some(nulls), 0);
-                self.fold(0, |count, row| count + i64::from(is_valid[place(row)]))
+                self.fold(0, |count, row| count + i64::from(is_valid[index_of(row)]))
             }
         }
     }
 
-    /// The same, many rows at a time, where all rows match and stand in spans.
+    /// Counts the non-null values one span at a time. Returns `None` unless all rows match and the groups are spans.
     fn counts_of_whole_spans(&self, argument: &Values) -> Option<Vec<i64>> {
-        let Members::Spans { spans, kept } = &self.members else { return None };
-        let nulls = argument.values.nulls().filter(|_| kept.is_empty())?;
-        let none = nulls.len().checked_sub(1).filter(|last| nulls.null_count() == 1 && nulls.is_null(*last));
+        let Members::Spans { spans, mask } = &self.members else { return None };
+        let nulls = argument.values.nulls().filter(|_| mask.is_empty())?;
+        let null_code = nulls.len().checked_sub(1).filter(|last| nulls.null_count() == 1 && nulls.is_null(*last));
         let mut counts = vec![0; self.rows.len()];
         for RowSpan { group, rows, .. } in spans {
-            counts[*group as usize] += match (&argument.places, none) {
-                (Places::Rows, _) => {
+            counts[*group as usize] += match (&argument.indexing, null_code) {
+                (ValueIndexing::Rows, _) => {
                     nulls.buffer().count_set_bits_offset(nulls.offset() + rows.start, rows.len()) as i64
                 }
-                (Places::Codes(codes), Some(none)) => {
-                    i64::from(codes[rows.clone()].iter().map(|code| u32::from(*code != none as u16)).sum::<u32>())
+                (ValueIndexing::Codes(codes), Some(null_code)) => {
+                    i64::from(codes[rows.clone()].iter().map(|code| u32::from(*code != null_code as u16)).sum::<u32>())
                 }
                 _ => return None,
             };
@@ -258,91 +261,91 @@ impl Groups {
         Some(counts)
     }
 
-    /// The number of the values of each group and their sum. Each value is below [`SMALL`], so that both are added up in
-    /// one number: the count in its lowest bits.
+    /// Returns each group's count and sum. All values are below [`SMALL`], so both accumulate in one integer, with the
+    /// count in the low bits.
     fn small_sums(
         &self,
         values: impl Iterator<Item = i64>,
         nulls: Option<&NullBuffer>,
-        place: impl Fn(usize) -> usize + Copy,
+        index_of: impl Fn(usize) -> usize + Copy,
     ) -> (Vec<i64>, Vec<i64>) {
         if self.matching >= 1 << COUNT_BITS {
             let mut values: Vec<i64> = values.collect();
             fill_nulls(&mut values, nulls, 0);
-            return (self.counts(nulls, place), self.fold(0, |sum, row| sum + values[place(row)]));
+            return (self.counts(nulls, index_of), self.fold(0, |sum, row| sum + values[index_of(row)]));
         }
         let mut counted: Vec<i64> = values.map(|value| (value << COUNT_BITS) + 1).collect();
         fill_nulls(&mut counted, nulls, 0);
-        let both = self.fold(0, |sum, row| sum + counted[place(row)]);
+        let both = self.fold(0, |sum, row| sum + counted[index_of(row)]);
         both.into_iter().map(|both| (both & ((1 << COUNT_BITS) - 1), both >> COUNT_BITS)).unzip()
     }
 
-    /// Counts, sums in units of [`ExactFloatSum`], and what is beyond such units, if anything is.
+    /// Returns the counts, the sums in units of [`ExactFloatSum`], and the remainders, if there are any.
     fn float_sums(
         &self,
         values: &ArrayRef,
         nulls: Option<&NullBuffer>,
-        place: impl Fn(usize) -> usize + Copy,
+        index_of: impl Fn(usize) -> usize + Copy,
     ) -> Result<Sums> {
         if values.data_type().is_integer() {
-            let (counts, sums, beyond) = self.whole_sums(values, nulls, place)?;
-            let one = ExactFloatSum::of_tenths(10).units;
-            return Ok((counts, sums.into_iter().map(|sum| sum * one).collect(), beyond));
+            let (counts, sums, remainders) = self.integer_sums(values, nulls, index_of)?;
+            let one = ExactFloatSum::from_tenths(10).units;
+            return Ok((counts, sums.into_iter().map(|sum| sum * one).collect(), remainders));
         }
         let mut present = values.as_primitive::<Float64Type>().values().to_vec();
         fill_nulls(&mut present, nulls, 0.0);
         if let Some(tenths) = all_tenths(&present) {
-            let (counts, sums) = self.small_sums(tenths, nulls, place);
+            let (counts, sums) = self.small_sums(tenths, nulls, index_of);
             return Ok((
                 counts,
-                sums.into_iter().map(|tenths| ExactFloatSum::of_tenths(tenths).units).collect(),
+                sums.into_iter().map(|tenths| ExactFloatSum::from_tenths(tenths).units).collect(),
                 vec![],
             ));
         }
         let values = values.as_primitive::<Float64Type>().iter();
         let values: Vec<ExactFloatSum> =
-            values.map(|value| value.map_or(ExactFloatSum::default(), ExactFloatSum::of)).collect();
+            values.map(|value| value.map_or(ExactFloatSum::default(), ExactFloatSum::new)).collect();
         let sums = self.fold(ExactFloatSum::default(), |mut sum, row| {
-            sum.add(values[place(row)]);
+            sum.add(values[index_of(row)]);
             sum
         });
-        let (units, beyond) = sums.into_iter().map(|sum| (sum.units, sum.beyond)).unzip();
-        Ok((self.counts(nulls, place), units, beyond))
+        let (units, remainders) = sums.into_iter().map(|sum| (sum.units, sum.inexact)).unzip();
+        Ok((self.counts(nulls, index_of), units, remainders))
     }
 
-    /// The same of whole numbers, of which nothing is beyond.
-    fn whole_sums(
+    /// Returns the counts and sums of integers, which have no remainders.
+    fn integer_sums(
         &self,
         values: &ArrayRef,
         nulls: Option<&NullBuffer>,
-        place: impl Fn(usize) -> usize + Copy,
+        index_of: impl Fn(usize) -> usize + Copy,
     ) -> Result<Sums> {
         let widened = |(counts, sums): (_, Vec<i64>)| (counts, sums.into_iter().map(i128::from).collect(), vec![]);
         if let Some(small) = values.as_primitive_opt::<Int16Type>() {
-            return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, place)));
+            return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, index_of)));
         }
         let numbers = numbers(values, 0)?;
         if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL {
-            return Ok(widened(self.small_sums(numbers.into_iter(), nulls, place)));
+            return Ok(widened(self.small_sums(numbers.into_iter(), nulls, index_of)));
         }
-        let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[place(row)]));
-        Ok((self.counts(nulls, place), sums, vec![]))
+        let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
+        Ok((self.counts(nulls, index_of), sums, vec![]))
     }
 
-    /// For each group what its rows come to, one after the other.
+    /// Folds the rows of each group, in order.
     fn fold<T: Copy>(&self, start: T, add: impl Fn(T, usize) -> T) -> Vec<T> {
         let mut totals = vec![start; self.rows.len()];
         match &self.members {
-            Members::Spans { spans, kept } => {
-                // Which rows match is chance, and a branch that is guessed wrong takes longer than ten additions.
-                let add_kept = |total, row: usize| {
-                    select_unpredictable(kept[row / 64] >> (row % 64) & 1 == 1, add(total, row), total)
+            Members::Spans { spans, mask } => {
+                // Matches are unpredictable, and a mispredicted branch costs more than ten additions.
+                let add_if_match = |total, row: usize| {
+                    select_unpredictable(mask[row / 64] >> (row % 64) & 1 == 1, add(total, row), total)
                 };
                 for RowSpan { group, rows, matching } in spans {
                     let total = &mut totals[*group as usize];
                     *total = match *matching == rows.len() {
                         true => rows.clone().fold(*total, &add),
-                        false => rows.clone().fold(*total, add_kept),
+                        false => rows.clone().fold(*total, add_if_match),
                     };
                 }
             }
@@ -365,7 +368,7 @@ impl Groups {
     }
 }
 
-/// How many of these bits are set.
+/// Counts the set bits in the range `bits`.
 fn count_set(words: &[u64], bits: &Range<usize>) -> usize {
     let (mut at, mut count) = (bits.start, 0);
     while at < bits.end {
@@ -376,7 +379,7 @@ fn count_set(words: &[u64], bits: &Range<usize>) -> usize {
     count
 }
 
-/// The values as [`to_numbers`] has them, those that are missing as this one.
+/// Converts values as [`to_numbers`] does, replacing nulls with `missing`.
 fn numbers(values: &ArrayRef, missing: i64) -> Result<Vec<i64>> {
     let mut numbers: Vec<i64> = match values.as_primitive_opt::<Int16Type>() {
         Some(small) => small.values().iter().map(|value| i64::from(*value)).collect(),
@@ -392,7 +395,8 @@ fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, with: T) {
     }
 }
 
-/// Replaces the values whose bit is not set. They are few as a rule, or all of a parameter.
+/// Replaces the values whose bit is unset. Optimized for the common cases: a few scattered values, or all rows of one
+/// parameter.
 fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, with: T) {
     for (values, word) in values.chunks_mut(64).zip(bits.bit_chunks().iter_padded()) {
         if word == 0 {

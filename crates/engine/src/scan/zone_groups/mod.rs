@@ -1,8 +1,9 @@
-//! A zone's rows as partial states: one row a group instead of the rows ([`crate::aggregation`]).
+//! Partial aggregation of a zone, producing one row of states per group ([`crate::aggregation`]).
 //!
-//! Rows are looked at as they are kept. What stays the same over a run is looked up once a run, and an expression over
-//! one column is computed for its distinct values, not for its rows. A group is then found by the codes of its keys, in
-//! a table where they are few, and rows that follow each other in one group are added up as a span.
+//! Rows are processed in their stored encoding. A run-end encoded value is read once per run, and an expression over
+//! one column is evaluated on its distinct values instead of its rows. Groups are found by the codes of their keys,
+//! through a direct lookup table if there are few codes. Consecutive rows of one group are aggregated as a span. The
+//! `groups` submodule assigns rows to groups and computes the states.
 
 mod groups;
 
@@ -16,17 +17,17 @@ use datafusion::common::HashMap;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
-use overlay_columnar::zone_rows::{ColumnOfZone, ZoneRows};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
-use super::predicate::{EvaluationError, Matches, over_own_columns};
+use super::predicate::{EvaluationError, Matches, project_expr};
 use crate::aggregation::merge::{Merge, Total};
-use crate::aggregation::{OpenAggregate, OpenState, StateKind, to_numbers};
+use crate::aggregation::{BoundAggregate, BoundState, StateKind, to_numbers};
 use crate::storage::count_index;
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
 use groups::Groups;
 
-/// As many codes are looked up in a table; more are hashed. The table is made for each zone: 256 KiB are still in the
-/// cache.
+/// The maximum number of codes for a direct lookup table; more are hashed. A table is allocated per zone, and at 256
+/// KiB it still fits in the CPU cache.
 const TABLE_MAX: usize = 1 << 16;
 
 /// A partial aggregate, ready to be applied to zones.
@@ -34,15 +35,15 @@ const TABLE_MAX: usize = 1 << 16;
 pub struct ZoneGroups {
     keys: Vec<Operand>,
     further_keys: usize,
-    states: Vec<(OpenState, Option<Operand>)>,
+    states: Vec<(BoundState, Option<Operand>)>,
     table: SchemaRef,
-    /// Of what is given.
+    /// The schema of the emitted states.
     schema: SchemaRef,
-    /// What its columns are called among [`PreAggregates`], if they are such.
+    /// The names of the output columns in [`PreAggregates`], if this aggregate can be cached there.
     pre_aggregated: Option<Vec<StateColumn>>,
 }
 
-/// An expression over only the columns that it asks about, which are these.
+/// An expression rewritten over only the columns it references, with their indices in the table.
 #[derive(Debug)]
 struct Operand {
     expr: Arc<dyn PhysicalExpr>,
@@ -50,105 +51,106 @@ struct Operand {
     schema: SchemaRef,
 }
 
-/// Where the value of a row stands.
-enum Places {
-    /// At the place of the row.
+/// How a row maps to an index into its column's values.
+enum ValueIndexing {
+    /// By row number.
     Rows,
-    /// At the place of its run.
+    /// By the number of the row's run.
     Runs,
-    /// At these places.
+    /// By one dictionary code per row.
     Codes(Vec<u16>),
 }
 
-/// The values of an expression over a zone: each that occurs at least once, and perhaps some that do not.
+/// The values of an expression over a zone. Includes every value that occurs, and possibly some that do not.
 struct Values {
-    places: Places,
+    indexing: ValueIndexing,
     values: ArrayRef,
 }
 
-/// Numbers for the values of a key, the same for those that are equal.
+/// Integer codes for the values of a key. Equal values have equal codes.
 struct KeyCodes<'a> {
-    places: &'a Places,
+    indexing: &'a ValueIndexing,
     codes: Vec<u32>,
-    /// They are below this.
+    /// The exclusive upper bound of the codes.
     count: usize,
 }
 
 impl ZoneGroups {
-    /// For zones of a table of this schema.
-    pub fn new(open: OpenAggregate, table: &SchemaRef) -> Result<ZoneGroups> {
+    /// Prepares the aggregate for zones with the schema `table`.
+    pub fn new(open: BoundAggregate, table: &SchemaRef) -> Result<ZoneGroups> {
         let operand = |expr: &Arc<dyn PhysicalExpr>| {
-            let (expr, columns) = over_own_columns(expr, table)?;
+            let (expr, columns) = project_expr(expr, table)?;
             Ok(Operand { expr, schema: Arc::new(table.project(&columns)?), columns })
         };
-        let OpenAggregate { keys, further_keys, states, schema } = open;
+        let BoundAggregate { keys, extra_keys, states, schema } = open;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
         let states = states.into_iter().map(|state| {
-            // Small whole numbers are asked for as floats or as wide ones; they are added up as they are.
+            // The planner casts small integers to floats or 64-bit integers; sum them without the cast.
             let argument = state.argument.as_ref().filter(|_| state.kind == StateKind::Sum);
-            let whole = argument.and_then(|argument| whole_number(argument, table));
-            let argument = whole.or_else(|| state.argument.clone());
+            let uncast = argument.and_then(|argument| uncast_small_integer(argument, table));
+            let argument = uncast.or_else(|| state.argument.clone());
             let argument = argument.as_ref().map(operand).transpose()?;
             Ok((state, argument))
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let pre_aggregated = pre_aggregated(&keys, &states, table);
-        Ok(ZoneGroups { keys, further_keys, states, table: Arc::clone(table), schema, pre_aggregated })
+        Ok(ZoneGroups { keys, further_keys: extra_keys, states, table: Arc::clone(table), schema, pre_aggregated })
     }
 
-    /// Of the states.
+    /// Returns the schema of the states.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// Whether no two partitions are likely to have a group in common, because a key is the day or a part of it.
-    pub fn keeps_days_apart(&self) -> bool {
+    /// Returns whether a key is the date or a finer time unit, so that partitions are unlikely to share groups.
+    pub fn has_per_partition_groups(&self) -> bool {
         self.keys[..self.keys.len() - self.further_keys].iter().any(|key| is_day_or_finer(&key.expr, &key.schema))
     }
 
-    /// For the states of several zones.
+    /// Creates a merger for the states of several zones.
     pub fn merge(&self) -> Merge {
-        let totals: Vec<Total> = self.states.iter().map(|(state, _)| Total::of(state)).collect();
+        let totals: Vec<Total> = self.states.iter().map(|(state, _)| Total::for_state(state)).collect();
         Merge::new(&self.schema, self.keys.len(), &totals)
     }
 
-    /// The states of the rows that match: one row a group, none where no row matches.
+    /// Aggregates the matching rows into one row per group. The batch is empty if no row matches.
     ///
     /// # Errors
-    /// An [`EvaluationError`] where an expression fails on a row that matches.
-    pub fn of(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
+    /// Returns an [`EvaluationError`] if an expression fails on a matching row.
+    pub fn aggregate(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
         if matches.rows == 0 {
             return Ok(RecordBatch::new_empty(Arc::clone(&self.schema)));
         }
         self.group(zone, matches).or_else(|_| {
-            // It may have failed on a value that no matching row has: once more, with those rows alone.
+            // The failing value may belong only to non-matching rows, so retry with just the matching ones.
             let mut columns: Vec<usize> = self.operands().flat_map(|operand| &operand.columns).copied().collect();
             columns.sort_unstable();
             columns.dedup();
-            self.of_batch(&zone.select(&columns, matches.kept())?, &columns)
+            self.aggregate_batch(&zone.select(&columns, matches.mask())?, &columns)
         })
     }
 
-    /// The states of rows that have these columns of the table. Fails as [`ZoneGroups::of`] does.
-    pub fn of_batch(&self, rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
+    /// Aggregates a batch that contains the given table columns. Fails like [`ZoneGroups::aggregate`].
+    pub fn aggregate_batch(&self, rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
         let mut by_column = vec![None; self.table.fields().len()];
         for (column, values) in columns.iter().zip(rows.columns()) {
             by_column[*column] = Some(Arc::clone(values));
         }
-        let rows = ZoneRows::of_columns(&self.table, by_column, rows.num_rows());
+        let rows = ZoneRows::from_columns(&self.table, by_column, rows.num_rows());
         self.group(&rows, &Matches::all(&rows))
     }
 
-    /// The states of all rows of a zone without a look at them, if they were kept.
-    pub fn kept_in(&self, kept: &PreAggregates) -> Option<RecordBatch> {
-        RecordBatch::try_new(Arc::clone(&self.schema), kept.get(self.pre_aggregated.as_ref()?)?).ok()
+    /// Returns the states for a whole zone from its pre-aggregates, if they are cached.
+    pub fn cached_states(&self, cache: &PreAggregates) -> Option<RecordBatch> {
+        RecordBatch::try_new(Arc::clone(&self.schema), cache.get(self.pre_aggregated.as_ref()?)?).ok()
     }
 
-    /// The states of all rows of a zone, which are kept if they are pre-aggregates. Fails as [`ZoneGroups::of`] does.
-    pub fn of_all(&self, zone: &ZoneRows, kept: &PreAggregates) -> Result<RecordBatch> {
+    /// Aggregates all rows of a zone, and caches the states if they qualify as pre-aggregates. Fails like
+    /// [`ZoneGroups::aggregate`].
+    pub fn aggregate_all(&self, zone: &ZoneRows, cache: &PreAggregates) -> Result<RecordBatch> {
         let all = Matches::all(zone);
-        let Some(names) = &self.pre_aggregated else { return self.of(zone, &all) };
-        self.group(zone, &all).inspect(|states| kept.keep(names, states.columns()))
+        let Some(names) = &self.pre_aggregated else { return self.aggregate(zone, &all) };
+        self.group(zone, &all).inspect(|states| cache.insert(names, states.columns()))
     }
 
     fn operands(&self) -> impl Iterator<Item = &Operand> {
@@ -160,23 +162,23 @@ impl ZoneGroups {
         let sets = self.grouping_sets(zone, matches, &keys)?;
         let count: usize = sets.iter().map(|set| set.groups.rows.len()).sum();
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
-        let runs = RunOfRow::new(zone);
-        for (place, key) in keys.iter().enumerate() {
-            let mut places = UInt32Builder::with_capacity(count);
+        let runs = RunLookup::new(zone);
+        for (key_index, key) in keys.iter().enumerate() {
+            let mut indices = UInt32Builder::with_capacity(count);
             for GroupingSet { keys, groups } in &sets {
-                match keys.contains(&place) {
-                    true => places.append_slice(&key.places_of(&groups.rows, &runs)),
-                    false => places.append_nulls(groups.rows.len()),
+                match keys.contains(&key_index) {
+                    true => indices.append_slice(&key.indices_of(&groups.rows, &runs)),
+                    false => indices.append_nulls(groups.rows.len()),
                 }
             }
-            let values = take(&key.values, &places.finish(), None)?;
+            let values = take(&key.values, &indices.finish(), None)?;
             columns.push(if values.as_any_dictionary_opt().is_some() { values } else { to_numbers(&values)? });
         }
-        // Rows are added up in the first set alone.
+        // Only the first grouping set carries aggregate values.
         for (state, argument) in &self.states {
             let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
             let before = columns.len();
-            sets[0].groups.add_up(state, argument.as_ref(), &runs, &mut columns)?;
+            sets[0].groups.aggregate(state, argument.as_ref(), &runs, &mut columns)?;
             for column in columns[before..].iter_mut().filter(|column| column.len() < count) {
                 *column = padded(column, state.kind, count)?;
             }
@@ -184,18 +186,18 @@ impl ZoneGroups {
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
-    /// At least one. The sites and the hours of a day are some hundred groups one after the other, and one for every row
-    /// together.
+    /// Returns at least one grouping set. Additional keys are grouped separately where that is smaller: a day's sites
+    /// and hours form a few hundred groups separately, but one group per row in combination.
     fn grouping_sets(&self, zone: &ZoneRows, matches: &Matches, values: &[Values]) -> Result<Vec<GroupingSet>> {
         let by = |keys: Vec<usize>| {
-            let groups = Groups::of(zone, matches, keys.iter().map(|key| &values[*key]))?;
+            let groups = Groups::build(zone, matches, keys.iter().map(|key| &values[*key]))?;
             Ok(GroupingSet { keys, groups })
         };
         let further = values.len() - self.further_keys..values.len();
-        if further.len() > 1 && values[further.clone()].iter().any(|key| !matches!(key.places, Places::Runs)) {
+        if further.len() > 1 && values[further.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs)) {
             let sets = further.clone().map(|key| by((0..further.start).chain([key]).collect()));
             let sets = sets.collect::<Result<Vec<_>>>()?;
-            // No reader believes that a zone has more groups than rows.
+            // Receivers reject a zone that has more groups than rows.
             if sets.iter().map(|set| set.groups.rows.len()).sum::<usize>() <= matches.rows {
                 return Ok(sets);
             }
@@ -204,29 +206,30 @@ impl ZoneGroups {
     }
 }
 
-/// The groups by some of the keys, which are named by their places.
+/// The groups formed by a subset of the keys, identified by index.
 struct GroupingSet {
     keys: Vec<usize>,
     groups: Groups,
 }
 
-/// A column of a state for so many groups, the last of which have no rows.
+/// Pads a state column to `groups` entries with the state of an empty group.
 fn padded(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef> {
     let missing = groups - column.len();
-    let nothing = match kind {
+    let padding = match kind {
         StateKind::Count | StateKind::Sum => cast(&Int64Array::from_value(0, missing), column.data_type())?,
         StateKind::Min | StateKind::Max => new_null_array(column.data_type(), missing),
     };
-    Ok(concat(&[column, &nothing])?)
+    Ok(concat(&[column, &padding])?)
 }
 
-/// The names of the states' columns, if the key is the parameter and they are of measurements as the table has them.
+/// Returns the pre-aggregate names of the state columns. Returns `None` unless the only key is the parameter and every
+/// argument is a plain measurement column.
 fn pre_aggregated(
     keys: &[Operand],
-    states: &[(OpenState, Option<Operand>)],
+    states: &[(BoundState, Option<Operand>)],
     table: &SchemaRef,
 ) -> Option<Vec<StateColumn>> {
-    let (parameter, _) = count_index::columns_of(table)?;
+    let (parameter, _) = count_index::indexed_columns(table)?;
     if !matches!(keys, [key] if key.column() == Some(parameter)) {
         return None;
     }
@@ -242,7 +245,7 @@ fn pre_aggregated(
     Some(names)
 }
 
-/// Whether it is the time of a row, its hour or its date.
+/// Returns whether the expression is a row's time, or that time truncated to the hour or day.
 fn is_day_or_finer(expr: &Arc<dyn PhysicalExpr>, columns: &SchemaRef) -> bool {
     let is_fine = |unit: &Arc<dyn PhysicalExpr>| {
         unit.downcast_ref::<Literal>()
@@ -257,8 +260,8 @@ fn is_day_or_finer(expr: &Arc<dyn PhysicalExpr>, columns: &SchemaRef) -> bool {
         }
 }
 
-/// What is turned into a float or made wider, if it is a small whole number before.
-fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
+/// Returns the operand of a cast from a small integer to `Float64` or `Int64`.
+fn uncast_small_integer(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
     let cast = expr
         .downcast_ref::<CastExpr>()
         .filter(|cast| matches!(cast.cast_type(), DataType::Float64 | DataType::Int64))?;
@@ -267,83 +270,84 @@ fn whole_number(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Arc<d
 }
 
 impl Operand {
-    /// Which column of the table it is, if it is nothing more.
+    /// Returns the index in the table if the expression is a plain column.
     fn column(&self) -> Option<usize> {
         self.columns.first().copied().filter(|_| self.expr.is::<Column>())
     }
 
     fn values(&self, zone: &ZoneRows) -> Result<Values> {
-        let own = match self.columns.as_slice() {
-            [column] => Values::of_column(zone, *column)?,
+        let input = match self.columns.as_slice() {
+            [column] => Values::from_column(zone, *column)?,
             several => {
                 let by_run = |column: &usize| match zone.column(*column) {
-                    ColumnOfZone::Runs(values) => Some(values),
+                    ZoneColumnView::Runs(values) => Some(values),
                     _ => None,
                 };
-                let (places, batch) = match several.iter().map(by_run).collect::<Option<Vec<_>>>() {
-                    Some(runs) => (Places::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
-                    None => (Places::Rows, zone.select(several, None)?),
+                let (indexing, batch) = match several.iter().map(by_run).collect::<Option<Vec<_>>>() {
+                    Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
+                    None => (ValueIndexing::Rows, zone.select(several, None)?),
                 };
-                return Ok(Values { places, values: self.computed(&batch)? });
+                return Ok(Values { indexing, values: self.evaluate(&batch)? });
             }
         };
         if self.expr.is::<Column>() {
-            return Ok(own);
+            return Ok(input);
         }
-        let batch = RecordBatch::try_new(Arc::clone(&self.schema), vec![own.values])?;
-        Ok(Values { places: own.places, values: self.computed(&batch)? })
+        let batch = RecordBatch::try_new(Arc::clone(&self.schema), vec![input.values])?;
+        Ok(Values { indexing: input.indexing, values: self.evaluate(&batch)? })
     }
 
-    fn computed(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let computed = self.expr.evaluate(batch).and_then(|values| values.into_array(batch.num_rows()));
-        computed.map_err(|error| EvaluationError::of(&self.expr, batch, error))
+        computed.map_err(|error| EvaluationError::wrap(&self.expr, batch, error))
     }
 }
 
 impl Values {
-    fn of_column(zone: &ZoneRows, column: usize) -> Result<Values> {
+    fn from_column(zone: &ZoneRows, column: usize) -> Result<Values> {
         Ok(match zone.column(column) {
-            ColumnOfZone::Rows(values) => Values { places: Places::Rows, values },
-            ColumnOfZone::Runs(values) => Values { places: Places::Runs, values },
-            ColumnOfZone::Coded(coded, rows) => {
-                Values { places: Places::Codes(coded.codes(rows)), values: coded.table_of_codes() }
+            ZoneColumnView::Rows(values) => Values { indexing: ValueIndexing::Rows, values },
+            ZoneColumnView::Runs(values) => Values { indexing: ValueIndexing::Runs, values },
+            ZoneColumnView::Coded(coded, rows) => {
+                Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values: coded.table_with_null() }
             }
-            ColumnOfZone::Nothing => return Err(DataFusionError::Internal(format!("column {column} was not read"))),
+            ZoneColumnView::NotRead => return Err(DataFusionError::Internal(format!("column {column} was not read"))),
         })
     }
 
-    fn places_of(&self, rows: &[u32], runs: &RunOfRow) -> Vec<u32> {
-        match &self.places {
-            Places::Rows => rows.to_vec(),
-            Places::Runs => runs.of(rows),
-            Places::Codes(codes) => rows.iter().map(|row| u32::from(codes[*row as usize])).collect(),
+    fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
+        match &self.indexing {
+            ValueIndexing::Rows => rows.to_vec(),
+            ValueIndexing::Runs => runs.runs_of(rows),
+            ValueIndexing::Codes(codes) => rows.iter().map(|row| u32::from(codes[*row as usize])).collect(),
         }
     }
 
     fn codes(&self) -> Result<KeyCodes<'_>> {
         let has_nulls = self.values.null_count() > 0;
         let (codes, count) = match self.values.as_any_dictionary_opt() {
-            Some(texts) if texts.values().is_empty() => (vec![0; texts.len()], 0),
-            Some(texts) => {
-                let codes = texts.normalized_keys().into_iter().map(|code| code as u32);
-                (codes.collect(), texts.values().len())
+            Some(strings) if strings.values().is_empty() => (vec![0; strings.len()], 0),
+            Some(strings) => {
+                let codes = strings.normalized_keys().into_iter().map(|code| code as u32);
+                (codes.collect(), strings.values().len())
             }
             None => {
                 let numbers = to_numbers(&self.values)?;
-                let mut known: HashMap<i64, u32> = HashMap::default();
-                // Equal ones often follow each other: the classes of ascending values, the categories of a site.
+                let mut seen: HashMap<i64, u32> = HashMap::default();
+                // Equal values are often adjacent, such as the buckets of ascending values or the categories of one
+                // site.
                 let mut last = None;
                 let codes = numbers.as_primitive::<Int64Type>().values().iter().map(|number| match last {
                     Some((same, code)) if same == number => code,
                     _ => {
-                        let next = known.len() as u32;
-                        last.insert((number, *known.entry(*number).or_insert(next))).1
+                        let next = seen.len() as u32;
+                        last.insert((number, *seen.entry(*number).or_insert(next))).1
                     }
                 });
-                (codes.collect::<Vec<u32>>(), known.len())
+                (codes.collect::<Vec<u32>>(), seen.len())
             }
         };
-        let mut coded = KeyCodes { places: &self.places, codes, count: count + usize::from(has_nulls) };
+        let mut coded = KeyCodes { indexing: &self.indexing, codes, count: count + usize::from(has_nulls) };
         if has_nulls && let Some(nulls) = self.values.nulls() {
             let missing = coded.codes.iter_mut().zip(nulls).filter(|(_, is_valid)| !is_valid);
             missing.for_each(|(code, _)| *code = count as u32);
@@ -352,26 +356,26 @@ impl Values {
     }
 }
 
-/// Which run a row is of.
-struct RunOfRow<'a> {
+/// Maps row numbers to run numbers.
+struct RunLookup<'a> {
     zone: &'a ZoneRows,
     starts: OnceCell<Vec<u32>>,
 }
 
-impl<'a> RunOfRow<'a> {
-    fn new(zone: &'a ZoneRows) -> RunOfRow<'a> {
-        RunOfRow { zone, starts: OnceCell::new() }
+impl<'a> RunLookup<'a> {
+    fn new(zone: &'a ZoneRows) -> RunLookup<'a> {
+        RunLookup { zone, starts: OnceCell::new() }
     }
 
-    /// The first row of each run after the first.
+    /// Returns the first row of every run except the first run.
     fn starts(&self) -> &[u32] {
         self.starts.get_or_init(|| self.zone.rows_of_runs().skip(1).map(|rows| rows.start as u32).collect())
     }
 
-    fn of(&self, rows: &[u32]) -> Vec<u32> {
+    fn runs_of(&self, rows: &[u32]) -> Vec<u32> {
         let (starts, mut run) = (self.starts(), 0);
         let runs = rows.iter().map(|row| {
-            // Where each run is a group it is the next one.
+            // If each run is its own group, the row is in the next run.
             run = match starts.get(run..run + 2) {
                 Some([start, end]) if (start..end).contains(&row) => run + 1,
                 _ => starts.partition_point(|start| start <= row),
@@ -381,7 +385,7 @@ impl<'a> RunOfRow<'a> {
         runs.collect()
     }
 
-    fn of_each_row(&self) -> Vec<u32> {
+    fn runs_of_all_rows(&self) -> Vec<u32> {
         let mut runs = Vec::with_capacity(self.zone.len());
         for (run, start) in self.starts().iter().enumerate() {
             runs.resize(*start as usize, run as u32);
@@ -391,30 +395,31 @@ impl<'a> RunOfRow<'a> {
     }
 }
 
-/// A code for each row, the same where all keys are equal; and above all codes the next number.
+/// Combines the keys into one code per row, so that rows with equal keys have equal codes. Also returns the exclusive
+/// upper bound of the codes.
 fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
     let mut runs = None;
     let mut joint: Option<(Vec<u32>, usize)> = None;
-    for KeyCodes { places, codes, count } in keys {
-        let own: Vec<u32> = match places {
-            Places::Codes(places) if codes.iter().copied().eq(0..codes.len() as u32) => {
-                places.iter().map(|place| u32::from(*place)).collect()
+    for KeyCodes { indexing, codes, count } in keys {
+        let row_codes: Vec<u32> = match indexing {
+            ValueIndexing::Codes(indices) if codes.iter().copied().eq(0..codes.len() as u32) => {
+                indices.iter().map(|index| u32::from(*index)).collect()
             }
-            Places::Codes(places) => places.iter().map(|place| codes[usize::from(*place)]).collect(),
-            Places::Runs => {
-                let runs = runs.get_or_insert_with(|| RunOfRow::new(zone).of_each_row());
+            ValueIndexing::Codes(indices) => indices.iter().map(|index| codes[usize::from(*index)]).collect(),
+            ValueIndexing::Runs => {
+                let runs = runs.get_or_insert_with(|| RunLookup::new(zone).runs_of_all_rows());
                 runs.iter().map(|run| codes[*run as usize]).collect()
             }
-            Places::Rows => codes.clone(),
+            ValueIndexing::Rows => codes.clone(),
         };
         joint = Some(match joint {
-            None => (own, *count),
+            None => (row_codes, *count),
             Some((mut before, before_count)) if before_count * count <= TABLE_MAX => {
-                before.iter_mut().zip(&own).for_each(|(joint, code)| *joint = *joint * *count as u32 + code);
+                before.iter_mut().zip(&row_codes).for_each(|(joint, code)| *joint = *joint * *count as u32 + code);
                 (before, before_count * count)
             }
             Some((mut before, before_count)) => {
-                let count = refine(&mut before, before_count, own.into_iter(), *count);
+                let count = refine(&mut before, before_count, row_codes.into_iter(), *count);
                 (before, count)
             }
         });
@@ -422,26 +427,27 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
     joint.unwrap_or_else(|| (vec![0; zone.len()], 1))
 }
 
-/// Divides so many groups by one more key of so many codes, and says how many they are then. They are numbered as they come.
+/// Subdivides `group_count` groups by another key with `code_count` codes. Renumbers the groups in order of first
+/// appearance and returns their new count.
 fn refine(groups: &mut [u32], group_count: usize, codes: impl Iterator<Item = u32>, code_count: usize) -> usize {
     const UNSEEN: u32 = u32::MAX;
     let mut count = 0;
-    let mut number = |known: &mut u32| {
-        if *known == UNSEEN {
-            *known = count;
+    let mut number = |slot: &mut u32| {
+        if *slot == UNSEEN {
+            *slot = count;
             count += 1;
         }
-        *known
+        *slot
     };
     if group_count * code_count <= TABLE_MAX {
-        let mut known = vec![UNSEEN; group_count * code_count];
+        let mut table = vec![UNSEEN; group_count * code_count];
         for (group, code) in groups.iter_mut().zip(codes) {
-            *group = number(&mut known[*group as usize * code_count + code as usize]);
+            *group = number(&mut table[*group as usize * code_count + code as usize]);
         }
     } else {
-        let mut known: HashMap<(u32, u32), u32> = HashMap::with_capacity(groups.len());
+        let mut table: HashMap<(u32, u32), u32> = HashMap::with_capacity(groups.len());
         for (group, code) in groups.iter_mut().zip(codes) {
-            *group = number(known.entry((*group, code)).or_insert(UNSEEN));
+            *group = number(table.entry((*group, code)).or_insert(UNSEEN));
         }
     }
     count as usize

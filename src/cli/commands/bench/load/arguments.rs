@@ -1,4 +1,4 @@
-//! What `overlay bench` without a subcommand takes.
+//! The arguments of `overlay bench` without a subcommand.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,145 +6,145 @@ use std::sync::Arc;
 use clap::{Args, Parser};
 use overlay_bench::schedule::WeightedChoice;
 use overlay_core::Team;
-use overlay_core::api::request::Ask;
+use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
 
 use super::request::MixQuery;
 use crate::cli::arguments::{RangeArgs, SqlArgs, encoding, encoding_help, seconds};
-use crate::cli::commands::query::range_ask;
+use crate::cli::commands::query::range_query;
 use crate::cli::error::{CliError, Exit};
 
-/// A run keeps every request in memory to tell exact percentiles.
+/// The maximum number of requests in a run. All are kept in memory to compute exact percentiles.
 pub const REQUESTS_MAX: u64 = 1_000_000;
-/// What is asked when nothing is said.
+/// The query to run if none is specified.
 const DEFAULT_QUERY: &str = "PM2.5 5 35";
 
 #[derive(Debug, Args)]
 pub struct LoadArgs {
-    /// Closed loop: so many requests in all [default: 100]
+    /// Closed loop: total number of requests [default: 100]
     #[arg(long, value_name = "N", conflicts_with_all = ["rate", "duration"], value_parser = clap::value_parser!(u64).range(1..=REQUESTS_MAX))]
     pub requests: Option<u64>,
-    /// Closed loop: so many at once, each next one when one has ended [default: 10]
+    /// Closed loop: number of concurrent requests; each starts when another finishes [default: 10]
     #[arg(long, value_name = "C", conflicts_with_all = ["rate", "duration"], value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub concurrency: Option<u64>,
-    /// Open loop: so many requests a second, at random times; latency counts from when each was due
+    /// Open loop: requests per second, at random times; latency is measured from each request's scheduled time
     #[arg(long, value_name = "R", value_parser = positive)]
     pub rate: Option<f64>,
-    /// Open loop: for so many seconds [default: 10]
+    /// Open loop: duration of the run [default: 10]
     #[arg(long, value_name = "SECONDS", requires = "rate", value_parser = seconds)]
     pub duration: Option<f64>,
-    /// A team that is billed, and its part of the requests; may be repeated. Default: none
+    /// Team to bill, with its relative share of the requests; may be repeated [default: none]
     #[arg(long = "as", value_name = "TEAM[=WEIGHT]", value_parser = team)]
     pub teams: Vec<(String, f64)>,
-    /// What is asked, as after `overlay query`; may be repeated, each as often as the others [default: "PM2.5 5 35"]
+    /// Arguments for `overlay query`; may be repeated, and all queries run equally often [default: "PM2.5 5 35"]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub query: Vec<String>,
-    /// What is asked, as after `overlay sql`; may be repeated
+    /// SQL statement to run; may be repeated
     #[arg(long, value_name = "STATEMENT")]
     pub sql: Vec<String>,
     /// Session time zone of --sql; a --query takes its own --tz
     #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
     pub time_zone: TimeZone,
-    /// The rows of a right answer; default: those of the first complete answer, asked for before the run
+    /// Expected row count of each result [default: that of a complete result fetched before the run]
     #[arg(long, value_name = "ROWS")]
     pub expect: Option<u64>,
-    /// The same load for so long before anything is measured
-    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds_or_none)]
+    /// Apply the load for this long before measuring
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds_or_zero)]
     pub warm_up: f64,
-    /// The time that each request has
+    /// Time limit for each request
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: f64,
-    /// Send a refused request again when the Leader's hint says, within its time; default: count it as refused
+    /// Retry rejected requests after the delay that the Leader suggests, instead of counting them as rejected
     #[arg(long)]
     pub retry: bool,
-    /// Open loop: requests under way at the most; what is due beyond is counted as unissued
+    /// Open loop: maximum number of requests in flight; further requests are counted as unissued
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub outstanding: u64,
     #[arg(long, default_value = overlay_core::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = encoding, help = encoding_help())]
     pub encoding: &'static str,
-    /// Between two looks at the nodes and figures while it runs
+    /// Interval between updates of the live display
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     pub update_interval: f64,
-    /// The report goes there as text and as JSON, named after the time
+    /// Directory for the timestamped text and JSON reports
     #[arg(long, value_name = "DIR", default_value = "logs")]
     pub output_dir: PathBuf,
-    /// Write every request to this file, as CSV: team, kind, due, start and end in microseconds, rows, status …
+    /// Write every request to this CSV file: team, kind, due, start and end time in microseconds, rows, status and more
     #[arg(long, value_name = "FILE")]
     pub raw: Option<PathBuf>,
-    /// The report as JSON on stdout
+    /// Print the report as JSON
     #[arg(long)]
     pub json: bool,
-    /// Random numbers of arrivals and choices
+    /// Random seed for arrival times and the choice of teams and queries
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 }
 
 impl LoadArgs {
-    /// The teams, by their weights.
+    /// Returns the weighted choice of teams.
     pub fn team_mix(&self) -> WeightedChoice<Option<Team>> {
         if self.teams.is_empty() {
-            return WeightedChoice::one(None);
+            return WeightedChoice::single(None);
         }
         WeightedChoice::new(
             self.teams.iter().map(|(team, weight)| (Some(Team::from(team.as_str())), *weight)).collect(),
         )
     }
 
-    /// The queries, named by their number and text.
-    pub fn questions(&self) -> Result<Vec<MixQuery>, CliError> {
+    /// Returns the queries, each named after its text.
+    pub fn queries(&self) -> Result<Vec<MixQuery>, CliError> {
         let default = [DEFAULT_QUERY.to_owned()];
-        let is_silent = self.query.is_empty() && self.sql.is_empty();
-        let texts = if is_silent { &default[..] } else { &self.query[..] };
-        let mut questions = texts.iter().map(|text| range_question(text)).collect::<Result<Vec<_>, _>>()?;
+        let use_default = self.query.is_empty() && self.sql.is_empty();
+        let texts = if use_default { &default[..] } else { &self.query[..] };
+        let mut queries = texts.iter().map(|text| parse_range_query(text)).collect::<Result<Vec<_>, _>>()?;
         for sql in &self.sql {
-            // A statement that clap's own rules for `overlay sql` would refuse is refused here, with their words.
+            // Apply the argument validation of `overlay sql`, with the same error messages.
             parse::<SqlArgs>("sql", &[sql])?;
-            let (ask, time_zone) = (Ask::Sql(sql.clone()), self.time_zone);
-            questions.push(MixQuery {
+            let (kind, time_zone) = (QueryKind::Sql(sql.clone()), self.time_zone);
+            queries.push(MixQuery {
                 name: name(sql),
-                ask,
+                kind,
                 time_zone,
                 limit: None,
                 allow_partial: false,
                 expected: None,
             });
         }
-        for question in &mut questions {
-            question.expected = self.expect;
+        for query in &mut queries {
+            query.expected = self.expect;
         }
-        Ok(questions)
+        Ok(queries)
     }
 }
 
-fn range_question(text: &str) -> Result<MixQuery, CliError> {
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let range: RangeArgs = parse("query", &words)?;
-    let answer = &range.answer;
-    if answer.local || answer.output.is_some() || answer.format.is_some() || answer.team.is_some() {
-        let what = format!("--query {text:?}: --local, --output, --format and --as do not belong into it");
-        return Err(CliError::new(Exit::USAGE, what).hint("teams are given by --as beside --query"));
+fn parse_range_query(text: &str) -> Result<MixQuery, CliError> {
+    let args: Vec<&str> = text.split_whitespace().collect();
+    let range: RangeArgs = parse("query", &args)?;
+    let options = &range.answer;
+    if options.local || options.output.is_some() || options.format.is_some() || options.team.is_some() {
+        let message = format!("--query {text:?}: --local, --output, --format and --as are not allowed inside --query");
+        return Err(CliError::new(Exit::USAGE, message).hint("to choose teams, pass --as separately from --query"));
     }
-    let (time_zone, limit, allow_partial) = (answer.time_zone, answer.limit, answer.allow_partial);
-    Ok(MixQuery { name: name(text), ask: range_ask(range)?, time_zone, limit, allow_partial, expected: None })
+    let (time_zone, limit, allow_partial) = (options.time_zone, options.limit, options.allow_partial);
+    Ok(MixQuery { name: name(text), kind: range_query(range)?, time_zone, limit, allow_partial, expected: None })
 }
 
-/// Reads words as a command does.
-fn parse<T: Args>(command: &'static str, words: &[&str]) -> Result<T, CliError> {
+/// Parses `args` as the arguments of `command`.
+fn parse<T: Args>(command: &'static str, args: &[&str]) -> Result<T, CliError> {
     #[derive(Parser)]
     #[command(no_binary_name = true, disable_help_flag = true)]
-    struct Words<T: Args> {
+    struct ArgsParser<T: Args> {
         #[command(flatten)]
         read: T,
     }
-    Words::try_parse_from(words).map(|words| words.read).map_err(|error| {
-        let said = error.to_string();
-        let what = said.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-        CliError::new(Exit::USAGE, format!("--{command} {:?}: {what}", words.join(" ")))
-            .hint(format!("see `overlay {command} --help` for what can be asked"))
+    ArgsParser::try_parse_from(args).map(|words| words.read).map_err(|error| {
+        let rendered = error.to_string();
+        let message = rendered.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
+        CliError::new(Exit::USAGE, format!("--{command} {:?}: {message}", args.join(" ")))
+            .hint(format!("see `overlay {command} --help` for the query syntax"))
     })
 }
 
-/// Stands in files of comma-separated values.
+/// Returns a query's name: its text on one line and without commas, so that it can appear in CSV files.
 fn name(text: &str) -> Arc<str> {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace(',', ";").into()
 }
@@ -152,11 +152,11 @@ fn name(text: &str) -> Arc<str> {
 fn positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
-        _ => Err("write a number above 0".to_owned()),
+        _ => Err("expected a number above 0".to_owned()),
     }
 }
 
-fn seconds_or_none(text: &str) -> Result<f64, String> {
+fn seconds_or_zero(text: &str) -> Result<f64, String> {
     if text.parse() == Ok(0.0) { Ok(0.0) } else { seconds(text) }
 }
 
@@ -164,7 +164,7 @@ fn team(text: &str) -> Result<(String, f64), String> {
     match text.split_once('=') {
         Some((team, weight)) if !team.is_empty() => Ok((team.to_owned(), positive(weight)?)),
         None if !text.is_empty() => Ok((text.to_owned(), 1.0)),
-        _ => Err("write TEAM or TEAM=WEIGHT".to_owned()),
+        _ => Err("expected TEAM or TEAM=WEIGHT".to_owned()),
     }
 }
 
@@ -172,34 +172,35 @@ fn team(text: &str) -> Result<(String, f64), String> {
 mod tests {
     use super::*;
 
-    fn load(words: &[&str]) -> Result<LoadArgs, CliError> {
-        parse("bench", words)
+    fn load(args: &[&str]) -> Result<LoadArgs, CliError> {
+        parse("bench", args)
     }
 
-    fn refused(words: &[&str]) -> String {
-        match load(words).and_then(|load| load.questions().map(|_| ())) {
-            Ok(()) => panic!("{words:?} is taken"),
+    fn error_for(args: &[&str]) -> String {
+        match load(args).and_then(|load| load.queries().map(|_| ())) {
+            Ok(()) => panic!("{args:?} was accepted"),
             Err(error) => format!("{error:?}"),
         }
     }
 
     #[test]
-    fn a_mix_is_read_as_the_commands_read_it() {
-        let read = load(&["--as", "green=10", "--as", "pink", "--query", "no2 -5 0 --limit 7", "--sql", "SELECT 1, 2"]);
-        let read = read.unwrap();
-        assert_eq!(read.teams, [("green".to_owned(), 10.0), ("pink".to_owned(), 1.0)]);
-        let questions = read.questions().unwrap();
-        assert_eq!(questions.iter().map(|q| &*q.name).collect::<Vec<_>>(), ["no2 -5 0 --limit 7", "SELECT 1; 2"]);
-        let Ask::Range(filter) = &questions[0].ask else { panic!("{:?}", questions[0]) };
+    fn parses_queries_like_query_and_sql_commands() {
+        let parsed =
+            load(&["--as", "green=10", "--as", "pink", "--query", "no2 -5 0 --limit 7", "--sql", "SELECT 1, 2"]);
+        let parsed = parsed.unwrap();
+        assert_eq!(parsed.teams, [("green".to_owned(), 10.0), ("pink".to_owned(), 1.0)]);
+        let queries = parsed.queries().unwrap();
+        assert_eq!(queries.iter().map(|q| &*q.name).collect::<Vec<_>>(), ["no2 -5 0 --limit 7", "SELECT 1; 2"]);
+        let QueryKind::Range(filter) = &queries[0].kind else { panic!("{:?}", queries[0]) };
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("no2"), Some(-5.0), Some(0.0)));
-        assert_eq!((questions[0].limit, &questions[1].ask), (Some(7), &Ask::Sql("SELECT 1, 2".into())));
+        assert_eq!((queries[0].limit, &queries[1].kind), (Some(7), &QueryKind::Sql("SELECT 1, 2".into())));
         let default = load(&["--expect", "9"]).unwrap();
-        assert_eq!((default.questions().unwrap().len(), default.questions().unwrap()[0].expected), (1, Some(9)));
+        assert_eq!((default.queries().unwrap().len(), default.queries().unwrap()[0].expected), (1, Some(9)));
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_a_reason() {
-        for (words, said) in [
+    fn rejects_invalid_arguments_with_reason() {
+        for (args, expected) in [
             (&["--rate", "5", "--requests", "3"][..], "cannot be used with"),
             (&["--duration", "5"], "required"),
             (&["--rate", "0"], "above 0"),
@@ -212,8 +213,8 @@ mod tests {
             (&["--query", "PM2.5 --local"], "--local"),
             (&["--query", "PM2.5 --as green"], "beside --query"),
         ] {
-            let told = refused(words);
-            assert!(told.contains(said), "{words:?}: {told}");
+            let error = error_for(args);
+            assert!(error.contains(expected), "{args:?}: {error}");
         }
     }
 }

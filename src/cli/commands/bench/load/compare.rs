@@ -1,5 +1,5 @@
-//! `overlay bench compare A.json B.json`: two reports side by side, number by number, with the change from the first to
-//! the second. It judges nothing: whether more is better, the name of a figure tells.
+//! `overlay bench compare A.json B.json`: prints the metrics of two reports side by side, with the change from the
+//! first to the second. It does not judge whether a change is an improvement.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,16 +10,16 @@ use serde_json::Value;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 
-/// What describes a run and is no figure of it.
-const NOT_FIGURES: [&str; 5] = ["about", "settings", "nodes", "config", "failures"];
-/// A report of a run with many teams and queries is far below.
+/// The report sections that describe a run instead of measuring it.
+const METADATA_SECTIONS: [&str; 5] = ["about", "settings", "nodes", "config", "failures"];
+/// The maximum size of a report, far above that of a run with many teams and queries.
 const REPORT_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
 pub struct CompareArgs {
-    /// A report of `overlay bench` or `overlay bench fairness --json`
+    /// Baseline report, from `overlay bench` or `overlay bench fairness --json`
     pub before: PathBuf,
-    /// Another one, of the same kind
+    /// Report of the same kind to compare with the baseline
     pub after: PathBuf,
 }
 
@@ -29,23 +29,26 @@ pub fn run(arguments: &CompareArgs) -> Result<Exit, CliError> {
     let text = render(&before, &after);
     if text.is_empty() {
         let [a, b] = [&arguments.before, &arguments.after].map(|path| path.display().to_string());
-        return Err(CliError::new(Exit::USAGE, format!("{a} and {b} have no figure in common")));
+        return Err(CliError::new(Exit::USAGE, format!("{a} and {b} have no metrics in common")));
     }
     print!("{text}");
     for difference in differences(&before, &after) {
-        eprintln!("note: they differ in {difference}");
+        eprintln!("note: the runs differ in {difference}");
     }
     Ok(Exit::OK)
 }
 
 fn read(path: &Path) -> Result<Value, CliError> {
     let failed = |error: &dyn std::error::Error| {
-        CliError::caused(Exit::USAGE, format!("{} is no report", path.display()), error)
+        CliError::caused(Exit::USAGE, format!("cannot read {} as a benchmark report", path.display()), error)
             .hint("reports are written by `overlay bench --output-dir` and `overlay bench fairness --json`")
     };
     let length = std::fs::metadata(path).map_err(|error| failed(&error))?.len();
     if length > REPORT_BYTES_MAX {
-        return Err(CliError::new(Exit::USAGE, format!("{} has {length} bytes: no report", path.display())));
+        return Err(CliError::new(
+            Exit::USAGE,
+            format!("{} is too large to be a benchmark report: {length} bytes", path.display()),
+        ));
     }
     let text = std::fs::read(path).map_err(|error| failed(&error))?;
     serde_json::from_slice(&text).map_err(|error| failed(&error))
@@ -55,46 +58,46 @@ fn render(before: &Value, after: &Value) -> String {
     let (before, after) = (numbers(before), numbers(after));
     let mut table = TextTable::new(&["", ">before", ">after", ">change"]);
     let mut rows = 0;
-    for (name, was) in &before {
-        let Some(is) = after.get(name) else { continue };
-        table.row(vec![name.clone(), shown(*was), shown(*is), change(*was, *is)]);
+    for (name, old) in &before {
+        let Some(new) = after.get(name) else { continue };
+        table.row(vec![name.clone(), format_number(*old), format_number(*new), change(*old, *new)]);
         rows += 1;
     }
     if rows == 0 { String::new() } else { table.render() }
 }
 
-/// The settings that make two runs incomparable, or explain why they differ.
+/// Returns the differing settings, which may make the runs incomparable or explain their results.
 fn differences(before: &Value, after: &Value) -> Vec<String> {
     let mut differences = Vec::new();
     for part in ["about", "settings"] {
         let (Some(before), Some(after)) = (before[part].as_object(), after[part].as_object()) else { continue };
-        for (name, was) in before {
+        for (name, old) in before {
             let is_setting = !["command", "seconds", "at"].contains(&name.as_str());
-            if let Some(is) = after.get(name).filter(|is| *is != was && is_setting) {
-                differences.push(format!("{name}: {was} and {is}"));
+            if let Some(new) = after.get(name).filter(|new| *new != old && is_setting) {
+                differences.push(format!("{name}: {old} and {new}"));
             }
         }
     }
     differences
 }
 
-/// Every number of a report by its path.
+/// Returns every metric in a report, keyed by its path.
 fn numbers(report: &Value) -> BTreeMap<String, f64> {
     let mut found = BTreeMap::new();
-    let mut open: Vec<(String, &Value)> = report
+    let mut pending: Vec<(String, &Value)> = report
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(name, _)| !NOT_FIGURES.contains(&name.as_str()))
+        .filter(|(name, _)| !METADATA_SECTIONS.contains(&name.as_str()))
         .map(|(name, value)| (name.clone(), value))
         .collect();
-    while let Some((path, value)) = open.pop() {
+    while let Some((path, value)) = pending.pop() {
         match value {
             Value::Number(number) => {
                 found.extend(number.as_f64().map(|number| (path, number)));
             }
             Value::Object(fields) => {
-                open.extend(fields.iter().map(|(name, value)| (format!("{path}.{name}"), value)));
+                pending.extend(fields.iter().map(|(name, value)| (format!("{path}.{name}"), value)));
             }
             _ => {}
         }
@@ -102,17 +105,17 @@ fn numbers(report: &Value) -> BTreeMap<String, f64> {
     found
 }
 
-fn shown(number: f64) -> String {
+fn format_number(number: f64) -> String {
     if number.fract() == 0.0 { format!("{number:.0}") } else { format!("{number:.3}") }
 }
 
-fn change(was: f64, is: f64) -> String {
-    if was == is {
+fn change(old: f64, new: f64) -> String {
+    if old == new {
         "=".to_owned()
-    } else if was == 0.0 {
+    } else if old == 0.0 {
         "from 0".to_owned()
     } else {
-        format!("{:+.1} %", 100.0 * (is - was) / was.abs())
+        format!("{:+.1} %", 100.0 * (new - old) / old.abs())
     }
 }
 
@@ -123,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_compared_by_their_path() {
+    fn compares_metrics_by_path() {
         let before = json!({ "about": { "cores": 2 }, "figures": { "all": { "p99_ms": 10.0, "failed": 0, "ok": 7 } } });
         let after =
             json!({ "about": { "cores": 4 }, "figures": { "all": { "p99_ms": 7.5, "failed": 3, "ok": 7, "new": 1 } } });

@@ -1,16 +1,14 @@
-//! Sends requests when they are due and keeps a record of each.
+//! The load generator: sends requests on schedule and records each one.
 //!
-//! Each source is one client, alone or with others, on as many connections as it needs, and has two threads of its own,
-//! as if it were a program of its own: else one that reads much would keep the others from their answers, and its own
-//! slowness would be measured as theirs. One sleeps until the next request of the schedule is due and hands it over,
-//! the other sends and reads. When that one is behind, a request is sent late, but it keeps the time at which it was
-//! due: a stall is measured, not hidden. Each source has a bound on its requests under way; what is due beyond it is
-//! recorded as unissued.
+//! Each source acts as one client, or shares a client with other sources, and opens as many connections as it needs. It
+//! has two threads of its own, so that a source that reads large results does not inflate the latency of the others.
+//! One thread sleeps until the next request is due and passes it to the other, which sends it and reads the result. If
+//! that thread falls behind, the request is sent late but keeps its due time, so stalls are measured instead of hidden.
+//! Each source limits its requests in flight, and records any excess as unissued.
 //!
-//! The threads ask the system not to be kept waiting by threads that compute, as those of nodes do that serve
-//! connections ([`begin_to_serve`]): what a busy core does to a client is not the overlay's latency. And they take
-//! little of the cores that they share with what is measured: a request passes from one thread to the other once, and
-//! what a source has to send within [`TOGETHER`] it sends together.
+//! Like a node's I/O threads, these threads request short time slices ([`init_io_thread`]), so that client-side
+//! scheduling delays do not count as cluster latency. They also use little of the cores that they share with the
+//! cluster: each request crosses threads once, and requests that are due within [`BATCH_WINDOW`] are sent together.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -28,55 +26,55 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::request::{Manner, MixQuery, RequestOutcome, send};
-use crate::node::begin_to_serve;
+use super::request::{MixQuery, RequestOutcome, SendOptions, send};
+use crate::node::init_io_thread;
 
-/// From the start to the first request: the threads are running by then.
-const LEAD: Duration = Duration::from_millis(20);
-/// A source whose requests are due at shorter distances sends some of them so much late at the most. Their latency
-/// counts from when they were due. To wake up for each of thousands a second would take most of a core.
-const TOGETHER: Duration = Duration::from_millis(1);
-/// Requests on one connection: below the number of streams that a node accepts on one, with room for their ends.
-const PER_CONNECTION: usize = 100;
+/// The delay before the first request, which gives the threads time to start.
+const STARTUP_DELAY: Duration = Duration::from_millis(20);
+/// The window within which due requests are sent together, and so the maximum delay that batching adds. Latency still
+/// counts from the due time. Waking for each of thousands of requests per second would use most of a core.
+const BATCH_WINDOW: Duration = Duration::from_millis(1);
+/// The maximum number of requests per connection. It is below a node's stream limit, with a margin for closing streams.
+const REQUESTS_PER_CONNECTION_MAX: usize = 100;
 
-/// Requests of one kind of sender.
+/// A stream of requests with one schedule and one mix of teams and queries.
 pub struct RequestSource {
-    /// Sources of the same number are one client.
+    /// Sources with the same number act as one client.
     pub client: usize,
     pub timing: Timing,
     pub teams: WeightedChoice<Option<Team>>,
-    pub questions: WeightedChoice<Arc<MixQuery>>,
-    pub manner: Manner,
-    /// Requests under way at the most.
+    pub queries: WeightedChoice<Arc<MixQuery>>,
+    pub options: SendOptions,
+    /// The maximum number of requests in flight.
     pub outstanding_max: usize,
 }
 
 /// A run of several sources.
 pub struct LoadRun {
-    /// Stands in each record.
+    /// The name stored in each record.
     pub name: Arc<str>,
     pub sources: Vec<RequestSource>,
-    /// What is due before is not measured.
+    /// Requests that are due during this initial period are not measured.
     pub warm_up: Duration,
-    /// How long answers are waited for after the last source has ended.
+    /// How long to wait for results after the last source has finished.
     pub grace: Duration,
     pub seed: u64,
 }
 
-/// Says when somebody has had enough: then it is true.
-pub type Enough = watch::Receiver<bool>;
+/// A signal that becomes true when the run should stop early.
+pub type StopSignal = watch::Receiver<bool>;
 
-/// Runs it against a Leader. Dropping the future ends every request.
+/// Runs the load against a Leader. Dropping the future cancels all requests.
 pub async fn run(run: LoadRun, address: &str, board: &Arc<Board>) -> Vec<Record> {
-    let (_never, enough) = watch::channel(false);
-    run_until(run, address, board, enough).await
+    let (_never, stop) = watch::channel(false);
+    run_until(run, address, board, stop).await
 }
 
-/// The same until somebody has had enough: then the records are of what has ended, and of what is under way.
-pub async fn run_until(run: LoadRun, address: &str, board: &Arc<Board>, mut enough: Enough) -> Vec<Record> {
-    let origin = Instant::now() + LEAD;
+/// Like [`run`], but returns early when `stop` becomes true. The records then cover finished and in-flight requests.
+pub async fn run_until(run: LoadRun, address: &str, board: &Arc<Board>, mut stop: StopSignal) -> Vec<Record> {
+    let origin = Instant::now() + STARTUP_DELAY;
     let last = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();
-    // Closed loops that end by their number have no other end.
+    // A closed loop with a fixed number of requests has no time limit.
     let end = origin.checked_add(last.saturating_add(run.grace));
     let (clock, seed) = (RunClock { name: run.name, origin, measured: origin + run.warm_up }, run.seed);
     let mut clients: HashMap<usize, Client> = HashMap::new();
@@ -93,22 +91,22 @@ pub async fn run_until(run: LoadRun, address: &str, board: &Arc<Board>, mut enou
     };
     let ended_or_late = async {
         match end {
-            // What has not ended by then never does.
+            // Requests that have not finished by then are recorded as open.
             Some(end) => drop(tokio::time::timeout_at(end.into(), all_ended).await),
             None => all_ended.await,
         }
     };
     tokio::select! {
         () = ended_or_late => {}
-        // Without an error: the other end lives as long as this run may be ended.
-        Ok(_) = enough.wait_for(|enough| *enough) => {}
+        // An error means that the sender was dropped, so the run can no longer be stopped early.
+        Ok(_) = stop.wait_for(|stopped| *stopped) => {}
     }
     let mut records: Vec<Record> = senders.0.iter().flat_map(|sender| sender.take_records()).collect();
     records.sort_by_key(|record| record.due_us);
     records
 }
 
-/// Ends what is under way when it is dropped.
+/// Cancels all in-flight requests when dropped.
 struct Senders(Vec<Arc<Sender>>);
 
 impl Drop for Senders {
@@ -119,7 +117,7 @@ impl Drop for Senders {
     }
 }
 
-/// What the times of records are told by.
+/// The time base of a run's records.
 #[derive(Clone)]
 struct RunClock {
     name: Arc<str>,
@@ -136,16 +134,16 @@ impl RunClock {
     }
 }
 
-/// A source at work.
+/// A running source.
 struct Sender {
     source: RequestSource,
     times: RunClock,
-    /// Where it sends and reads.
+    /// The runtime that sends requests and reads results.
     handle: Handle,
     clients: Vec<Client>,
     board: Arc<Board>,
     state: Mutex<GeneratorState>,
-    /// Told when the last request has ended.
+    /// Notified when the last request has finished.
     done: Notify,
     is_stopped: AtomicBool,
 }
@@ -153,20 +151,20 @@ struct Sender {
 struct GeneratorState {
     random: Rng,
     issued: u64,
-    under_way: HashMap<u64, UnderWay>,
-    /// Requests under way on each connection.
+    in_flight: HashMap<u64, InFlightRequest>,
+    /// The number of requests in flight on each connection.
     on_connection: Vec<usize>,
     tasks: JoinSet<()>,
     records: Vec<Record>,
-    /// Whether more are to come from the schedule.
+    /// Whether the schedule has more requests.
     is_pacing: bool,
-    /// When that was due which the other thread was told to issue and has not issued yet.
-    handed_over: VecDeque<Duration>,
-    /// Dropped, it ends the thread that sends.
+    /// The due times of requests that the sending thread has yet to issue.
+    pending: VecDeque<Duration>,
+    /// Dropping this stops the sending thread.
     _end: oneshot::Sender<()>,
 }
 
-struct UnderWay {
+struct InFlightRequest {
     team: Arc<str>,
     kind: Arc<str>,
     due: Duration,
@@ -182,26 +180,26 @@ impl Sender {
         client: &Client,
         board: Arc<Board>,
     ) -> Arc<Sender> {
-        let at_once = match source.timing.pace {
-            Pace::Closed { at_once, .. } => at_once,
+        let concurrency = match source.timing.pace {
+            Pace::Closed { concurrency, .. } => concurrency,
             _ => source.outstanding_max,
         };
-        let connections = at_once.div_ceil(PER_CONNECTION).max(1);
+        let connections = concurrency.div_ceil(REQUESTS_PER_CONNECTION_MAX).max(1);
         let (end, ended) = oneshot::channel();
         let handle = sending_thread(ended).unwrap_or_else(Handle::current);
         let clients = {
-            let _clients_live_there = handle.enter();
-            (0..connections).map(|_| client.on_another_connection()).collect()
+            let _runtime_guard = handle.enter();
+            (0..connections).map(|_| client.with_new_connection()).collect()
         };
         let state = GeneratorState {
             random,
             issued: 0,
-            under_way: HashMap::new(),
+            in_flight: HashMap::new(),
             on_connection: vec![0; connections],
             tasks: JoinSet::new(),
             records: Vec::new(),
             is_pacing: true,
-            handed_over: VecDeque::new(),
+            pending: VecDeque::new(),
             _end: end,
         };
         let (state, done, is_stopped) = (Mutex::new(state), Notify::new(), AtomicBool::new(false));
@@ -219,18 +217,18 @@ impl Sender {
         self.is_stopped.load(Ordering::Acquire)
     }
 
-    /// Issues what the schedule says, when it says so; of a closed loop the first requests, which all begin with the
-    /// run.
+    /// Dispatches requests according to the schedule. For a closed loop, dispatches the initial requests at the start.
     fn pace(self: &Arc<Self>, schedule: Schedule) {
-        begin_to_serve();
+        init_io_thread();
         let origin = self.times.origin;
         let sleep_until = |time: Duration| {
             std::thread::sleep((origin + time).saturating_duration_since(Instant::now()));
         };
-        if let Pace::Closed { at_once, requests } = self.source.timing.pace {
+        if let Pace::Closed { concurrency, requests } = self.source.timing.pace {
             sleep_until(Duration::ZERO);
-            let count = requests.map_or(at_once, |requests| at_once.min(usize::try_from(requests).unwrap_or(at_once)));
-            self.hand_over(std::iter::repeat_n(origin.elapsed(), count));
+            let count = requests
+                .map_or(concurrency, |requests| concurrency.min(usize::try_from(requests).unwrap_or(concurrency)));
+            self.dispatch(std::iter::repeat_n(origin.elapsed(), count));
         }
         let mut schedule = schedule.peekable();
         let mut not_before = Duration::ZERO;
@@ -240,39 +238,38 @@ impl Sender {
                 return;
             }
             let now = origin.elapsed();
-            self.hand_over(std::iter::from_fn(|| schedule.next_if(|due| *due <= now)));
-            not_before = now + TOGETHER;
+            self.dispatch(std::iter::from_fn(|| schedule.next_if(|due| *due <= now)));
+            not_before = now + BATCH_WINDOW;
         }
         let mut state = self.state();
         state.is_pacing = false;
-        self.tell_if_done(&state);
+        self.notify_if_done(&state);
     }
 
-    /// Has the thread that sends issue what is due. All of it at once: it is woken once then, and what it sends
-    /// together goes out together.
-    fn hand_over(self: &Arc<Self>, due: impl Iterator<Item = Duration>) {
-        let is_told = {
+    /// Passes due requests to the sending thread as a batch, so that it wakes once and sends them together.
+    fn dispatch(self: &Arc<Self>, due: impl Iterator<Item = Duration>) {
+        let is_scheduled = {
             let mut state = self.state();
-            let is_told = !state.handed_over.is_empty();
-            state.handed_over.extend(due);
-            is_told
+            let is_scheduled = !state.pending.is_empty();
+            state.pending.extend(due);
+            is_scheduled
         };
-        if is_told {
+        if is_scheduled {
             return;
         }
         let sender = Arc::clone(self);
         self.handle.spawn(async move {
             let mut state = sender.state();
             while !sender.is_stopped()
-                && let Some(due) = state.handed_over.pop_front()
+                && let Some(due) = state.pending.pop_front()
             {
                 sender.issue(&mut state, due);
             }
-            sender.tell_if_done(&state);
+            sender.notify_if_done(&state);
         });
     }
 
-    fn next_of_loop(self: &Arc<Self>, state: &mut GeneratorState) {
+    fn continue_closed_loop(self: &Arc<Self>, state: &mut GeneratorState) {
         let Timing { pace: Pace::Closed { requests, .. }, until, .. } = self.source.timing else { return };
         let now = self.times.origin.elapsed();
         if now < until && !self.is_stopped() && requests.is_none_or(|requests| state.issued < requests) {
@@ -280,109 +277,108 @@ impl Sender {
         }
     }
 
-    /// What is asked next, for whom.
+    /// Chooses the team and query of the next request.
     fn choose(
         &self,
         state: &mut GeneratorState,
         due: Duration,
         start: Instant,
-    ) -> (Option<Team>, Arc<MixQuery>, UnderWay) {
+    ) -> (Option<Team>, Arc<MixQuery>, InFlightRequest) {
         let team = self.source.teams.choose(&mut state.random).clone();
-        let question = Arc::clone(self.source.questions.choose(&mut state.random));
-        let named = team.as_ref().map_or("none", Team::as_str).into();
-        let under_way = UnderWay { team: named, kind: Arc::clone(&question.name), due, start };
-        (team, question, under_way)
+        let query = Arc::clone(self.source.queries.choose(&mut state.random));
+        let team_name = team.as_ref().map_or("none", Team::as_str).into();
+        let request = InFlightRequest { team: team_name, kind: Arc::clone(&query.name), due, start };
+        (team, query, request)
     }
 
-    fn not_issued(&self, state: &mut GeneratorState, under_way: &UnderWay, why: &str) {
-        let record = self.record(under_way, under_way.start, Status::Unissued);
-        self.board.add(&record, Some(why));
+    fn record_unissued(&self, state: &mut GeneratorState, request: &InFlightRequest, cause: &str) {
+        let record = self.record(request, request.start, Status::Unissued);
+        self.board.add(&record, Some(cause));
         state.records.push(record);
     }
 
     fn issue(self: &Arc<Self>, state: &mut GeneratorState, due: Duration) {
         let start = Instant::now();
-        let (team, question, under_way) = self.choose(state, due, start);
-        let free = state.on_connection.iter().position(|requests| *requests < PER_CONNECTION);
-        let free = free.filter(|_| state.under_way.len() < self.source.outstanding_max);
+        let (team, query, in_flight) = self.choose(state, due, start);
+        let free = state.on_connection.iter().position(|requests| *requests < REQUESTS_PER_CONNECTION_MAX);
+        let free = free.filter(|_| state.in_flight.len() < self.source.outstanding_max);
         let Some(connection) = free else {
-            self.not_issued(state, &under_way, "the generator's bound on requests under way");
+            self.record_unissued(state, &in_flight, "the generator reached its limit on requests in flight");
             return;
         };
         let id = state.issued;
         state.issued += 1;
         state.on_connection[connection] += 1;
-        state.under_way.insert(id, under_way);
+        state.in_flight.insert(id, in_flight);
         while state.tasks.try_join_next().is_some() {}
-        let request = Request { sender: Arc::clone(self), id, connection, sent: None };
-        let (client, manner) = (self.clients[connection].clone(), self.source.manner);
-        let sending = async move { request.answered(send(&client, &question, team, manner).await) };
+        let request = Request { sender: Arc::clone(self), id, connection, outcome: None };
+        let (client, options) = (self.clients[connection].clone(), self.source.options);
+        let sending = async move { request.complete(send(&client, &query, team, options).await) };
         state.tasks.spawn_on(sending, &self.handle);
     }
 
-    fn request_ended(self: &Arc<Self>, id: u64, connection: usize, sent: Option<RequestOutcome>) {
+    fn request_ended(self: &Arc<Self>, id: u64, connection: usize, outcome: Option<RequestOutcome>) {
         let mut state = self.state();
         state.on_connection[connection] -= 1;
-        // A request whose task panicked, or was stopped, has no answer; it stays open in the records.
-        if let Some(sent) = sent
-            && let Some(under_way) = state.under_way.remove(&id)
+        // A request whose task panicked or was cancelled has no outcome, and is recorded as open.
+        if let Some(outcome) = outcome
+            && let Some(request) = state.in_flight.remove(&id)
         {
-            let mut record = self.record(&under_way, sent.end, sent.status);
-            record.run_us = sent.run.as_micros() as u64;
-            (record.rows, record.bytes, record.tries) = (sent.rows, sent.bytes, sent.tries);
-            self.board.add(&record, sent.why.as_deref());
+            let mut record = self.record(&request, outcome.end, outcome.status);
+            record.run_us = outcome.run.as_micros() as u64;
+            (record.rows, record.bytes, record.tries) = (outcome.rows, outcome.bytes, outcome.tries);
+            self.board.add(&record, outcome.error.as_deref());
             state.records.push(record);
         }
-        // In one step with the end of the last: between the two it would look as if all were done.
-        self.next_of_loop(&mut state);
-        self.tell_if_done(&state);
+        // Issue the next request under the same lock; otherwise the source would briefly appear finished.
+        self.continue_closed_loop(&mut state);
+        self.notify_if_done(&state);
     }
 
-    fn tell_if_done(&self, state: &GeneratorState) {
-        if !state.is_pacing && state.handed_over.is_empty() && state.on_connection.iter().all(|requests| *requests == 0)
-        {
+    fn notify_if_done(&self, state: &GeneratorState) {
+        if !state.is_pacing && state.pending.is_empty() && state.on_connection.iter().all(|requests| *requests == 0) {
             self.done.notify_one();
         }
     }
 
-    /// Waits until all its requests have been issued and have ended.
+    /// Waits until all of the source's requests have been issued and have finished.
     async fn ended(&self) {
         self.done.notified().await;
     }
 
-    /// The records, with what is still open, and what the thread that sends did not come to.
+    /// Takes the records, including those of requests that are still in flight or were never issued.
     fn take_records(&self) -> Vec<Record> {
         let mut state = self.state();
         let now = Instant::now();
-        while let Some(due) = state.handed_over.pop_front() {
-            let (_, _, under_way) = self.choose(&mut state, due, now);
-            self.not_issued(&mut state, &under_way, "the generator was behind");
+        while let Some(due) = state.pending.pop_front() {
+            let (_, _, request) = self.choose(&mut state, due, now);
+            self.record_unissued(&mut state, &request, "the generator fell behind its schedule");
         }
-        let open: Vec<UnderWay> = state.under_way.drain().map(|(_, under_way)| under_way).collect();
-        for under_way in open {
-            let record = self.record(&under_way, now, Status::Open);
+        let open: Vec<InFlightRequest> = state.in_flight.drain().map(|(_, request)| request).collect();
+        for request in open {
+            let record = self.record(&request, now, Status::Open);
             self.board.add(&record, None);
             state.records.push(record);
         }
         std::mem::take(&mut state.records)
     }
 
-    /// Ends what is under way, and issues nothing any more.
+    /// Cancels the requests in flight and stops issuing new ones.
     fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
-        // Taken out: a task that ends asks for the state.
+        // Drop the tasks outside the lock, because a task locks the state when it ends.
         let tasks = std::mem::take(&mut self.state().tasks);
         drop(tasks);
     }
 
-    fn record(&self, under_way: &UnderWay, end: Instant, status: Status) -> Record {
+    fn record(&self, request: &InFlightRequest, end: Instant, status: Status) -> Record {
         let times = &self.times;
         Record {
             run: Arc::clone(&times.name),
-            team: Arc::clone(&under_way.team),
-            kind: Arc::clone(&under_way.kind),
-            due_us: times.micros(times.origin + under_way.due),
-            start_us: times.micros(under_way.start),
+            team: Arc::clone(&request.team),
+            kind: Arc::clone(&request.kind),
+            due_us: times.micros(times.origin + request.due),
+            start_us: times.micros(request.start),
             end_us: times.micros(end),
             run_us: 0,
             rows: 0,
@@ -393,33 +389,33 @@ impl Sender {
     }
 }
 
-/// A request under way; however its task ends, the sender is told.
+/// An in-flight request, which notifies its sender however its task ends.
 struct Request {
     sender: Arc<Sender>,
     id: u64,
     connection: usize,
-    sent: Option<RequestOutcome>,
+    outcome: Option<RequestOutcome>,
 }
 
 impl Request {
-    fn answered(mut self, sent: RequestOutcome) {
-        self.sent = Some(sent);
+    fn complete(mut self, outcome: RequestOutcome) {
+        self.outcome = Some(outcome);
     }
 }
 
 impl Drop for Request {
     fn drop(&mut self) {
-        self.sender.request_ended(self.id, self.connection, self.sent.take());
+        self.sender.request_ended(self.id, self.connection, self.outcome.take());
     }
 }
 
-/// A runtime on a thread of its own; none where no thread can be had: then all sources share one.
+/// Starts a runtime on a new thread. Returns `None` if that fails, in which case the sources share the current runtime.
 fn sending_thread(ended: oneshot::Receiver<()>) -> Option<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let handle = runtime.handle().clone();
     let run = move || {
-        begin_to_serve();
-        // Ended by a word or by the sender's end, alike.
+        init_io_thread();
+        // Stop on either a message or the drop of the sender.
         let _ = runtime.block_on(ended);
     };
     std::thread::Builder::new().name("load".to_owned()).spawn(run).ok()?;

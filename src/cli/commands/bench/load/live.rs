@@ -1,5 +1,5 @@
-//! What is shown while a load runs: a view of the nodes and figures at a terminal, else a line now and then. It looks
-//! from a thread of its own, so that the generator need not wait for it, and goes to stderr.
+//! Progress display for a running load: a view of nodes and metrics on a terminal, or periodic lines otherwise. It
+//! polls from its own thread, so that it does not delay the generator, and writes to stderr.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
-use overlay_bench::board::{Board, Shown};
+use overlay_bench::board::{Board, BoardSnapshot};
 use overlay_bench::latency::Latencies;
 use overlay_client::Client;
 use overlay_core::api::metrics::Metrics;
@@ -22,54 +22,54 @@ use overlay_transport::services::LogRequest;
 
 use crate::cli::output::table::{TextTable, grouped};
 
-const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Of each node's log.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of log lines shown per node.
 const LOG_LINES: u32 = 2;
-/// Columns of a log line that are shown.
+/// The maximum width of a displayed log line.
 const LOG_COLUMNS: usize = 110;
 
-/// One look at everything.
+/// The data for one update of the display.
 pub struct LiveSnapshot {
     pub elapsed: Duration,
-    pub shown: Shown,
-    /// The Leader's view; none if it did not answer.
+    pub progress: BoardSnapshot,
+    /// The Leader's view, or `None` if it did not respond.
     pub status: Option<NodeStatus>,
     pub metrics: BTreeMap<String, Metrics>,
     /// The last lines of each node's log.
     pub logs: BTreeMap<String, Vec<String>>,
 }
 
-/// A view that ends with this value.
-pub struct Live {
+/// A live display that stops when dropped.
+pub struct LiveDisplay {
     end: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Live {
-    /// Begins to look.
-    pub fn start(leader: &str, key: ClusterKey, board: Arc<Board>, interval: Duration) -> Live {
+impl LiveDisplay {
+    /// Starts the display.
+    pub fn start(leader: &str, key: ClusterKey, board: Arc<Board>, interval: Duration) -> LiveDisplay {
         let (end, ended) = channel();
         let leader = leader.to_owned();
         let thread = std::thread::spawn(move || {
-            // Without a runtime there is nothing to see; the load runs all the same.
+            // Without a runtime there is no display, but the load still runs.
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-            let (begun, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
+            let (started, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
             while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(interval) {
                 let text = if is_terminal {
-                    let look = runtime.block_on(look(&leader, &key, &board, begun.elapsed()));
-                    // Back to the corner, and nothing left of the view before.
-                    format!("\x1b[H\x1b[J{}", render(&look))
+                    let current = runtime.block_on(take_snapshot(&leader, &key, &board, started.elapsed()));
+                    // Move the cursor home and clear the screen.
+                    format!("\x1b[H\x1b[J{}", render(&current))
                 } else {
-                    line(begun.elapsed(), &board.look())
+                    line(started.elapsed(), &board.snapshot())
                 };
                 let _ = std::io::stderr().write_all(text.as_bytes());
             }
         });
-        Live { end: Some(end), thread: Some(thread) }
+        LiveDisplay { end: Some(end), thread: Some(thread) }
     }
 }
 
-impl Drop for Live {
+impl Drop for LiveDisplay {
     fn drop(&mut self) {
         self.end = None;
         if let Some(thread) = self.thread.take() {
@@ -78,58 +78,58 @@ impl Drop for Live {
     }
 }
 
-async fn look(leader: &str, key: &ClusterKey, board: &Board, elapsed: Duration) -> LiveSnapshot {
-    let status = Client::new(leader).status(LOOK_TIMEOUT).await.ok();
+async fn take_snapshot(leader: &str, key: &ClusterKey, board: &Board, elapsed: Duration) -> LiveSnapshot {
+    let status = Client::new(leader).status(POLL_TIMEOUT).await.ok();
     let members = status.iter().flat_map(|status| &status.members);
-    let asked = members.map(|member| async {
-        let metrics = Client::new(&member.address).metrics(LOOK_TIMEOUT).await.ok()?;
+    let requests = members.map(|member| async {
+        let metrics = Client::new(&member.address).metrics(POLL_TIMEOUT).await.ok()?;
         Some((member.process_id.to_string(), metrics))
     });
-    let metrics = join_all(asked).await.into_iter().flatten().collect();
-    let asked = status.iter().flat_map(|status| &status.members).map(|member| async {
+    let metrics = join_all(requests).await.into_iter().flatten().collect();
+    let requests = status.iter().flat_map(|status| &status.members).map(|member| async {
         let lines = last_lines(member, key).await;
         (!lines.is_empty()).then(|| (member.process_id.to_string(), lines))
     });
-    let logs = join_all(asked).await.into_iter().flatten().collect();
-    LiveSnapshot { elapsed, shown: board.look(), status, metrics, logs }
+    let logs = join_all(requests).await.into_iter().flatten().collect();
+    LiveSnapshot { elapsed, progress: board.snapshot(), status, metrics, logs }
 }
 
-/// The end of a node's log, wherever it runs; nothing if it does not tell.
+/// Fetches the last lines of a node's log. Returns no lines if the request fails.
 async fn last_lines(member: &MemberStatus, key: &ClusterKey) -> Vec<String> {
     let client = Client::new(&member.address).with_key(key.clone());
-    let asked = LogRequest { node: member.process_id.clone(), lines: LOG_LINES, follow: false };
-    let Ok(mut stream) = client.node().logs(asked, LOOK_TIMEOUT).await else { return Vec::new() };
+    let request = LogRequest { node: member.process_id.clone(), lines: LOG_LINES, follow: false };
+    let Ok(mut stream) = client.node().logs(request, POLL_TIMEOUT).await else { return Vec::new() };
     let mut lines = Vec::new();
-    while let Ok(Some(Ok(more))) = tokio::time::timeout(LOOK_TIMEOUT, stream.next()).await {
-        lines.extend(more.iter().map(|line| plain(line)));
+    while let Ok(Some(Ok(more))) = tokio::time::timeout(POLL_TIMEOUT, stream.next()).await {
+        lines.extend(more.iter().map(|line| sanitize(line)));
     }
     lines
 }
 
-/// A line without what would move a terminal's cursor.
-fn plain(line: &str) -> String {
+/// Removes control characters from a line and truncates it.
+fn sanitize(line: &str) -> String {
     line.chars().filter(|c| !c.is_control()).take(LOG_COLUMNS).collect()
 }
 
-/// One line for who is no terminal.
-fn line(elapsed: Duration, shown: &Shown) -> String {
-    let latencies: Latencies = shown.latencies_ms.iter().copied().collect();
+/// Formats one progress line, for output that is not a terminal.
+fn line(elapsed: Duration, progress: &BoardSnapshot) -> String {
+    let latencies: Latencies = progress.latencies_ms.iter().copied().collect();
     format!(
-        "{:.1} s: {}, {} ok, {} refused, {} failed; p50 {:.1} ms, p99 {:.1} ms\n",
+        "{:.1} s: {}, {} ok, {} rejected, {} failed; p50 {:.1} ms, p99 {:.1} ms\n",
         elapsed.as_secs_f64(),
-        plural(shown.total, "request"),
-        shown.ok,
-        shown.refused,
-        shown.failed,
+        plural(progress.total, "request"),
+        progress.ok,
+        progress.refused,
+        progress.failed,
         latencies.percentile(50.0),
         latencies.percentile(99.0)
     )
 }
 
-/// The view.
-pub fn render(look: &LiveSnapshot) -> String {
+/// Renders the terminal view.
+pub fn render(snapshot: &LiveSnapshot) -> String {
     let mut text = String::new();
-    let members: &[MemberStatus] = look.status.as_ref().map_or(&[], |status| &status.members);
+    let members: &[MemberStatus] = snapshot.status.as_ref().map_or(&[], |status| &status.members);
     let mut table = TextTable::new(&[
         "id",
         "role",
@@ -143,11 +143,11 @@ pub fn render(look: &LiveSnapshot) -> String {
         "",
     ]);
     for member in members {
-        let metrics = look.metrics.get(member.process_id.as_str());
-        let number = |of: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), of);
+        let metrics = snapshot.metrics.get(member.process_id.as_str());
+        let number = |format_metric: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), format_metric);
         let is_busy = metrics.is_some_and(|metrics| metrics.active_requests > 0 || metrics.scans_running > 0);
         let state = match (metrics, is_busy) {
-            (None, _) => "✗ does not answer".to_owned(),
+            (None, _) => "✗ not responding".to_owned(),
             (Some(_), true) => "→ processing".to_owned(),
             (Some(_), false) if member.state == "ready" => "✓ ready".to_owned(),
             (Some(_), false) => member.state.clone(),
@@ -167,21 +167,21 @@ pub fn render(look: &LiveSnapshot) -> String {
     }
     text += &table.render();
     if members.is_empty() {
-        text += "the Leader does not answer\n";
+        text += "the Leader is not responding\n";
     }
 
-    let shown = &look.shown;
-    let latencies: Latencies = shown.latencies_ms.iter().copied().collect();
-    let seconds = look.elapsed.as_secs_f64().max(1e-9);
-    let success = 100.0 * shown.ok as f64 / shown.total.max(1) as f64;
+    let progress = &snapshot.progress;
+    let latencies: Latencies = progress.latencies_ms.iter().copied().collect();
+    let seconds = snapshot.elapsed.as_secs_f64().max(1e-9);
+    let success = 100.0 * progress.ok as f64 / progress.total.max(1) as f64;
     // Writing to a string does not fail.
     let _ = writeln!(
         text,
-        "\n{seconds:.0} s: {}, {} ok, {} failed, {} refused, {success:.1} % success",
-        plural(grouped(shown.total), "request"),
-        grouped(shown.ok),
-        grouped(shown.failed),
-        grouped(shown.refused)
+        "\n{seconds:.0} s: {}, {} ok, {} failed, {} rejected, {success:.1} % success",
+        plural(grouped(progress.total), "request"),
+        grouped(progress.ok),
+        grouped(progress.failed),
+        grouped(progress.refused)
     );
     let _ = writeln!(
         text,
@@ -191,8 +191,8 @@ pub fn render(look: &LiveSnapshot) -> String {
         latencies.percentile(95.0),
         latencies.percentile(99.0),
         latencies.max(),
-        shown.ok as f64 / seconds,
-        grouped(shown.rows),
+        progress.ok as f64 / seconds,
+        grouped(progress.rows),
     );
 
     let mut hosts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -203,15 +203,15 @@ pub fn render(look: &LiveSnapshot) -> String {
     }
     let all: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
-        let part = 100.0 * rows as f64 / all.max(1) as f64;
+        let percent = 100.0 * rows as f64 / all.max(1) as f64;
         let _ = writeln!(
             text,
-            "data on {host}: {}, {}, {part:.0} %",
+            "data on {host}: {}, {}, {percent:.0} %",
             plural(partitions, "partition"),
             plural(grouped(rows), "row")
         );
     }
-    for (id, lines) in &look.logs {
+    for (id, lines) in &snapshot.logs {
         for line in lines {
             let _ = writeln!(text, "{id}: {line}");
         }
@@ -219,7 +219,7 @@ pub fn render(look: &LiveSnapshot) -> String {
     text
 }
 
-/// The address without its port.
+/// Returns a member's address without the port.
 fn host(member: &MemberStatus) -> &str {
     member.address.rsplit_once(':').map_or(member.address.as_str(), |(host, _)| host)
 }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_tells_nodes_figures_and_data() {
+    fn view_shows_nodes_metrics_and_data() {
         let status = NodeStatus {
             process_id: NodeId::from("A"),
             role: Role::Leader,
@@ -282,22 +282,22 @@ mod tests {
             left_out: Vec::new(),
         };
         let busy = Metrics { active_requests: 2, queue_size: 5, avg_processing_time_ms: 1.25, ..Metrics::default() };
-        let look = LiveSnapshot {
+        let snapshot = LiveSnapshot {
             elapsed: Duration::from_secs(10),
-            shown: Shown {
+            progress: BoardSnapshot {
                 total: 40,
                 ok: 30,
                 refused: 10,
                 rows: 3000,
                 latencies_ms: [5.0, 7.0].into(),
-                ..Shown::default()
+                ..BoardSnapshot::default()
             },
             status: Some(status),
             metrics: [("C".to_owned(), busy), ("D".to_owned(), Metrics::default())].into(),
             logs: [("C".to_owned(), vec!["serving".to_owned()])].into(),
         };
-        let text = render(&look);
-        let has = |words: &str| assert!(text.contains(words), "{words:?} is not in\n{text}");
+        let text = render(&snapshot);
+        let has = |expected: &str| assert!(text.contains(expected), "{expected:?} is not in\n{text}");
         let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
         assert!(line("D").ends_with("✓ ready"), "{text}");
@@ -307,13 +307,13 @@ mod tests {
         has("data on 10.0.0.1: 6 partitions, 300 rows, 30 %");
         has("data on 10.0.0.2: 3 partitions, 700 rows, 70 %");
         has("C: serving");
-        let silent = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..look };
+        let silent = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..snapshot };
         assert!(render(&silent).contains("the Leader does not answer"));
     }
 
     #[test]
-    fn a_log_cannot_move_the_cursor() {
-        assert_eq!(plain("\x1b[2Jtwo\x07"), "[2Jtwo");
-        assert_eq!(plain(&"x".repeat(9000)).len(), LOG_COLUMNS);
+    fn strips_control_characters_from_logs() {
+        assert_eq!(sanitize("\x1b[2Jtwo\x07"), "[2Jtwo");
+        assert_eq!(sanitize(&"x".repeat(9000)).len(), LOG_COLUMNS);
     }
 }

@@ -1,35 +1,36 @@
-//! What processes took of the machine, where the system tells.
+//! Measures the CPU usage of processes, on systems that report it.
 
 use std::time::{Duration, Instant};
 
 use crate::node::runtime::os;
 
-/// The cores of this machine.
+/// Returns the number of cores of this machine.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The processor time of the generator and of the nodes over some time, as parts of one core.
+/// Measures the CPU usage of the generator and the nodes over a period, in cores.
 pub struct CpuMeter {
-    begun: Instant,
+    started: Instant,
     generator: Option<Duration>,
     nodes: Option<Duration>,
     pids: Vec<u32>,
 }
 
 impl CpuMeter {
-    /// Begins. The generator is this process.
+    /// Starts measuring this process, which is the generator, and the nodes with the given process ids.
     pub fn start(pids: Vec<u32>) -> CpuMeter {
-        let begun = Instant::now();
-        CpuMeter { begun, generator: os::cpu_time(std::process::id()), nodes: sum(&pids), pids }
+        let started = Instant::now();
+        CpuMeter { started, generator: os::cpu_time(std::process::id()), nodes: sum(&pids), pids }
     }
 
-    /// Cores that the generator and the nodes had on average since the start; none where it cannot be told.
+    /// Returns the average number of cores used by the generator and by the nodes since the start, or `None` if
+    /// unavailable.
     pub fn cores_used(&self) -> Option<(f64, f64)> {
-        let seconds = self.begun.elapsed().as_secs_f64();
-        let part =
+        let seconds = self.started.elapsed().as_secs_f64();
+        let average =
             |now: Option<Duration>, then: Option<Duration>| Some((now?.checked_sub(then?)?).as_secs_f64() / seconds);
-        Some((part(os::cpu_time(std::process::id()), self.generator)?, part(sum(&self.pids), self.nodes)?))
+        Some((average(os::cpu_time(std::process::id()), self.generator)?, average(sum(&self.pids), self.nodes)?))
     }
 }
 

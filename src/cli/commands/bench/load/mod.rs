@@ -1,10 +1,15 @@
-//! A load on a running Leader: what users would send, as many as asked for, measured from when each was due to its last
-//! chunk.
+//! Load testing against a running Leader. Latency is measured from each request's due time to its last chunk.
 //!
-//! The parts: [`overlay_bench::schedule`] says when requests are due, [`request`] sends one and judges its answer,
-//! [`generator`] drives both and keeps a [record](overlay_bench::record) of each; [`overlay_bench::figures`] and [`report`]
-//! say what they come to, [`live`] shows it meanwhile.
-//! Invariant: every request that was due is in the records once, however it ended.
+//! - [`arguments`]: the command-line arguments.
+//! - [`request`]: sends one request and checks its result.
+//! - [`generator`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
+//!   [record](overlay_bench::record) of each.
+//! - [`live`]: shows progress during the run.
+//! - [`machine`]: measures CPU usage.
+//! - [`report`]: presents the metrics from [`overlay_bench::figures`].
+//! - [`compare`](mod@compare): compares two reports.
+//!
+//! Invariant: every request that was due has exactly one record, however it ended.
 
 mod arguments;
 mod compare;
@@ -27,20 +32,20 @@ use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 use overlay_client::Client;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
-use crate::cli::arguments::Common;
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted};
 use crate::cli::output::cells;
 use crate::cli::output::table::{grouped, terminal_width};
 use crate::cli::target;
-use generator::{Enough, LoadRun, RequestSource};
-use live::Live;
+use generator::{LoadRun, RequestSource, StopSignal};
+use live::LiveDisplay;
 use report::LoadReport;
-use request::{Manner, MixQuery, send};
+use request::{MixQuery, SendOptions, send};
 
 pub use arguments::LoadArgs;
 pub use compare::CompareArgs;
@@ -49,57 +54,62 @@ pub use compare::run as compare;
 const REQUESTS: u64 = 100;
 const CONCURRENCY: u64 = 10;
 const DURATION: f64 = 10.0;
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `overlay bench` without a subcommand.
-pub fn run(common: &Common, arguments: &LoadArgs) -> Result<Exit, CliError> {
+/// Runs `overlay bench` without a subcommand.
+pub fn run(common: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> {
     if let (Some(rate), duration) = (arguments.rate, arguments.duration.unwrap_or(DURATION))
         && rate * (duration + arguments.warm_up) > arguments::REQUESTS_MAX as f64
     {
-        let most = grouped(arguments::REQUESTS_MAX);
-        return Err(CliError::new(Exit::USAGE, format!("that is more than {most} requests"))
-            .hint("a lower --rate, a shorter --duration, or several runs"));
+        let max = grouped(arguments::REQUESTS_MAX);
+        return Err(CliError::new(Exit::USAGE, format!("the run would exceed the limit of {max} requests"))
+            .hint("use a lower --rate or a shorter --duration, or split the load into several runs"));
     }
-    // One thread: the generator is to take as little of the machine as it can.
+    // Use one thread, so that the generator takes as little of the machine as possible.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "the program cannot start", &error))?;
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the async runtime", &error))?;
     let client = target::leader(common, &runtime)?;
-    // What is under way may end, however long that takes. Once more, and not even what there is is kept.
+    // The first interrupt stops the run and allows unlimited time to finish. A second one exits without a report.
     let interrupt = Interrupt::listen(Duration::MAX)?;
     runtime.block_on(async {
-        let (tell, enough) = watch::channel(false);
-        let mut measuring = pin!(measure(common, arguments, &client, enough));
+        let (stop_sender, stop) = watch::channel(false);
+        let mut measuring = pin!(measure(common, arguments, &client, stop));
         tokio::select! {
             done = &mut measuring => return done,
-            () = interrupt.heard() => tell.send_replace(true),
+            () = interrupt.wait() => stop_sender.send_replace(true),
         };
         measuring.await
     })
 }
 
-async fn measure(common: &Common, arguments: &LoadArgs, client: &Client, mut enough: Enough) -> Result<Exit, CliError> {
-    let mut questions = arguments.questions()?;
+async fn measure(
+    common: &GlobalArgs,
+    arguments: &LoadArgs,
+    client: &Client,
+    mut stop: StopSignal,
+) -> Result<Exit, CliError> {
+    let mut queries = arguments.queries()?;
     let teams = arguments.team_mix();
-    let manner = Manner {
+    let options = SendOptions {
         deadline: Duration::from_secs_f64(arguments.timeout),
         retry: arguments.retry,
         encoding: arguments.encoding,
     };
-    for question in questions.iter_mut().filter(|question| question.expected.is_none() && !question.allow_partial) {
+    for query in queries.iter_mut().filter(|query| query.expected.is_none() && !query.allow_partial) {
         let counted = tokio::select! {
-            counted = count(client, question, &teams, manner) => counted?,
-            _ = enough.wait_for(|enough| *enough) => return Err(interrupted()),
+            counted = expected_rows(client, query, &teams, options) => counted?,
+            _ = stop.wait_for(|stopped| *stopped) => return Err(interrupted()),
         };
-        question.expected = Some(counted);
+        query.expected = Some(counted);
     }
-    let questions: Vec<Arc<MixQuery>> = questions.into_iter().map(Arc::new).collect();
+    let queries: Vec<Arc<MixQuery>> = queries.into_iter().map(Arc::new).collect();
 
     let board = Arc::new(Board::default());
     let meter = machine::CpuMeter::start(Vec::new());
-    let records = load(arguments, client, &questions, manner, &board, &enough).await;
-    let is_interrupted = *enough.borrow();
+    let records = load(arguments, client, &queries, options, &board, &stop).await;
+    let is_interrupted = *stop.borrow();
     if is_interrupted && records.is_empty() {
         return Err(interrupted());
     }
@@ -109,62 +119,62 @@ async fn measure(common: &Common, arguments: &LoadArgs, client: &Client, mut eno
     }
     let report = LoadReport {
         about,
-        settings: settings(arguments, client.address(), &questions),
+        settings: settings(arguments, client.address(), &queries),
         nodes: nodes(client).await,
         config: config(common),
-        figures: Breakdown::of(&records),
+        figures: Breakdown::from_records(&records),
         generator_cores: meter.cores_used().map(|(generator, _)| generator),
-        failures: failures(&board.look()),
+        failures: failures(&board.snapshot()),
     };
     let text = report.render(terminal_width(&console::Term::stdout()));
     let json = serde_json::to_string_pretty(&report)
-        .map_err(|error| CliError::caused(Exit::FAILED, "no JSON could be made", &error))?;
-    keep(arguments, &report.render(None), &json, &records)?;
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the report as JSON", &error))?;
+    write_reports(arguments, &report.render(None), &json, &records)?;
     println!("{}", if arguments.json { &json } else { &text });
     if is_interrupted {
-        eprintln!("interrupted: these figures are of what was sent until then");
+        eprintln!("interrupted: the report covers only the requests sent so far");
         return Ok(Exit::INTERRUPTED);
     }
     let all = &report.figures.all;
-    // Refusals are an answer to overload; an answer that is wrong or missing is a failure of what was measured.
+    // Rejections are a valid response to overload. A wrong or missing result is a failure of the system under test.
     let is_sound = all.ok > 0 && all.wrong + all.failed == 0;
     Ok(if is_sound { Exit::OK } else { Exit::FAILED })
 }
 
-/// The rows of a right answer: those of the first complete one.
-async fn count(
+/// Determines a query's expected row count from one complete result.
+async fn expected_rows(
     client: &Client,
-    question: &MixQuery,
+    query: &MixQuery,
     teams: &WeightedChoice<Option<Team>>,
-    manner: Manner,
+    options: SendOptions,
 ) -> Result<u64, CliError> {
     let team = teams.items().next().cloned().flatten();
-    let spec = question.spec(team.clone(), manner);
-    // Opened once by hand: a refusal of the query itself is to be told as `overlay query` tells it.
-    let mut answer = client
-        .open_patiently(spec, |_, _| ())
+    let spec = query.spec(team.clone(), options);
+    // Open the query directly first, so that an invalid query is reported as `overlay query` would report it.
+    let mut reader = client
+        .open_with_retry(spec, |_, _| ())
         .await
         .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
-    answer.cancel().await;
-    let sent = send(client, question, team, Manner { retry: true, ..manner }).await;
-    match sent.status {
-        Status::Ok => Ok(sent.rows),
+    reader.cancel().await;
+    let outcome = send(client, query, team, SendOptions { retry: true, ..options }).await;
+    match outcome.status {
+        Status::Ok => Ok(outcome.rows),
         status => {
-            let why = sent.why.unwrap_or_else(|| status.name().to_owned());
-            Err(CliError::new(Exit::FAILED, format!("{:?} has no complete answer: {why}", question.name))
-                .hint("name the rows of a right answer with --expect, or look with `overlay status`"))
+            let cause = outcome.error.unwrap_or_else(|| status.name().to_owned());
+            Err(CliError::new(Exit::FAILED, format!("cannot get a complete result for {:?}: {cause}", query.name))
+                .hint("specify the expected row count with --expect, or check `overlay status`"))
         }
     }
 }
 
-/// The warm-up and the measured requests.
+/// Runs the warm-up and then the measured requests.
 async fn load(
     arguments: &LoadArgs,
     client: &Client,
-    questions: &[Arc<MixQuery>],
-    manner: Manner,
+    queries: &[Arc<MixQuery>],
+    options: SendOptions,
     board: &Arc<Board>,
-    enough: &Enough,
+    stop: &StopSignal,
 ) -> Vec<Record> {
     let leader = client.address();
     let warm_up = Duration::from_secs_f64(arguments.warm_up);
@@ -172,41 +182,46 @@ async fn load(
         client: 0,
         timing: Timing { pace, from: Duration::ZERO, until },
         teams: arguments.team_mix(),
-        questions: WeightedChoice::new(questions.iter().map(|question| (Arc::clone(question), 1.0)).collect()),
-        manner,
+        queries: WeightedChoice::new(queries.iter().map(|query| (Arc::clone(query), 1.0)).collect()),
+        options,
         outstanding_max: arguments.outstanding.max(arguments.concurrency.unwrap_or(0)) as usize,
     };
     let run = |source, warm_up| LoadRun {
         name: "load".into(),
         sources: vec![source],
         warm_up,
-        grace: manner.deadline + Duration::from_secs(5),
+        grace: options.deadline + Duration::from_secs(5),
         seed: arguments.seed,
     };
     let show = || {
-        Live::start(leader, client.key().clone(), Arc::clone(board), Duration::from_secs_f64(arguments.update_interval))
+        LiveDisplay::start(
+            leader,
+            client.key().clone(),
+            Arc::clone(board),
+            Duration::from_secs_f64(arguments.update_interval),
+        )
     };
     if let Some(rate) = arguments.rate {
         let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DURATION));
         let source = source(Pace::Poisson { rate }, warm_up + duration);
         let _live = show();
-        return generator::run_until(run(source, warm_up), leader, board, enough.clone()).await;
+        return generator::run_until(run(source, warm_up), leader, board, stop.clone()).await;
     }
-    let at_once = arguments.concurrency.unwrap_or(CONCURRENCY) as usize;
+    let concurrency = arguments.concurrency.unwrap_or(CONCURRENCY) as usize;
     if !warm_up.is_zero() {
-        let source = source(Pace::Closed { at_once, requests: None }, warm_up);
-        generator::run_until(run(source, Duration::ZERO), leader, &Arc::default(), enough.clone()).await;
-        if *enough.borrow() {
+        let source = source(Pace::Closed { concurrency, requests: None }, warm_up);
+        generator::run_until(run(source, Duration::ZERO), leader, &Arc::default(), stop.clone()).await;
+        if *stop.borrow() {
             return Vec::new();
         }
     }
     let requests = Some(arguments.requests.unwrap_or(REQUESTS));
-    let source = source(Pace::Closed { at_once, requests }, Duration::MAX);
+    let source = source(Pace::Closed { concurrency, requests }, Duration::MAX);
     let _live = show();
-    generator::run_until(run(source, Duration::ZERO), leader, board, enough.clone()).await
+    generator::run_until(run(source, Duration::ZERO), leader, board, stop.clone()).await
 }
 
-/// Versions, cores, when, and how it was called.
+/// Returns the metadata of a run: version, build, system, cores, command line, seed and time.
 pub fn about(seed: u64) -> Map<String, Value> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let command: Vec<String> = std::env::args().skip(1).collect();
@@ -221,7 +236,7 @@ pub fn about(seed: u64) -> Map<String, Value> {
     ])
 }
 
-fn settings(arguments: &LoadArgs, leader: &str, questions: &[Arc<MixQuery>]) -> Map<String, Value> {
+fn settings(arguments: &LoadArgs, leader: &str, mix: &[Arc<MixQuery>]) -> Map<String, Value> {
     let mut settings = Map::new();
     let mut add = |name: &str, value: Value| settings.insert(name.to_owned(), value);
     add("leader", json!(leader));
@@ -240,37 +255,37 @@ fn settings(arguments: &LoadArgs, leader: &str, questions: &[Arc<MixQuery>]) -> 
     add("retry", json!(arguments.retry));
     add("encoding", json!(arguments.encoding));
     add("teams", json!(arguments.teams.iter().cloned().collect::<std::collections::BTreeMap<_, _>>()));
-    let queries = questions.iter().map(|question| (question.name.to_string(), json!(question.expected)));
+    let queries = mix.iter().map(|query| (query.name.to_string(), json!(query.expected)));
     add("queries and their rows", Value::Object(queries.collect()));
     settings
 }
 
-/// The configuration file, where the Leader was found by it.
-fn config(common: &Common) -> Value {
+/// Returns the configuration file if it was used to find the Leader, and null otherwise.
+fn config(common: &GlobalArgs) -> Value {
     let text = if common.leader.is_empty() { fs::read(&common.config).ok() } else { None };
     text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
 }
 
-/// What each node tells of itself after the run, strategies among it. A node that does not answer is left out.
+/// Returns each node's metrics after the run, including its strategies. Omits nodes that do not respond.
 async fn nodes(client: &Client) -> Map<String, Value> {
-    let Ok(status) = client.status(LOOK_TIMEOUT).await else { return Map::new() };
-    let asked = status.members.iter().map(|member| async {
-        let metrics = Client::new(&member.address).metrics(LOOK_TIMEOUT).await.ok()?;
+    let Ok(status) = client.status(STATUS_TIMEOUT).await else { return Map::new() };
+    let requests = status.members.iter().map(|member| async {
+        let metrics = Client::new(&member.address).metrics(STATUS_TIMEOUT).await.ok()?;
         Some((member.process_id.to_string(), serde_json::to_value(metrics).ok()?))
     });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Writes text, JSON and, if asked for, every request.
-fn keep(arguments: &LoadArgs, text: &str, json: &str, records: &[Record]) -> Result<(), CliError> {
+/// Writes the text and JSON reports and, if requested, the record of every request.
+fn write_reports(arguments: &LoadArgs, text: &str, json: &str, records: &[Record]) -> Result<(), CliError> {
     let failed = |path: &Path, error: &std::io::Error| {
-        CliError::caused(Exit::FAILED, format!("{} cannot be written", path.display()), error)
+        CliError::caused(Exit::FAILED, format!("cannot write {}", path.display()), error)
     };
-    let folder = &arguments.output_dir;
-    fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
+    let dir = &arguments.output_dir;
+    fs::create_dir_all(dir).map_err(|error| failed(dir, &error))?;
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    for (ending, content) in [("txt", text), ("json", json)] {
-        let path = folder.join(format!("bench-{seconds}-{}.{ending}", std::process::id()));
+    for (extension, content) in [("txt", text), ("json", json)] {
+        let path = dir.join(format!("bench-{seconds}-{}.{extension}", std::process::id()));
         fs::write(&path, content).map_err(|error| failed(&path, &error))?;
         eprintln!("report: {}", path.display());
     }
@@ -279,17 +294,18 @@ fn keep(arguments: &LoadArgs, text: &str, json: &str, records: &[Record]) -> Res
     written.map_err(|error| failed(path, &error))
 }
 
-/// The rows of a small answer, as text.
-pub async fn rows_as_text(client: &Client, ask: Ask) -> Result<Vec<Vec<String>>, CliError> {
-    let spec = QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::of(ask) };
-    let shown = |failure: Failure| CliError::from_failure(&failure, client.address());
-    let mut answer = client.open(spec).await.map_err(shown)?;
+/// Runs a query with a small result and returns its rows as strings.
+pub async fn query_as_strings(client: &Client, kind: QueryKind) -> Result<Vec<Vec<String>>, CliError> {
+    let spec =
+        QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::new(kind) };
+    let to_cli_error = |failure: Failure| CliError::from_failure(&failure, client.address());
+    let mut reader = client.open(spec).await.map_err(to_cli_error)?;
     let mut rows = Vec::new();
-    while let Some(batch) = answer.next().await {
-        let batch = batch.map_err(shown)?;
-        let shown = |error| CliError::caused(Exit::FAILED, "an answer cannot be shown", &error);
-        rows.extend(cells(&batch).map_err(shown)?);
+    while let Some(batch) = reader.next().await {
+        let batch = batch.map_err(to_cli_error)?;
+        let format_error = |error| CliError::caused(Exit::FAILED, "cannot format the result", &error);
+        rows.extend(cells(&batch).map_err(format_error)?);
     }
-    answer.cancel().await;
+    reader.cancel().await;
     Ok(rows)
 }

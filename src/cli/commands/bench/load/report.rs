@@ -1,27 +1,27 @@
-//! What stands in the end: a table of figures for all, each team and each query, and the same as JSON.
+//! The final report: metrics for the whole run, for each team and for each query, as a table or as JSON.
 
 use overlay_bench::breakdown::Breakdown;
-use overlay_bench::figures::Figures;
+use overlay_bench::figures::RunSummary;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::cli::output::table::{TextTable, bytes, grouped};
 
-/// The figures of a load.
+/// The results of a load run.
 #[derive(Debug, Clone, Serialize)]
 pub struct LoadReport {
-    /// Versions, cores, command, seed.
+    /// The metadata of the run, such as version, cores, command line and seed.
     pub about: Map<String, Value>,
-    /// What was asked for.
+    /// The load settings.
     pub settings: Map<String, Value>,
-    /// The figures that the nodes told after the run, by id.
+    /// The metrics that the nodes reported after the run, by node id.
     pub nodes: Map<String, Value>,
-    /// The configuration file; null where the Leader was given by its address.
+    /// The configuration file, or null if the Leader was specified by address.
     pub config: Value,
     pub figures: Breakdown,
-    /// Cores that the generator used on average; `None` where the system does not tell.
+    /// The average number of cores that the generator used, or `None` if unavailable.
     pub generator_cores: Option<f64>,
-    /// What went wrong how often, in words.
+    /// Each failure message and its number of occurrences.
     pub failures: Vec<(String, u64)>,
 }
 
@@ -35,26 +35,28 @@ impl LoadReport {
         }
         text.push('\n');
         text += &render(&self.figures, width);
-        for (what, count) in &self.failures {
-            text += &format!("{count} {what}\n");
+        for (message, count) in &self.failures {
+            text += &format!("{count} {message}\n");
         }
         if let Some(cores) = self.generator_cores {
             text += &format!("the generator used {cores:.2} cores\n");
         }
         let late = self.figures.all.late_p99_ms;
         if late > 2.0 {
-            text += &format!("note: the generator itself was late, p99 {late:.1} ms; these latencies hold that\n");
+            text += &format!(
+                "note: the generator sent requests late, p99 {late:.1} ms; the latencies include this delay\n"
+            );
         }
         text
     }
 }
 
-fn render(figures: &Breakdown, width: Option<usize>) -> String {
+fn render(breakdown: &Breakdown, width: Option<usize>) -> String {
     let mut table = TextTable::new(&[
         "",
         ">total",
         ">ok",
-        ">refused",
+        ">rejected",
         ">failed",
         ">success",
         ">average",
@@ -67,47 +69,47 @@ fn render(figures: &Breakdown, width: Option<usize>) -> String {
         ">records/s",
         ">bytes",
     ]);
-    let mut row = |name: &str, of: &Figures| {
+    let mut row = |name: &str, metrics: &RunSummary| {
         let ms = |number: f64| format!("{number:.1}");
-        let failed = of.total - of.ok - of.refused;
+        let failed = metrics.total - metrics.ok - metrics.refused;
         table.row(vec![
             name.to_owned(),
-            grouped(of.total),
-            grouped(of.ok),
-            grouped(of.refused),
+            grouped(metrics.total),
+            grouped(metrics.ok),
+            grouped(metrics.refused),
             grouped(failed),
-            format!("{:.1} %", of.success_percent),
-            ms(of.average_ms),
-            ms(of.p50_ms),
-            ms(of.p95_ms),
-            ms(of.p99_ms),
-            ms(of.max_ms),
-            format!("{:.1}", of.throughput),
-            grouped(of.records),
-            grouped(of.records_per_second as u64),
-            bytes(of.bytes),
+            format!("{:.1} %", metrics.success_percent),
+            ms(metrics.average_ms),
+            ms(metrics.p50_ms),
+            ms(metrics.p95_ms),
+            ms(metrics.p99_ms),
+            ms(metrics.max_ms),
+            format!("{:.1}", metrics.throughput),
+            grouped(metrics.records),
+            grouped(metrics.records_per_second as u64),
+            bytes(metrics.bytes),
         ]);
     };
-    row("all", &figures.all);
-    // One part alone is all there is.
-    for (what, parts) in [("team", &figures.teams), ("query", &figures.queries)] {
+    row("all", &breakdown.all);
+    // A breakdown with a single entry would repeat the total.
+    for (label, parts) in [("team", &breakdown.teams), ("query", &breakdown.queries)] {
         for (name, part) in parts.iter().filter(|_| parts.len() > 1) {
-            row(&format!("{what} {name}"), part);
+            row(&format!("{label} {name}"), part);
         }
     }
     let mut text = table.render_within(width);
-    let of = &figures.all;
-    let apart = [
-        ("with gaps that were allowed", of.partial),
-        ("with wrong row counts", of.wrong),
-        ("past their deadline", of.expired),
-        ("failed otherwise", of.failed),
-        ("due but never sent, as too many were under way", of.unissued),
-        ("without an answer when the run ended", of.open),
-        ("retries after refusals", of.retries),
+    let total = &breakdown.all;
+    let outcomes = [
+        ("with allowed gaps", total.partial),
+        ("with wrong row counts", total.wrong),
+        ("past their deadline", total.expired),
+        ("failed for other reasons", total.failed),
+        ("not sent because too many requests were in flight", total.unissued),
+        ("still in flight when the run ended", total.open),
+        ("retries after rejections", total.retries),
     ];
-    for (what, count) in apart.into_iter().filter(|(_, count)| *count > 0) {
-        text += &format!("{} {what}\n", grouped(count));
+    for (description, count) in outcomes.into_iter().filter(|(_, count)| *count > 0) {
+        text += &format!("{} {description}\n", grouped(count));
     }
     text
 }
@@ -118,38 +120,40 @@ mod tests {
 
     use super::*;
 
-    /// The figures of requests that take 10 ms and give 10 rows each, by team, query and status.
-    fn figures(requests: &[(&str, &str, &str)]) -> Breakdown {
+    /// Builds the metrics of requests that each take 10 ms and return 10 rows, given their team, query and status.
+    fn breakdown_of(requests: &[(&str, &str, &str)]) -> Breakdown {
         let line =
             |(team, kind, status): &(&str, &str, &str)| format!("run,{team},{kind},0,0,10000,9000,10,100,1,{status}");
         let lines: Vec<String> = requests.iter().map(line).collect();
-        Breakdown::of(&record::read(&format!("{HEADER}\n{}", lines.join("\n"))).expect("a file of records"))
+        Breakdown::from_records(
+            &record::read(&format!("{HEADER}\n{}", lines.join("\n"))).expect("the records are valid"),
+        )
     }
 
     #[test]
-    fn a_report_tells_all_there_is() {
+    fn report_includes_all_sections() {
         let report = LoadReport {
             about: Map::from_iter([("version".to_owned(), Value::from("1.2.3"))]),
             settings: Map::new(),
             nodes: Map::new(),
             config: Value::Null,
-            figures: figures(&[("green", "small", "ok"), ("pink", "small", "ok"), ("pink", "scan", "wrong")]),
+            figures: breakdown_of(&[("green", "small", "ok"), ("pink", "small", "ok"), ("pink", "scan", "wrong")]),
             generator_cores: Some(0.25),
             failures: vec![("wrong: # rows came".to_owned(), 1)],
         };
         let text = report.render(None);
-        for words in
+        for expected in
             ["version: 1.2.3", "team green", "query scan", "1 with wrong row counts", "0.25 cores", "1 wrong: #"]
         {
-            assert!(text.contains(words), "{words:?} is not in\n{text}");
+            assert!(text.contains(expected), "{expected:?} is not in\n{text}");
         }
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["figures"]["teams"]["pink"]["wrong"], 1);
     }
 
     #[test]
-    fn one_part_is_not_repeated() {
-        let text = render(&figures(&[("none", "q", "ok")]), None);
+    fn omits_breakdown_with_single_entry() {
+        let text = render(&breakdown_of(&[("none", "q", "ok")]), None);
         assert!(!text.contains("team") && !text.contains("query") && text.starts_with(' '), "{text}");
     }
 }

@@ -1,144 +1,147 @@
-//! One request: sent, read to its last chunk, counted, and judged.
+//! Sends one request, reads its result to the last chunk, and classifies the outcome.
 //!
-//! Chunks are checked (order, checksum, footer) but not decoded: what is measured is the overlay, and a decoder beside
-//! it on the same cores would be measured as well. Rows are counted by the chunks and must be the footer's, and those
-//! that are expected.
+//! Chunks are validated (order, checksum, footer) but not decoded, because a decoder on the same cores would distort
+//! the measurement. The row count of the chunks must match both the footer and the expected count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use overlay_bench::record::Status;
-use overlay_client::{Answer, Client};
+use overlay_client::{Client, ResultReader};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_core::api::request::{Ask, QuerySpec};
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::QueryState;
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 
-/// What is allowed beyond the query's own time before a Leader that says nothing is given up.
+/// How long after the query's deadline to wait for an unresponsive Leader.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// A query of a mix.
+/// One query of a workload mix.
 #[derive(Debug, Clone)]
 pub struct MixQuery {
-    /// Without commas and line ends: it stands in files.
+    /// The query's name. It contains no commas or newlines, because it is written to CSV files.
     pub name: Arc<str>,
-    pub ask: Ask,
+    pub kind: QueryKind,
     pub time_zone: TimeZone,
     pub limit: Option<u64>,
     pub allow_partial: bool,
-    /// The rows of its answer; `None` if any number is right.
+    /// The expected row count, or `None` to accept any.
     pub expected: Option<u64>,
 }
 
-/// How requests are sent.
+/// The options with which requests are sent.
 #[derive(Debug, Clone, Copy)]
-pub struct Manner {
-    /// The time that a request has, its retries among it.
+pub struct SendOptions {
+    /// The time limit of a request, including its retries.
     pub deadline: Duration,
-    /// Whether a refusal's hint is followed.
+    /// Whether to retry a rejected request after the suggested delay.
     pub retry: bool,
     pub encoding: &'static str,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Debug, Clone)]
 pub struct RequestOutcome {
     pub end: Instant,
-    /// What the Leader worked on it, by the footer, without the queue.
+    /// The Leader's execution time according to the footer, excluding time in the queue.
     pub run: Duration,
     pub rows: u64,
     pub bytes: u64,
     pub tries: u32,
     pub status: Status,
-    /// Why it did not end well.
-    pub why: Option<String>,
+    /// The error message, if the request did not succeed.
+    pub error: Option<String>,
 }
 
 impl MixQuery {
-    /// The query as it crosses the wire.
-    pub fn spec(&self, team: Option<Team>, manner: Manner) -> QuerySpec {
+    /// Returns the request to send for this query.
+    pub fn spec(&self, team: Option<Team>, options: SendOptions) -> QuerySpec {
         QuerySpec {
             time_zone: self.time_zone,
             team,
-            encoding: manner.encoding,
-            time_left: Some(manner.deadline),
+            encoding: options.encoding,
+            time_left: Some(options.deadline),
             allow_partial: self.allow_partial,
             limit: self.limit,
             cancel_on_disconnect: true,
-            ..QuerySpec::of(self.ask.clone())
+            ..QuerySpec::new(self.kind.clone())
         }
     }
 }
 
-/// Sends a request and reads its answer. Afterwards, outside of the measured time, the Leader may forget it.
-pub async fn send(client: &Client, question: &MixQuery, team: Option<Team>, manner: Manner) -> RequestOutcome {
-    let mut sent = RequestOutcome {
+/// Sends a request and reads its result. Then releases the result on the Leader, outside the measured time.
+pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options: SendOptions) -> RequestOutcome {
+    let mut outcome = RequestOutcome {
         end: Instant::now(),
         run: Duration::ZERO,
         rows: 0,
         bytes: 0,
         tries: 1,
         status: Status::Failed,
-        why: None,
+        error: None,
     };
-    let spec = question.spec(team, manner);
-    let (tries, mut answer) = (Arc::new(AtomicU32::new(1)), None);
+    let spec = query.spec(team, options);
+    let (tries, mut reader) = (Arc::new(AtomicU32::new(1)), None);
     let counted = Arc::clone(&tries);
-    let again = move |_: &Failure, _| {
+    let on_retry = move |_: &Failure, _| {
         counted.fetch_add(1, Ordering::Relaxed);
     };
     let reading = async {
-        let opened = match manner.retry {
-            true => client.open_patiently(spec, again).await?,
+        let opened = match options.retry {
+            true => client.open_with_retry(spec, on_retry).await?,
             false => client.open(spec).await?,
         };
-        read(answer.insert(opened), &mut sent).await
+        read(reader.insert(opened), &mut outcome).await
     };
-    let read = match tokio::time::timeout(manner.deadline + GRACE, reading).await {
+    let read = match tokio::time::timeout(options.deadline + GRACE, reading).await {
         Ok(read) => read,
-        Err(_) => Err(Failure::new(Reason::Timeout, "the Leader says nothing")),
+        Err(_) => Err(Failure::new(Reason::Timeout, "the Leader did not respond before the deadline")),
     };
-    sent.end = Instant::now();
-    sent.tries = tries.load(Ordering::Relaxed);
-    let expected = question.expected.filter(|expected| *expected != sent.rows);
-    (sent.status, sent.why) = match (read, expected) {
+    outcome.end = Instant::now();
+    outcome.tries = tries.load(Ordering::Relaxed);
+    let expected = query.expected.filter(|expected| *expected != outcome.rows);
+    (outcome.status, outcome.error) = match (read, expected) {
         (Err(failure), _) => (status_of(&failure), Some(failure.message)),
-        // How many rows a partial answer has, nobody can know.
+        // The row count of a partial result cannot be checked.
         (Ok(QueryState::Partial), _) => (Status::Partial, None),
         (Ok(_), Some(expected)) => {
-            (Status::Wrong, Some(format!("{} came, expected {expected}", plural(sent.rows, "row"))))
+            (Status::Wrong, Some(format!("received {}, expected {expected}", plural(outcome.rows, "row"))))
         }
         (Ok(_), None) => (Status::Ok, None),
     };
-    if let Some(mut answer) = answer {
-        answer.cancel().await;
+    if let Some(mut reader) = reader {
+        reader.cancel().await;
     }
-    sent
+    outcome
 }
 
-async fn read(answer: &mut Answer, sent: &mut RequestOutcome) -> Result<QueryState, Failure> {
-    while let Some(counted) = answer.count_next().await {
+async fn read(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result<QueryState, Failure> {
+    while let Some(counted) = reader.count_next().await {
         let counted = counted?;
-        sent.rows += counted.rows;
-        sent.bytes += counted.bytes;
+        outcome.rows += counted.rows;
+        outcome.bytes += counted.bytes;
     }
-    let broken = |what: String| Failure::new(Reason::Damaged, what);
-    let footer = answer.footer().ok_or_else(|| broken("the answer has no footer".into()))?;
-    if footer.rows != sent.rows {
-        return Err(broken(format!("{} came, the footer counts {}", plural(sent.rows, "row"), footer.rows)));
+    let corrupt = |message: String| Failure::new(Reason::Damaged, message);
+    let footer = reader.footer().ok_or_else(|| corrupt("the result has no footer".into()))?;
+    if footer.rows != outcome.rows {
+        return Err(corrupt(format!(
+            "received {}, but the footer reports {}",
+            plural(outcome.rows, "row"),
+            footer.rows
+        )));
     }
-    sent.run = footer.elapsed.saturating_sub(footer.queued);
+    outcome.run = footer.elapsed.saturating_sub(footer.queued);
     Ok(footer.state)
 }
 
 fn status_of(failure: &Failure) -> Status {
     match failure.kind {
-        // A result over its budget is no refusal: it failed after work was spent on it.
-        FailureKind::ResourceExhausted if failure.reason != Some(Reason::ResultBytes) => Status::Refused,
+        // A result that exceeds its budget is not a rejection: it failed after work was spent on it.
+        FailureKind::ResourceExhausted if failure.reason != Some(Reason::ResultBytes) => Status::Rejected,
         FailureKind::DeadlineExceeded => Status::Expired,
         _ => Status::Failed,
     }
@@ -149,12 +152,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_has_a_status() {
+    fn maps_failures_to_statuses() {
         let check = |reason, status| assert_eq!(status_of(&Failure::new(reason, "")), status, "{reason:?}");
-        check(Reason::QueueFull, Status::Refused);
-        check(Reason::DeadlineCannotBeMet, Status::Refused);
+        check(Reason::QueueFull, Status::Rejected);
+        check(Reason::DeadlineCannotBeMet, Status::Rejected);
         check(Reason::ResultBytes, Status::Failed);
         check(Reason::Deadline, Status::Expired);
-        assert_eq!(status_of(&Failure::unexplained(FailureKind::Unavailable, "")), Status::Failed);
+        assert_eq!(status_of(&Failure::without_reason(FailureKind::Unavailable, "")), Status::Failed);
     }
 }
