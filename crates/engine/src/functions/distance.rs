@@ -34,8 +34,8 @@ fn distance_km([lat, lon, other_lat, other_lon]: [f64; 4]) -> f64 {
     let half_sine = |from: f64, to: f64| ((to - from).to_radians() / 2.0).sin();
     let haversine = half_sine(lat, other_lat).powi(2)
         + lat.to_radians().cos() * other_lat.to_radians().cos() * half_sine(lon, other_lon).powi(2);
-    // Rounding can push the value above 1 for antipodal points.
-    2.0 * EARTH_RADIUS_KM * haversine.min(1.0).sqrt().asin()
+    // Rounding can push the value above 1 for antipodal points. Unlike `min`, `clamp` preserves NaN.
+    2.0 * EARTH_RADIUS_KM * haversine.clamp(0.0, 1.0).sqrt().asin()
 }
 
 fn distances(args: [&ArrayRef; 4]) -> Result<ArrayRef> {
@@ -66,5 +66,12 @@ mod tests {
         check([0.0, 179.5, 0.0, -179.5], degree);
         check([60.0, 0.0, 60.0, 0.0], 0.0);
         check([90.0, 0.0, -90.0, 0.0], degree * 180.0);
+    }
+
+    #[test]
+    fn distance_from_non_finite_coordinate_is_nan() {
+        for value in [f64::NAN, f64::INFINITY] {
+            assert!(distance_km([value, 0.0, 0.0, 0.0]).is_nan(), "{value}");
+        }
     }
 }
