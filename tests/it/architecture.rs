@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use crate::support::program::project_dir;
-
 /// The modules of the top crate, and the other modules that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
     ("cli", &["config", "leader", "node"]),
@@ -16,6 +14,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("frontend", &[]),
     ("rpc", &[]),
 ];
+
+fn project_dir() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
 
 /// Returns the code of the shipped crates by path, without comment lines and unit tests.
 fn sources() -> BTreeMap<String, String> {

@@ -9,6 +9,7 @@ mod frontend;
 #[cfg(unix)]
 mod malformed;
 mod membership;
+#[cfg(unix)]
 mod processes;
 mod queries;
 #[cfg(unix)]

@@ -96,7 +96,8 @@ impl DatasetService for DatasetWriter {
 
     async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
         self.node.check_leads(WRITES)?;
-        if self.copies.uploads.entry(&fragment.partition).is_none() && self.partition_metadata(&fragment.partition).is_some()
+        if self.copies.uploads.entry(&fragment.partition).is_none()
+            && self.partition_metadata(&fragment.partition).is_some()
         {
             return Ok(u64::MAX);
         }

@@ -78,7 +78,7 @@ pub struct EncodedBytesWriter {
 
 impl EncodedBytesWriter {
     /// Returns the number of bytes appended so far.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.length
     }
 

@@ -88,7 +88,8 @@ impl EngineReport {
         }
         for (name, statements) in self.statements() {
             for (number, measured) in (1..).zip(statements) {
-                table.row(vec![format!("{name} {number}"), format!("{:.3}", measured.ms), grouped(measured.rows)]);
+                let cells = [format!("{name} {number}"), format!("{:.3}", measured.ms), grouped(measured.rows)];
+                table.row(cells.into_iter().chain([String::new(), String::new()]).collect());
             }
         }
         print!("{}", table.render());

@@ -301,8 +301,7 @@ mod tests {
 
     fn physical(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
         let schema = Arc::clone(&observations()).to_dfschema().unwrap();
-        let expr =
-            crate::planning::range_filter::filter_expr(filter, partitions, Default::default()).unwrap().unwrap();
+        let expr = crate::planning::range_filter::filter_expr(filter, partitions, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
     }
 
