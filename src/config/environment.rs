@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(config, before, "all or nothing");
         for (name, value, part) in [
             ("HEARTBEAT_TIMEOUT", "1", "more than 3 × probe_interval_ms"),
-            ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
+            ("MIN_CHUNK_REPLICAS", "3", "must not exceed `replicas`"),
             ("REPAIR_INTERVAL", "500ms", "from 1 to 86400"),
             ("GOSSIP_FANOUT", "-2", "from 1 to 1000"),
         ] {

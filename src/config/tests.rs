@@ -99,7 +99,12 @@ fn team_without_date_range_is_only_billed() {
         fingerprint(&load("one_host.json")),
         "billing-only teams may differ between hosts"
     );
-    check(r#""teams": {"#, r#""teams": { "guests": { "from": "20300101" },"#, "teams.guests.to", "is missing");
+    check(
+        r#""teams": {"#,
+        r#""teams": { "guests": { "from": "20300101" },"#,
+        "teams.guests.to",
+        "required key is missing",
+    );
     check(
         r#""teams": {"#,
         r#""teams": { "guests": { "form": "20300101" },"#,
@@ -113,7 +118,10 @@ fn team_without_date_range_is_only_billed() {
         1,
     );
     let message = Config::parse(moved, "f").unwrap_err().to_string();
-    assert!(message.contains("processes.F.team: team guests has no days; give teams.guests from and to"), "{message}");
+    assert!(
+        message.contains("processes.F.team: team guests has no date range; set `from` and `to` in teams.guests"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -199,7 +207,7 @@ fn reports_unknown_missing_and_duplicate_keys_by_path() {
     );
     check(r#""replicas""#, r#""replica""#, "replica", "unknown key; did you mean replicas?");
     check(r#""weight": 1"#, r#""wait": 1"#, "teams.green.wait", "unknown key");
-    check(r#""threads""#, r#""zzz""#, "limits.zzz", "unknown key; there are queue_capacity, ");
+    check(r#""threads""#, r#""zzz""#, "limits.zzz", "unknown key; the valid names are queue_capacity, ");
     check(r#""table""#, r#""Table""#, "dataset.Table", "did you mean table?");
     check(
         r#""port": 60053,"#,
@@ -207,17 +215,17 @@ fn reports_unknown_missing_and_duplicate_keys_by_path() {
         "processes.C.holds_dat",
         "did you mean holds_data?",
     );
-    check(r#""id": "C", "#, "", "processes.C.id", "is missing");
-    check(r#""role": "worker", "#, "", "processes.C.role", "is missing");
-    check(r#""team": "green", "#, "", "processes.A.team", "is missing");
-    check(r#""host": "127.0.0.1", "#, "", "processes.A.host", "is missing");
-    check(r#""port": 60051, "#, "", "processes.A.port", "is missing");
-    check(r#", "neighbors": ["B", "E"]"#, "", "processes.A.neighbors", "is missing");
-    check(r#""name": "2020-fire","#, "", "dataset.name", "is missing");
-    check(r#""root": "../datasets/2020-fire","#, "", "dataset.root", "is missing");
-    check(r#""from": "20200810", "#, "", "teams.green.from", "is missing");
-    check(r#""threads": 0"#, r#""threads": 0, "threads": 1"#, "limits.threads", "given twice");
-    check(r#""replicas": 2"#, r#""replicas": 2, "replicas": 1"#, "replicas", "given twice");
+    check(r#""id": "C", "#, "", "processes.C.id", "required key is missing");
+    check(r#""role": "worker", "#, "", "processes.C.role", "required key is missing");
+    check(r#""team": "green", "#, "", "processes.A.team", "required key is missing");
+    check(r#""host": "127.0.0.1", "#, "", "processes.A.host", "required key is missing");
+    check(r#""port": 60051, "#, "", "processes.A.port", "required key is missing");
+    check(r#", "neighbors": ["B", "E"]"#, "", "processes.A.neighbors", "required key is missing");
+    check(r#""name": "2020-fire","#, "", "dataset.name", "required key is missing");
+    check(r#""root": "../datasets/2020-fire","#, "", "dataset.root", "required key is missing");
+    check(r#""from": "20200810", "#, "", "teams.green.from", "required key is missing");
+    check(r#""threads": 0"#, r#""threads": 0, "threads": 1"#, "limits.threads", "duplicate key");
+    check(r#""replicas": 2"#, r#""replicas": 2, "replicas": 1"#, "replicas", "duplicate key");
 }
 
 #[test]
@@ -226,14 +234,14 @@ fn reports_invalid_values_with_remedy() {
         r#""forwarding_strategy": "parallel""#,
         r#""forwarding_strategy": "paralel""#,
         "strategies.forwarding_strategy",
-        r#"one of round_robin, parallel, capacity (is "paralel"); did you mean parallel?"#,
+        r#"one of round_robin, parallel, capacity (got "paralel"); did you mean parallel?"#,
     );
     check(r#""adaptive""#, r#""adaptiv""#, "strategies.chunking_strategy", "did you mean adaptive?");
     check(
         r#""fair_queue""#,
         "7",
         "strategies.fairness_strategy",
-        "must be one of strict, weighted, hybrid, fair_queue, fifo (is 7)",
+        "must be one of strict, weighted, hybrid, fair_queue, fifo (got 7)",
     );
     check(
         r#""async_forwarding": true"#,
@@ -241,29 +249,29 @@ fn reports_invalid_values_with_remedy() {
         "strategies.async_forwarding",
         "without quotes",
     );
-    check(r#""chunk_size": 200"#, r#""chunk_size": 0"#, "strategies.chunk_size", "from 1 to 65536 (is 0)");
-    check(r#""chunk_size": 200"#, r#""chunk_size": 65537"#, "strategies.chunk_size", "(is 65537)");
-    check(r#""chunk_size": 200"#, r#""chunk_size": 1.5"#, "strategies.chunk_size", "(is 1.5)");
+    check(r#""chunk_size": 200"#, r#""chunk_size": 0"#, "strategies.chunk_size", "from 1 to 65536 (got 0)");
+    check(r#""chunk_size": 200"#, r#""chunk_size": 65537"#, "strategies.chunk_size", "(got 65537)");
+    check(r#""chunk_size": 200"#, r#""chunk_size": 1.5"#, "strategies.chunk_size", "(got 1.5)");
     check(r#""chunk_size": 200"#, r#""chunk_size": "200""#, "strategies.chunk_size", "without quotes");
-    check(r#""chunk_rows_max": 65536"#, r#""chunk_rows_max": 100"#, "strategies.chunk_size", "from 1 to 100 (is 200)");
-    check(r#""chunk_rows_max": 65536"#, r#""chunk_rows_max": 0"#, "limits.chunk_rows_max", "(is 0)");
-    check(r#""queue_capacity": 200"#, r#""queue_capacity": 0"#, "limits.queue_capacity", "(is 0)");
-    check(r#""queue_capacity": 200"#, r#""queue_capacity": -1"#, "limits.queue_capacity", "(is -1)");
-    check(r#""concurrent_max": 100"#, r#""concurrent_max": 50"#, "limits.team_concurrent_max", "from 1 to 50 (is 60)");
-    check(r#""team_concurrent_max": 60"#, r#""team_concurrent_max": 101"#, "limits.team_concurrent_max", "(is 101)");
-    check(r#""result_ttl_s": 300"#, r#""result_ttl_s": null"#, "limits.result_ttl_s", "(is null)");
+    check(r#""chunk_rows_max": 65536"#, r#""chunk_rows_max": 100"#, "strategies.chunk_size", "from 1 to 100 (got 200)");
+    check(r#""chunk_rows_max": 65536"#, r#""chunk_rows_max": 0"#, "limits.chunk_rows_max", "(got 0)");
+    check(r#""queue_capacity": 200"#, r#""queue_capacity": 0"#, "limits.queue_capacity", "(got 0)");
+    check(r#""queue_capacity": 200"#, r#""queue_capacity": -1"#, "limits.queue_capacity", "(got -1)");
+    check(r#""concurrent_max": 100"#, r#""concurrent_max": 50"#, "limits.team_concurrent_max", "from 1 to 50 (got 60)");
+    check(r#""team_concurrent_max": 60"#, r#""team_concurrent_max": 101"#, "limits.team_concurrent_max", "(got 101)");
+    check(r#""result_ttl_s": 300"#, r#""result_ttl_s": null"#, "limits.result_ttl_s", "(got null)");
     check(r#""deadline_s": 60"#, r#""deadline_s": 99999999999999999999999"#, "limits.deadline_s", "from 1 to 86400");
-    check(r#""512MiB""#, r#""512MB""#, "limits.result_bytes_max", r#"(is "512MB"); write 1048576, or "512MiB""#);
+    check(r#""512MiB""#, r#""512MB""#, "limits.result_bytes_max", r#"(got "512MB"); for example 1048576, "512MiB""#);
     check(r#""512MiB""#, r#""-1MiB""#, "limits.result_bytes_max", "a number of bytes");
     check(r#""8GiB""#, r#""99999999999999999GiB""#, "limits.data_bytes_max", "a number of bytes");
-    check(r#""2GiB""#, "0", "limits.memory_bytes_max", "(is 0)");
-    check(r#""replicas": 2"#, r#""replicas": 0"#, "replicas", r#"or "all" (is 0)"#);
-    check(r#""replicas": 2"#, r#""replicas": "some""#, "replicas", r#"(is "some")"#);
-    check(r#""adopt_links": true"#, r#""adopt_links": 1"#, "adopt_links", "true or false (is 1)");
+    check(r#""2GiB""#, "0", "limits.memory_bytes_max", "(got 0)");
+    check(r#""replicas": 2"#, r#""replicas": 0"#, "replicas", r#"or "all" (got 0)"#);
+    check(r#""replicas": 2"#, r#""replicas": "some""#, "replicas", r#"(got "some")"#);
+    check(r#""adopt_links": true"#, r#""adopt_links": 1"#, "adopt_links", "true or false (got 1)");
     let succession = |ids: &str, path, expected| {
         check(r#""adopt_links": true"#, &format!(r#""succession": [{ids}]"#), path, expected);
     };
-    succession(r#""E", "G""#, "succession[1]", "there is no process G");
+    succession(r#""E", "G""#, "succession[1]", "unknown process G");
     succession(r#""E", "E""#, "succession[1]", "listed twice");
     succession(r#""E", "A""#, "succession[1]", "A is the leader");
     succession("5", "succession[0]", "5");
@@ -272,36 +280,36 @@ fn reports_invalid_values_with_remedy() {
         .replace(r#""adopt_links": true"#, elsewhere)
         .replace(r#""host": "127.0.0.1", "port": 60053"#, r#""host": "10.0.0.1", "port": 60053"#);
     let error = Config::parse(&text, "x").expect_err("C is reachable from other hosts").to_string();
-    assert!(error.contains("lessons") && error.contains("C has the host 10.0.0.1"), "{error}");
-    check(r#""state_dir": "../.overlay""#, r#""state_dir": """#, "state_dir", "not empty");
-    check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(is "a/b")"#);
+    assert!(error.contains("lessons") && error.contains("C uses the non-loopback host 10.0.0.1"), "{error}");
+    check(r#""state_dir": "../.overlay""#, r#""state_dir": """#, "state_dir", "a non-empty string");
+    check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(got "a/b")"#);
     check(r#""observations""#, r#""Observations; drop""#, "dataset.table", "a lower-case letter");
-    check(r#""20200810""#, r#""2020/08/10""#, "teams.green.from", r#"a date, as "2020-08-10" or "20200810""#);
-    check(r#""20200810""#, "20200810", "teams.green.from", "(is 20200810)");
-    check(r#""20200820""#, r#""20200809""#, "teams.green.to", "20200809 < 20200810");
-    check(r#""weight": 1"#, r#""weight": 0"#, "teams.green.weight", "(is 0)");
-    check(r#""id": "A""#, r#""id": "Z""#, "processes.A.id", r#"must be the key of the process, "A" (is "Z")"#);
+    check(r#""20200810""#, r#""2020/08/10""#, "teams.green.from", r#"a date such as "2020-08-10" or "20200810""#);
+    check(r#""20200810""#, "20200810", "teams.green.from", "(got 20200810)");
+    check(r#""20200820""#, r#""20200809""#, "teams.green.to", "20200809 is before 20200810");
+    check(r#""weight": 1"#, r#""weight": 0"#, "teams.green.weight", "(got 0)");
+    check(r#""id": "A""#, r#""id": "Z""#, "processes.A.id", r#"must equal the process's key, "A" (got "Z")"#);
     check(r#""role": "leader""#, r#""role": "lead""#, "processes.A.role", "did you mean leader?");
-    check(r#""port": 60051"#, r#""port": 65536"#, "processes.A.port", "(is 65536)");
+    check(r#""port": 60051"#, r#""port": 65536"#, "processes.A.port", "(got 65536)");
     check(r#""port": 60051"#, r#""port": "60051""#, "processes.A.port", "without quotes");
     let http_port = |port: &str, expected| {
         let both = format!(r#""port": 60051, "http_port": {port}"#);
         check(r#""port": 60051"#, &both, "processes.A.http_port", expected);
     };
-    http_port(r#""on""#, r#"from 0 to 65535, or "off" (is "on")"#);
-    http_port("65536", "(is 65536)");
-    http_port("60051", "A has the address 127.0.0.1:60051 already");
-    check(r#""host": "127.0.0.1""#, r#""host": """#, "processes.A.host", "not empty");
+    http_port(r#""on""#, r#"from 0 to 65535, or "off" (got "on")"#);
+    http_port("65536", "(got 65536)");
+    http_port("60051", "A already uses the address 127.0.0.1:60051");
+    check(r#""host": "127.0.0.1""#, r#""host": """#, "processes.A.host", "a non-empty string");
     check(r#""host": "127.0.0.1""#, r#""host": "http://a b""#, "processes.A.host", "a host name");
-    check(r#""host": "127.0.0.1""#, r#""host": "0.0.0.0""#, "processes.A.host", "peers can dial");
-    check(r#""host": "127.0.0.1""#, r#""host": "[::]""#, "processes.A.host", "peers can dial");
+    check(r#""host": "127.0.0.1""#, r#""host": "0.0.0.0""#, "processes.A.host", "peers can connect to");
+    check(r#""host": "127.0.0.1""#, r#""host": "[::]""#, "processes.A.host", "peers can connect to");
     check(r#"["B", "E"]"#, r#""B""#, "processes.A.neighbors", "must be a list");
-    check(r#"["B", "E"]"#, r#"["B", 5]"#, "processes.A.neighbors[1]", "(is 5)");
+    check(r#"["B", "E"]"#, r#"["B", 5]"#, "processes.A.neighbors[1]", "(got 5)");
     check(
         r#""pink": { "from": "20200821", "to": "20200924", "weight": 1 }"#,
         r#""pink": []"#,
         "teams.pink",
-        "must be an object, { … } (is a list)",
+        "must be an object, { … } (got a list)",
     );
 }
 
@@ -330,41 +338,41 @@ fn accepts_ipv6_host_with_or_without_brackets() {
 
 #[test]
 fn reports_each_inconsistency_once() {
-    check(r#""from": "20200821""#, r#""from": "20200820""#, "teams.pink", "shares days with green");
+    check(r#""from": "20200821""#, r#""from": "20200820""#, "teams.pink", "overlaps that of team green");
     check(r#""role": "leader""#, r#""role": "worker""#, "processes", "no process has the role leader");
     check(
         r#""role": "team_leader", "team": "green""#,
         r#""role": "leader", "team": "green", "holds_data": true"#,
         "processes.B.role",
-        "A is the leader already",
+        "A is already the leader",
     );
     check(
         r#""role": "worker", "team": "green""#,
         r#""role": "team_leader", "team": "green""#,
         "processes.C.role",
-        "B is the team leader of green already",
+        "B is already the team leader of green",
     );
     check(
         r#""role": "worker", "team": "green""#,
         r#""role": "worker", "team": "gren""#,
         "processes.C.team",
-        "there is no team gren; did you mean green?",
+        "unknown team gren; did you mean green?",
     );
     check(
         r#""teams": {"#,
         r#""teams": { "red": { "from": "20210101", "to": "20210101" },"#,
         "teams.red",
-        "no process of the team holds data",
+        "no process of the team stores data",
     );
-    check(r#""port": 60052"#, r#""port": 60051"#, "processes.B.port", "A has the address 127.0.0.1:60051 already");
-    check(r#"["B", "E"]"#, r#"["B", "E", "A"]"#, "processes.A.neighbors[2]", "not its own neighbor");
+    check(r#""port": 60052"#, r#""port": 60051"#, "processes.B.port", "A already uses the address 127.0.0.1:60051");
+    check(r#"["B", "E"]"#, r#"["B", "E", "A"]"#, "processes.A.neighbors[2]", "cannot be its own neighbor");
     check(r#"["B", "E"]"#, r#"["B", "E", "B"]"#, "processes.A.neighbors[2]", "B is listed twice");
-    check(r#"["B", "E"]"#, r#"["B", "E", "X"]"#, "processes.A.neighbors[2]", "there is no process X");
+    check(r#"["B", "E"]"#, r#"["B", "E", "X"]"#, "processes.A.neighbors[2]", "unknown process X");
     check(
         r#"["B", "E"]"#,
         r#"["B", "E", "F"]"#,
         "processes.A.neighbors[2]",
-        r#"F does not list A; a link is listed at both ends: add "A" to processes.F.neighbors"#,
+        r#"F does not list A as a neighbor; links must be listed at both ends, so add "A" to processes.F.neighbors"#,
     );
     check(r#"["B", "E"]"#, r#"["B"]"#, "processes.E.neighbors[0]", "A does not list E");
 }
@@ -385,13 +393,14 @@ fn reports_all_problems_together() {
         text.starts_with("configs/x.json: 4 problems\n  limits.thread: unknown key; did you mean threads?"),
         "{text}"
     );
-    assert!(text.contains("falls apart into A B C D E | F"), "{text}");
+    assert!(text.contains("disconnected groups: A B C D E | F"), "{text}");
     let upper = ONE_HOST.replace(r#""C""#, r#""b""#);
     let error = Config::parse(&upper, "f").unwrap_err().to_string();
-    assert!(error.contains("processes.b: differs from B in case only"), "{error}");
+    assert!(error.contains("processes.b: differs from B only in case"), "{error}");
     let none = Config::parse(ONE_HOST.replace(r#""green""#, r#""none""#), "f").unwrap_err();
     assert!(
-        none.to_string().ends_with("teams.none: no team can be called none; it is what unbilled queries are"),
+        none.to_string()
+            .ends_with("teams.none: the team name none is reserved for queries without a team; choose another name"),
         "{none}"
     );
 }
@@ -404,18 +413,18 @@ fn reports_syntax_errors_with_position() {
     };
     check(b"", "f:1:1: the file is empty");
     check(b" \n\t ", "f:1:1: the file is empty");
-    check(b"[]", "f: 1 problem\n  (the file): must be an object, { … } (is a list)");
+    check(b"[]", "f: 1 problem\n  (the file): must be an object, { … } (got a list)");
     check(b"7", "f: 1 problem\n  (the file)");
     check(b"{", "f:1:1: EOF while parsing");
     check(b"{}\n{}", "f:2:1: trailing characters");
     check(b"{\n \"a\": 1,,\n}", "f:3:1: trailing comma");
     check(b"{} /* without end", "f:1:4: trailing characters");
-    check(b"{\"a\":\n\"\xff\"}", "f:2:2: this byte is not UTF-8");
+    check(b"{\"a\":\n\"\xff\"}", "f:2:2: invalid UTF-8");
     check(b"\xef\xbb\xbf{}", "f: 3 problems");
     check("[".repeat(10_000).as_bytes(), "f:1:128: recursion limit exceeded");
-    check(&vec![b' '; (FILE_BYTES_MAX + 1) as usize], "the configuration f has more than 1048576 bytes");
+    check(&vec![b' '; (FILE_BYTES_MAX + 1) as usize], "configuration file f exceeds the limit of 1048576 bytes");
     let missing = Config::load(Path::new("no/such/file.json")).unwrap_err().to_string();
-    assert_eq!(missing, "cannot read the configuration no/such/file.json");
+    assert_eq!(missing, "cannot read configuration file no/such/file.json");
 }
 
 #[test]
@@ -462,7 +471,7 @@ fn warns_about_suspicious_settings() {
     );
     assert_eq!(
         warnings(r#""replicas": 2"#, r#""replicas": 3"#),
-        "replicas: 3 asked for, but team green has 2 to hold them"
+        "replicas: 3 exceeds the number of data nodes in team green (2)"
     );
     assert_eq!(warnings(r#""replicas": 2"#, r#""replicas": "all""#), "");
     let elsewhere = warnings(r#""host": "127.0.0.1", "port": 60051"#, r#""host": "10.0.0.1", "port": 0"#);
@@ -470,5 +479,11 @@ fn warns_about_suspicious_settings() {
     let insecure = r#""replicas": 2, "clients_insecure": true"#;
     assert_eq!(warnings(r#""replicas": 2"#, insecure), "", "other hosts cannot reach 127.0.0.1");
     let text = ONE_HOST.replace(r#""replicas": 2"#, insecure).replace("127.0.0.1", "10.0.0.1");
-    assert!(Config::parse(text, "f").unwrap().warnings().join("\n").starts_with("clients_insecure: whoever reaches"));
+    assert!(
+        Config::parse(text, "f")
+            .unwrap()
+            .warnings()
+            .join("\n")
+            .starts_with("clients_insecure: any host that can reach")
+    );
 }

@@ -168,16 +168,16 @@ mod tests {
         check(false, None, &[], Err("was never executed"));
         let partly = [(1, PartitionOutcome::PartlyRead)];
         check(true, Some(LeafEnd::Dropped), &partly, Ok((1, 1, 1)));
-        check(false, Some(LeafEnd::Dropped), &partly, Err("was dropped before its end: partition 20200801"));
+        check(false, Some(LeafEnd::Dropped), &partly, Err("was dropped before it finished: partition 20200801"));
         check(true, None, &[], Ok((0, 1, 2)));
-        check(false, Some(LeafEnd::Dropped), &both[..1], Err("was dropped before its end: partition 20200802"));
+        check(false, Some(LeafEnd::Dropped), &both[..1], Err("was dropped before it finished: partition 20200802"));
         check(true, Some(LeafEnd::Dropped), &both[..1], Ok((1, 1, 1)));
-        check(false, Some(LeafEnd::Ended), &both[..1], Err("ended without it"));
+        check(false, Some(LeafEnd::Ended), &both[..1], Err("finished without reading all partitions"));
         check(
             false,
             Some(LeafEnd::Ended),
             &[(1, answered(5)), (2, PartitionOutcome::NotNeeded)],
-            Err("ended without it"),
+            Err("finished without reading all partitions"),
         );
     }
 

@@ -230,7 +230,7 @@ mod tests {
         assert!(failing.join().is_err());
         let ended = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("the node stops by itself");
         assert!(
-            matches!(&ended, Err(NodeError::Engine(message)) if message.contains("a task of the node ended")),
+            matches!(&ended, Err(NodeError::Engine(message)) if message.contains("a node task terminated")),
             "{ended:?}"
         );
     }

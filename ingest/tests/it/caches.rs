@@ -117,7 +117,7 @@ fn partial_run_leaves_other_days_unchanged() {
     let stale = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());
     assert_eq!(stale(range("20200812", "20200813")), Ok(()));
     assert!(stale(range("20200810", "20200810")).unwrap_err().contains("data/20200810/20200810-01.csv is new"));
-    assert!(stale(range("20200811", "20200811")).unwrap_err().contains("data/20200811/20200811-01.csv is gone"));
+    assert!(stale(range("20200811", "20200811")).unwrap_err().contains("data/20200811/20200811-01.csv was removed"));
     assert_eq!(tree.try_run(&limited("19990101", "19990102", false)).unwrap().redone, []);
     // One manifest cannot mix layouts, so a partial run fails and a full run rebuilds the cache.
     let layout = Layout { zone_rows: 32 };
@@ -126,7 +126,10 @@ fn partial_run_leaves_other_days_unchanged() {
     let full_run = tree.try_run(&RunOptions { layout, ..tree.options() }).unwrap();
     assert_eq!((full_run.redone.len(), full_run.manifest.partitions.len()), (3, 3));
     assert!(
-        full_run.started_over.unwrap().ends_with("was made for zones of 64 rows; this run is for zones of 32 rows")
+        full_run
+            .started_over
+            .unwrap()
+            .ends_with("was built for zones of 64 rows, but this run requires zones of 32 rows")
     );
     assert_ne!(full_run.manifest.partitions[1].id, outcome.manifest.partitions[1].id);
 }
@@ -259,7 +262,10 @@ fn rebuilds_older_layout_without_force() {
     for text in [older.clone(), older.replace("\"stats\"", "\"statistics\"")] {
         fs::write(&path, text).unwrap();
         let error = Cache::open(tree.cache()).unwrap_err();
-        assert!(error.to_string().contains("made for layout version 2; this run is for layout version"), "{error}");
+        assert!(
+            error.to_string().contains("built for layout version 2, but this run requires layout version"),
+            "{error}"
+        );
         assert!(!error.hint().unwrap().contains("--force"));
         let some_days = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
         assert!(matches!(tree.try_run(&some_days), Err(Error::LayoutMismatch { .. })), "the other days would be lost");

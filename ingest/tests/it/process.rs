@@ -115,14 +115,14 @@ fn rejects_are_reported_and_exit_with_3() {
 fn failed_runs_exit_with_1() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
-    check(&[text(&path("none"))], 1, &["error: the data set folder", "does not exist", "hint: "]);
+    check(&[text(&path("none"))], 1, &["error: the dataset directory", "does not exist", "hint: "]);
     fs::write(path("file"), "").unwrap();
-    check(&[text(&path("file"))], 1, &["is not a folder"]);
+    check(&[text(&path("file"))], 1, &["is not a directory"]);
     fs::create_dir_all(path("bare")).unwrap();
-    check(&[text(&path("bare"))], 1, &["has no data/ folder"]);
+    check(&[text(&path("bare"))], 1, &["has no data/ directory"]);
     fs::create_dir_all(path("bare/data/20200810")).unwrap();
     fs::write(path("bare/data/20200810/x.csv"), "").unwrap();
-    check(&[text(&path("bare"))], 1, &["holds no CSV"]);
+    check(&[text(&path("bare"))], 1, &["contains no CSV files"]);
     assert!(!path("bare/.overlay").exists(), "a failed run must not create a cache directory");
     fs::create_dir_all(path("bare/.overlay")).unwrap();
     fs::write(path("bare/.overlay/_manifest.json"), "{").unwrap();
@@ -147,9 +147,12 @@ fn usage_and_configuration_errors_exit_with_2() {
     with(&["--no-such-flag"], "--no-such-flag");
     with(&["--from", "20200230"], "is not a date");
     with(&["--config", "/no/such/file"], "cannot read the configuration file");
-    with(&["--team", "green"], "there is no team");
-    with(&["--config", text(&config), "--team", "gren"], "known are: green, pink");
-    with(&["--config", text(&config), "--team", "green", "--from", "20200812"], "no day is in the range");
+    with(&["--team", "green"], "unknown team");
+    with(&["--config", text(&config), "--team", "gren"], "configured teams: green, pink");
+    with(
+        &["--config", text(&config), "--team", "green", "--from", "20200812"],
+        "the date range from 20200812 to 20200811 is empty",
+    );
     fs::write(&config, r#"{"teams": {"green": {"from": "2020/08/10", "to": "20200811"}}}"#).unwrap();
     with(&["--config", text(&config)], "caused by: \"2020/08/10\" is not a date");
 }

@@ -167,7 +167,7 @@ mod tests {
             ("overlay-tz", "Tokyo", "did you mean Asia/Tokyo?"),
             ("overlay-timeout", "0", "above 0"),
             ("overlay-allow-partial", "perhaps", "overlay-allow-partial: perhaps"),
-            ("overlay-taem", "blue", "there are overlay-team"),
+            ("overlay-taem", "blue", "expected one of overlay-team"),
         ] {
             let failure = read(&[(name, value)]).expect_err(name);
             assert!(failure.message.contains(part), "{failure}");

@@ -230,15 +230,15 @@ mod tests {
     fn errors_name_the_invalid_parameter() {
         for (query, part) in [
             ("min=x", "min=x"),
-            ("minimum=5", "there is no \"minimum\""),
+            ("minimum=5", "unknown parameter \"minimum\""),
             ("from=2020-8-15", "from=2020-8-15"),
             ("tz=Europe/Berlim", "did you mean Europe/Berlin?"),
             ("tz=Etc/GMT+8", "write %2B"),
             ("timeout=0", "above 0"),
             ("hour=24", "from 0 to 23"),
-            ("sql=SELECT 1&aqi_min=5", "leave out"),
+            ("sql=SELECT 1&aqi_min=5", "cannot be combined with range parameters"),
             ("format=xml", "csv, json, jsonl, arrow, parquet"),
-            ("sql=SELECT 1&min=5", "leave out"),
+            ("sql=SELECT 1&min=5", "cannot be combined with range parameters"),
             ("bbox=1,2,3", "south,west,north,east"),
         ] {
             let failure = Parameters::read(query, None, b"").expect_err(query);

@@ -84,7 +84,7 @@ fn parses_uncached_dates_and_rejects_stale_cache() {
     // If only part of the range is cached, the cache is stale.
     assert!(source(range("20200811", "20200812")).unwrap_err().contains("20200812-01.csv is new"));
     fs::remove_dir_all(root.join("data/20200810")).unwrap();
-    assert!(source(range("20200810", "20200811")).unwrap_err().contains("20200810-01.csv is gone"));
+    assert!(source(range("20200810", "20200811")).unwrap_err().contains("20200810-01.csv was removed"));
     assert_eq!(source(range("20200810", "20200810")), Ok(DataSource::CacheOnly));
     assert_eq!(LocalData::open(&config, range("20210101", "20210102")).unwrap().partitions().as_slice(), []);
     assert!(source(range("20200812", "20200813")).is_ok());

@@ -362,7 +362,7 @@ mod tests {
     #[test]
     fn documentation_matches_reason_table() {
         let mut table =
-            String::from("| reason | gRPC | HTTP | SQLSTATE | exit | what happened |\n|---|---|---|---|---|---|\n");
+            String::from("| reason | gRPC | HTTP | SQLSTATE | exit | meaning |\n|---|---|---|---|---|---|\n");
         for reason in Reason::ALL {
             let ReasonRow { code, kind, http, sqlstate, exit, description, .. } = reason.row();
             let (kind, exit, about) = (kind.name(), exit.0, description.trim());

@@ -560,9 +560,10 @@ mod tests {
         };
         check(Some(20), &|_| (), "");
         check(Some(20), &|answer| answer.zone_count = 20, "");
-        check(Some(20), &|answer| answer.zone_count = 21, "21 zones; it has 20 at the most");
+        check(Some(20), &|answer| answer.zone_count = 21, "can have at most 20");
+        check(Some(20), &|answer| answer.zone_count = 21, "reported 21 zones");
         check(Some(20), &|answer| answer.zone_count = u32::MAX, "zones");
-        check(None, &|answer| answer.zone_count = u32::MAX, "it has 262144 at the most");
+        check(None, &|answer| answer.zone_count = u32::MAX, "can have at most 262144");
         check(Some(0), &|answer| (answer.zone_count, answer.rows, answer.rows_scanned) = (1, 0, 0), "");
         check(Some(20), &|answer| answer.rows = 10, "");
         check(Some(20), &|answer| answer.rows = 11, "11 rows of 10 scanned");

@@ -148,7 +148,7 @@ mod tests {
 
         let large: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(2 << 20)]));
         let first = reserve_array(Arc::clone(&large), &options).unwrap();
-        assert!(reserve_array(large, &options).unwrap_err().to_string().contains("texts made by functions"));
+        assert!(reserve_array(large, &options).unwrap_err().to_string().contains("string function evaluation"));
         drop(options);
         assert_eq!(pool.reserved(), 0, "arrays that outlive the plan belong to the result");
         assert_eq!(first.as_string::<i32>().value(0).len(), 2 << 20);

@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn rejects_invalid_parameters() {
         let error_for = |sql: &str, values: &[ArrayRef]| bind(sql, &row(values)).expect_err(sql).to_string();
-        assert!(error_for("SELECT ?, ?", &[text("x")]).contains("2 parameters, and 1 value was"));
+        assert!(error_for("SELECT ?, ?", &[text("x")]).contains("2 parameters, but 1 value was"));
         assert!(error_for("SELECT ?, $1", &[text("x")]).contains("either ? or $1"));
         assert!(error_for("SELECT $name", &[text("x")]).contains("$name"));
         assert!(error_for("SELECT $501", &[text("x")]).contains("$501"));
@@ -321,7 +321,7 @@ mod tests {
         for sql in
             ["SELECT 1?", "SELECT E?", "SELECT aqi ?", "SELECT 1 AS ?", "SELECT 1 GROUP BY ?", "SELECT 1 ORDER BY ?"]
         {
-            assert!(error_for(sql, &[text("x")]).contains("no value can stand after"), "{sql}");
+            assert!(error_for(sql, &[text("x")]).contains("a parameter is not allowed after"), "{sql}");
         }
         let list = ListArray::from_iter_primitive::<arrow::datatypes::Int64Type, _, _>([Some([Some(1)])]);
         assert!(error_for("SELECT 1 IN (?)", &[Arc::new(list)]).contains("write one ? for each"));

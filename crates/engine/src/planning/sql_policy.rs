@@ -345,7 +345,7 @@ mod tests {
         }
         check("WITH RECURSIVE a AS (SELECT 1 UNION ALL SELECT * FROM a) SELECT * FROM a", "recursive");
         check("SELEC 1", "found SELEC");
-        check("SELECT Labelled(aqi, utc) FROM observations", "the function labelled is not available");
+        check("SELECT Labelled(aqi, utc) FROM observations", "function labelled is not available");
         check("SELECT 'open", "nterminated");
     }
 

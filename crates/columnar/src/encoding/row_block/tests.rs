@@ -385,7 +385,7 @@ fn rejects_invalid_header() {
     assert!(error.to_string().contains("another version"), "{error}");
     let renamed = Arc::new(Schema::new(vec![Field::new("other", arrow::datatypes::DataType::Int64, true)]));
     let error = RowBlock::open(good.into(), &renamed).expect_err("another column");
-    assert!(error.to_string().contains("its columns are others"), "{error}");
+    assert!(error.to_string().contains("columns do not match the expected schema"), "{error}");
 }
 
 #[test]

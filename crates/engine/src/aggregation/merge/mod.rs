@@ -564,9 +564,9 @@ mod tests {
         let valid = merged(&[state(Some(1), 174), state(Some(1), 176)]).unwrap().rows(0..1, &schema).unwrap();
         assert_eq!(valid.column(0).as_primitive::<Float64Type>().value(0), 17.5);
         for (invalid, expected) in [
-            (vec![state(Some(-1), 0)], "counts -1 values"),
-            (vec![state(None, 0)], "lack a number"),
-            (vec![state(Some(i64::MAX), 0), state(Some(1), 0)], "more than there can be"),
+            (vec![state(Some(-1), 0)], "negative count -1"),
+            (vec![state(None, 0)], "an unexpected NULL"),
+            (vec![state(Some(i64::MAX), 0), state(Some(1), 0)], "count or sum is out of range"),
         ] {
             let error = merged(&invalid).map(|merge| merge.len()).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

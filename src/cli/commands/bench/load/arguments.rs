@@ -211,7 +211,7 @@ mod tests {
             (&["--query", "PM2.5 five"], "five"),
             (&["--query", "PM2.5 35 5"], "the range is empty"),
             (&["--query", "PM2.5 --local"], "--local"),
-            (&["--query", "PM2.5 --as green"], "beside --query"),
+            (&["--query", "PM2.5 --as green"], "separately from --query"),
         ] {
             let error = error_for(args);
             assert!(error.contains(expected), "{args:?}: {error}");

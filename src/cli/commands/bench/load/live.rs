@@ -301,14 +301,14 @@ mod tests {
         let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
         assert!(line("D").ends_with("✓ ready"), "{text}");
-        assert!(line("E").ends_with("✗ does not answer"), "{text}");
-        has("40 requests, 30 ok, 0 failed, 10 refused, 75.0 % success");
+        assert!(line("E").ends_with("✗ not responding"), "{text}");
+        has("40 requests, 30 ok, 0 failed, 10 rejected, 75.0 % success");
         has("average 6.0 ms, p50 5.0, p95 7.0, p99 7.0, max 7.0; 3.0 requests/s, 3,000 records");
         has("data on 10.0.0.1: 6 partitions, 300 rows, 30 %");
         has("data on 10.0.0.2: 3 partitions, 700 rows, 70 %");
         has("C: serving");
         let silent = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..snapshot };
-        assert!(render(&silent).contains("the Leader does not answer"));
+        assert!(render(&silent).contains("the Leader is not responding"));
     }
 
     #[test]
