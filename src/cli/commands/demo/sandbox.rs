@@ -266,7 +266,7 @@ impl Sandbox {
         let outcomes = spawn::stop(target, &ids).await;
         let failures: Vec<String> = outcomes
             .iter()
-            .filter(|(_, outcome)| *outcome != "ended")
+            .filter(|(_, outcome)| *outcome != "stopped")
             .map(|(id, outcome)| format!("{id} {outcome}"))
             .collect();
         // Kill any node that did not respond to the shutdown request.
