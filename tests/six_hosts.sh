@@ -67,9 +67,9 @@ is_healthy() {
     local id
     for id in $all; do
         on A overlay --leader "${address[$id]}:60051" peers >"$work_dir/output" 2>&1 || true
-        [ "$(grep -c 'alive .*\(answers probes\|this node\)' "$work_dir/output")" = 6 ] || return 1
+        [ "$(grep -c 'alive .*\(responds to probes *$\|the reporting node\)' "$work_dir/output")" = 6 ] || return 1
     done
-    on A overlay partitions >"$work_dir/output" 2>&1 && grep -q '32 of 32' "$work_dir/output" && ! grep -q spare "$work_dir/output" && returns_days F 16
+    on A overlay partitions >"$work_dir/output" 2>&1 && grep -q '32 of 32' "$work_dir/output" && ! grep -q surplus "$work_dir/output" && returns_days F 16
 }
 await_recovery() {
     local started=$SECONDS
@@ -145,7 +145,7 @@ for _ in 1 2 3; do returns_days F 16; done
 for id in $all; do on $id tc qdisc del dev eth0 root; done
 await_recovery "three complete results at 1 Mbit/s"
 
-copied() { cat "$work_dir"/?/logs/*.log | grep -c copied || true; }
+copied() { cat "$work_dir"/?/logs/*.log | grep -c 'fetched a replica' || true; }
 before=$(copied)
 for id in $all; do
     pid=$(cat "$work_dir/$id"/.overlay/nodes/*/pid)

@@ -91,20 +91,20 @@ pm25_rows=$(cat "$work_dir"/all/data/*/*.csv | grep -c '"PM2.5"')
 printf '%s rows: %s on %s, %s on %s\n' "$all" "$first_half" $first "$second_half" $second
 
 # Before any node runs, doctor succeeds and lists the next steps. A missing cache only slows the start.
-check $first 0 "overlay doctor" "192.168.1.2:60051 is free" "no cache: every start parses" \
-    "C E F do not run: 192.168.1.1 is there, and nothing listens at TCP 60053 60055 60056" "type it on 192.168.1.1: overlay"
+check $first 0 "overlay doctor" "192.168.1.2:60051 is free" "no cache, so every start parses" \
+    "C E F are not running: 192.168.1.1 is reachable, but nothing listens on TCP 60053 60055 60056" 'on 192.168.1.1, run `overlay'
 
 # The first host alone.
 while read -r line; do check $first 0 "$line"; done < <(documented_commands 2)
-grep -qF "not there yet: C E F on 192.168.1.1; start them there: overlay" <<<"$output" || { echo "$output"; exit 1; }
-check $first 1 "overlay status" "host 192.168.1.1: C E F; 0 of 3 ready" "not complete"
+grep -qF 'not running yet: C E F on 192.168.1.1; run `overlay' <<<"$output" || { echo "$output"; exit 1; }
+check $first 1 "overlay status" "host 192.168.1.1: C E F; 0 of 3 ready" "; incomplete"
 check $first 1 "overlay query --quiet" "C, E, F" "hint: "
-check $first 4 "overlay logs C" "C on 192.168.1.1 cannot be reached"
-check $first 2 "overlay up --only C" "C belongs on 192.168.1.1, which is not this machine"
-check $first 2 "overlay down --only C" "C belongs on 192.168.1.1, which is not this machine"
+check $first 4 "overlay logs C" "cannot reach C on 192.168.1.1"
+check $first 2 "overlay up --only C" "C is configured to run on 192.168.1.1, not on this host"
+check $first 2 "overlay down --only C" "C is configured to run on 192.168.1.1, not on this host"
 
 # A host cannot join without the cluster key.
-check $second 2 "overlay up --detach" "its key is not on this one: .overlay/cluster.key is missing" \
+check $second 2 "overlay up --detach" "does not have the cluster key: .overlay/cluster.key is missing" \
     "copy it here: mkdir -p .overlay && scp -p 192.168.1.2:"
 check $second 2 "overlay logs A" "the call has no key" "copy cluster.key"
 mkdir -p "$work_dir/$second/.overlay"
@@ -112,15 +112,15 @@ mkdir -p "$work_dir/$second/.overlay"
 check $second 2 "overlay logs A" "the call has the key of another cluster"
 cp -p "$work_dir/$first/.overlay/cluster.key" "$work_dir/$second/.overlay/"
 chmod 644 "$work_dir/$second/.overlay/cluster.key"
-check $second 2 "overlay up --detach" "can be read by others" "chmod 600 .overlay/cluster.key"
+check $second 2 "overlay up --detach" "is readable by users other than its owner" "chmod 600 .overlay/cluster.key"
 chmod 600 "$work_dir/$second/.overlay/cluster.key"
 
 # Both hosts.
 while read -r line; do check $second 0 "$line"; done < <(documented_commands 2)
 for host in $first $second; do
     check $host 0 "overlay status --wait 30" "host 192.168.1.1: C E F; 3 of 3 ready" "; complete"
-    check $host 0 "overlay doctor" "live both ways: A–B A–E B–C B–D D–E E–F" "this host (within" \
-        "B C D E F keep their copies on one disk, though they are on 2 hosts" "1 warning, 0 problems"
+    check $host 0 "overlay doctor" "up in both directions: A–B A–E B–C B–D D–E E–F" "this host (±" \
+        "B C D E F store their replicas on the same disk although they are on 2 hosts" "1 warning, 0 problems"
     check $host 0 "overlay query --format csv -o rows.csv" "A → B" "A → E"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows queried from $host"
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
@@ -144,7 +144,7 @@ except urllib.error.HTTPError as error:
     print(error.status, error.read().decode())
 END
 check $second 2 "overlay --leader 192.168.1.2:60051 query PM2.5 5 35" \
-    "192.168.1.9 is no machine of this overlay" "clients_insecure"
+    "192.168.1.9 is not a host of this cluster" "clients_insecure"
 check $second 0 "python3 http_status.py 'http://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 403 FOREIGN_HOST
 check $second 0 "python3 http_status.py http://192.168.1.2:60051/metrics" 200
 check $second 0 "python3 http_status.py 'http://192.168.1.1:60053/api/v1/query?parameter=PM2.5'" 200
@@ -165,8 +165,8 @@ assert_equal "$(held CEF)" "$days" "days held on $second"
 for pid in $(ip netns pids $second); do kill -9 "$pid"; done
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows of $first alone"
-check $first 0 "overlay doctor" "C E F do not run"
-check $second 0 "overlay logs C" "C does not run; this is what it wrote last to logs/C.log"
+check $first 0 "overlay doctor" "C E F are not running"
+check $second 0 "overlay logs C" "C is not running; these are the last lines of logs/C.log"
 check $second 0 "overlay up --detach"
 check $first 0 "overlay status --wait 30"
 check $first 0 "overlay query --format csv -o rows.csv"
@@ -179,7 +179,7 @@ for _ in $(seq 30); do
     sleep 1
 done
 assert_equal $(($(wc -l <"$work_dir/$second/rows.csv") - 1)) "$all" "rows of $second alone"
-check $second 1 "overlay status" "E leads, for A is "
+check $second 1 "overlay status" "E is the acting Leader, because A is "
 check $first 0 "overlay up --detach"
 check $second 0 "overlay status --wait 30"
 
@@ -188,7 +188,7 @@ ip -n $second link set veth0 down
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows while the link is down"
 # The failure is either "no route" or a timeout, depending on the age of the ARP entry for the other host.
-check $first 1 "overlay doctor" "problem  C E F on 192.168.1.1: " "is 192.168.1.1 up"
+check $first 1 "overlay doctor" "problem  C E F on 192.168.1.1: " "check that 192.168.1.1 is up"
 ip -n $second link set veth0 up
 check $first 0 "overlay status --wait 60"
 check $second 0 "overlay query --format csv -o rows.csv"
@@ -231,10 +231,10 @@ check $first 0 "overlay status --wait 30"
 assert_equal "$(ids)" "$before" "partitions"
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows with a cache on one host and CSV files on the other"
-check $first 0 "overlay doctor" "from the cache datasets/2020-fire/.overlay alone" "rows from CSV" "rows from cache without CSV"
-check $second 0 "overlay logs C" "no cache in datasets/2020-fire/.overlay: the CSV files are parsed"
+check $first 0 "overlay doctor" "using only the cache datasets/2020-fire/.overlay," "rows from CSV" "rows from cache without CSV"
+check $second 0 "overlay logs C" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
 
-check $second 0 "overlay down" "C ended" "E ended" "F ended"
-check $first 0 "overlay down" "A ended" "B ended" "D ended"
+check $second 0 "overlay down" "C stopped" "E stopped" "F stopped"
+check $first 0 "overlay down" "A stopped" "B stopped" "D stopped"
 assert_equal "$(ip netns pids oh1)$(ip netns pids oh2)" "" "processes left"
 echo "two hosts: passed"

@@ -40,8 +40,8 @@ fn hosts_with_and_without_cache_return_same_rows() {
         cache.manifest().partitions.iter().map(|entry| entry.id.to_string()).collect();
     write_config(&sandbox, "csv.json", "data-set", "no-cache");
     write_config(&sandbox, "cache.json", "no-data-set", "cache");
-    let csv = "no cache in no-cache: the CSV files are parsed";
-    let cache_only = "no CSV files in no-data-set: the cache cache is served as it is";
+    let csv = "no cache in no-cache: parsing the CSV files";
+    let cache_only = "no CSV files in no-data-set: serving the cache cache without validating it";
     let hosts = [
         ("A", "csv.json", "", ""),
         ("B", "overlay.json", "cache", ""),
@@ -91,13 +91,12 @@ fn cache_alone_suffices_and_no_data_is_rejected() {
     let up = sandbox.up(&[]);
     csv_text::assert_same(&csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[])), &expected, "six nodes");
     up.terminate().assert_exit(0, &[]);
-    let local =
-        sandbox.run_expecting(&["query", "--local"], 0, &["no CSV files in data-set: the cache cache is served"]);
+    let local = sandbox.run_expecting(&["query", "--local"], 0, &["no CSV files in data-set: serving the cache cache"]);
     csv_text::assert_same(&csv_text::parse_result(&local), &expected, "--local");
     fs::rename(sandbox.path("cache"), sandbox.path("away-too")).unwrap();
     // With its state directory, a node would continue from its own replicas.
     fs::remove_dir_all(sandbox.path("state")).unwrap();
-    sandbox.run_expecting(&["node", "--id", "F"], 1, &["the data set folder data-set does not exist", "hint: "]);
+    sandbox.run_expecting(&["node", "--id", "F"], 1, &["the dataset directory data-set does not exist", "hint: "]);
 }
 
 #[test]
@@ -116,7 +115,7 @@ fn team_without_cache_parses_csv_files() {
     );
     for (id, parses) in [("B", true), ("F", false)] {
         let log = sandbox.run_expecting(&["logs", id], 0, &[]);
-        assert_eq!(log.contains("the CSV files are parsed"), parses, "{id}: {log}");
+        assert_eq!(log.contains("parsing the CSV files"), parses, "{id}: {log}");
     }
     up.terminate().assert_exit(0, &[]);
 }
@@ -135,7 +134,11 @@ fn corrupt_partition_is_reported_until_reingested() {
     fs::remove_file(&paths[2]).unwrap();
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
 
-    sandbox.run_expecting(&["query"], 1, &["3 partitions are missing", "is there, but does not hold it: 2020"]);
+    sandbox.run_expecting(
+        &["query"],
+        1,
+        &["3 partitions are missing", "is reachable but no longer stores the partition: 2020"],
+    );
     let dates: Vec<String> = days.iter().map(|entry| entry.id.date.to_string()).collect();
     let patterns: Vec<&str> = dates.iter().map(String::as_str).collect();
     let rest = csv_text::parse_result(&sandbox.run_expecting(&["query", "--allow-partial"], 3, &patterns));
@@ -159,7 +162,7 @@ fn outdated_cache_is_rejected_with_repair_command() {
     let current = format!("\"layout_version\": {LAYOUT_VERSION}");
     let older = fs::read_to_string(&path).unwrap().replace(&current, "\"layout_version\": 2");
     fs::write(&path, older).unwrap();
-    let patterns = ["made for layout version 2", "hint: run overlay-ingest data-set --config overlay.json"];
+    let patterns = ["built for layout version 2", "hint: run overlay-ingest data-set --config overlay.json"];
     for arguments in [&["node", "--id", "C"][..], &["up"], &["query", "--local"]] {
         let output = sandbox.run(arguments);
         output.assert_exit(1, &patterns);
@@ -178,7 +181,7 @@ fn corrupt_manifest_falls_back_to_csv_files() {
     let result = csv_text::parse_result(&sandbox.run_expecting(
         &["query", "--local"],
         0,
-        &["cannot be used: the CSV files are parsed"],
+        &["is unusable: parsing the CSV files"],
     ));
     csv_text::assert_same(&result, &csv_text::select(&sandbox.dataset_dir(), |_| true), "from the CSV files");
     let doctor = sandbox.run(&["doctor"]).stdout_text();
@@ -194,6 +197,6 @@ fn rejects_cache_of_another_dataset() {
         RunOptions { cache: sandbox.path("cache"), range: DateRange::ALL, layout: Layout::default(), force: false };
     run(&Dataset::open(sandbox.dataset_dir()).unwrap().with_name("other"), &options, &Silent).unwrap();
     let patterns =
-        ["was made for data set \"other\"; this run is for data set \"2020-fire\"", "--config overlay.json --force"];
+        ["was built for dataset \"other\", but this run is for dataset \"2020-fire\"", "--config overlay.json --force"];
     sandbox.run_expecting(&["node", "--id", "C"], 1, &patterns);
 }

@@ -190,9 +190,9 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     assert!(run_shell(commands[2]).contains("; complete"));
     assert_eq!(kept.running(), ["A", "B", "C", "D", "E", "F"]);
     assert!(serves(commands[3].rsplit('-').next().unwrap(), "Restart the", "routes"), "{stdout}");
-    assert!(run_shell(commands[3]).contains("hear each other no more"));
+    assert!(run_shell(commands[3]).contains("cut the link between"));
     let down = run_shell(commands[4]);
-    assert_eq!(down.lines().filter(|line| line.ends_with(" ended")).count(), 6, "{down}");
+    assert_eq!(down.lines().filter(|line| line.ends_with(" stopped")).count(), 6, "{down}");
     assert_eq!(kept.running(), [""; 0]);
     drop(kept);
     run_shell(commands[5]);

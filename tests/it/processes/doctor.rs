@@ -31,10 +31,10 @@ fn healthy_cluster_has_no_findings() {
         &[
             ("ok", "overlay.json: 6 processes, 6 links, teams green, pink"),
             ("ok", "all processes are on this host: A B C D E F (127.0.0.1)"),
-            ("ok", "A does not run; it takes any free port"),
-            ("ok", "green (B C): 11 of 11 days are on this host, 20200810 to 20200820 … the cache cache is fresh"),
-            ("ok", "pink … of Parquet were read; every digest is right"),
-            ("ok", "state_dir state can be written to … are free"),
+            ("ok", "A is not running; it will use any free port"),
+            ("ok", "green (B C): 11 of 11 days are on this host, 20200810 to 20200820 … cache cache is up to date"),
+            ("ok", "pink: verified … of Parquet; all digests match"),
+            ("ok", "state_dir state is writable … free"),
         ],
     );
     assert!(before.ends_with(" 0 warnings, 0 problems\n"), "{before}");
@@ -45,11 +45,11 @@ fn healthy_cluster_has_no_findings() {
         &sandbox,
         0,
         &[
-            ("ok", &format!("C runs here at 127.0.0.1: … , pid {}", sandbox.pid("C"))),
-            ("ok", "C here is ready: … rows from cache … same configuration"),
-            ("ok", "A here is ready: no data of its own"),
-            ("ok", "live both ways: A–B A–E B–C B–D D–E E–F"),
-            ("ok", "A knows 16 days … all are held"),
+            ("ok", &format!("C is running at 127.0.0.1: … , pid {}", sandbox.pid("C"))),
+            ("ok", "C on this host is ready: … rows from cache … same configuration"),
+            ("ok", "A on this host is ready: no local data"),
+            ("ok", "up in both directions: A–B A–E B–C B–D D–E E–F"),
+            ("ok", "A lists 16 partitions … all are available"),
         ],
     );
     assert!(report.ends_with(" 0 warnings, 0 problems\n"), "{report}");
@@ -61,7 +61,7 @@ fn healthy_cluster_has_no_findings() {
 
     sandbox.kill("F");
     eventually("the loss of F is detected", || (sandbox.run(&["status"]).code == Some(1)).then_some(()));
-    check(&sandbox, 1, &[("problem", "nobody alive holds … last held by F"), ("ok", "an end does not run: E–F")]);
+    check(&sandbox, 1, &[("problem", "no live replica for … last stored on F"), ("ok", "one end is not running: E–F")]);
     up.terminate().assert_exit(1, &[]);
 }
 
@@ -79,7 +79,7 @@ fn invalid_configuration_is_the_only_finding() {
         config["processes"]["A"]["host"] = json!("192.0.2.1");
         config["processes"]["A"]["port"] = json!(60051);
     });
-    check(&sandbox, 1, &[("problem", "no process has an address of this machine: A (192.0.2.1)")]);
+    check(&sandbox, 1, &[("problem", "no process is configured with an address of this host: A (192.0.2.1)")]);
 }
 
 #[test]
@@ -88,10 +88,10 @@ fn detects_port_in_use() {
     let port = listener.local_addr().unwrap().port();
     let sandbox =
         TestSandbox::with_data_and_config("embedded.json", |config| config["processes"]["A"]["port"] = json!(port));
-    let taken = format!("A: 127.0.0.1:{port} is used by another program");
+    let taken = format!("A: 127.0.0.1:{port} is in use by another program");
     check(&sandbox, 1, &[("problem", &taken), ("hint:", "ss -ltnp")]);
     drop(listener);
-    check(&sandbox, 0, &[("ok", &format!("A: 127.0.0.1:{port} is free; A does not run"))]);
+    check(&sandbox, 0, &[("ok", &format!("A: 127.0.0.1:{port} is free; A is not running"))]);
 }
 
 #[test]
@@ -110,17 +110,21 @@ fn detects_configuration_mismatch_by_key() {
         &sandbox,
         1,
         &[
-            ("ok", "A runs here at"),
-            ("problem", "A here has another configuration … : dataset.table, replicas"),
-            ("hint:", "these keys must agree"),
+            ("ok", "A is running at"),
+            ("problem", "A on this host has a different configuration … : dataset.table, replicas"),
+            ("hint:", "these keys must match"),
         ],
     );
-    sandbox.run_expecting(&["up"], 1, &["A runs already, with another configuration", "overlay down"]);
+    sandbox.run_expecting(
+        &["up"],
+        1,
+        &["A is already running, with a different or older configuration", "overlay down"],
+    );
     fs::write(sandbox.path("overlay.json"), before).unwrap();
-    check(&sandbox, 0, &[("ok", "A runs here at")]);
+    check(&sandbox, 0, &[("ok", "A is running at")]);
     // Running nodes can still be stopped after the file has changed.
     sandbox.configure(&config);
-    assert!(sandbox.run_expecting(&["down"], 0, &[]).contains("A ended"));
+    assert!(sandbox.run_expecting(&["down"], 0, &[]).contains("A stopped"));
     node.wait().assert_exit(0, &[]);
 }
 
@@ -150,19 +154,20 @@ fn detects_one_way_link() {
     for node in [&a, &b] {
         eventually("the node is serving", || node.stderr_text().contains("serves at").then_some(()));
     }
-    let wrong = format!("one way only: B looks for A at 127.0.0.1:{before}, and it is at 127.0.0.1:{}", ports[0]);
-    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "give the host of B the same configuration file")]);
+    let wrong = format!("one-way link: B dials A at 127.0.0.1:{before}, but its address is 127.0.0.1:{}", ports[0]);
+    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "copy the same configuration file to the host of B")]);
     b.terminate().assert_exit(0, &[]);
     let b = sandbox.start(&["node", "--id", "B"]);
     sandbox.wait_until_ready();
-    check(&sandbox, 0, &[("ok", "live both ways: A–B")]);
+    check(&sandbox, 0, &[("ok", "up in both directions: A–B")]);
 
     // The doctor's own configuration has an outdated address.
     config["processes"]["A"]["port"] = json!(ports[0]);
     config["processes"]["B"]["port"] = json!(before);
     sandbox.configure(&config);
-    let wrong = format!("B runs at 127.0.0.1:{}, and this configuration looks for it at 127.0.0.1:{before}", ports[1]);
-    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "the same host and port of processes.B")]);
+    let wrong =
+        format!("B is running at 127.0.0.1:{}, but this configuration expects it at 127.0.0.1:{before}", ports[1]);
+    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "the same host and port for processes.B")]);
     sandbox.configure(&shared);
     for node in [b, a] {
         node.terminate().assert_exit(0, &[]);
@@ -183,12 +188,12 @@ fn detects_corrupt_stale_and_missing_data() {
         &sandbox,
         1,
         &[
-            ("problem", "green: the cache is damaged at 20200810: … digest"),
+            ("problem", "green: the cache is corrupt for 20200810: … digest"),
             ("hint:", "overlay-ingest data-set --config overlay.json --force"),
         ],
     );
     fs::remove_file(&parquet[0]).unwrap();
-    check(&sandbox, 1, &[("problem", "green: the cache is damaged at 20200810")]);
+    check(&sandbox, 1, &[("problem", "green: the cache is corrupt for 20200810")]);
     fs::write(&parquet[0], intact).unwrap();
     check(&sandbox, 0, &[]);
 
@@ -208,7 +213,7 @@ fn detects_corrupt_stale_and_missing_data() {
         &sandbox,
         0,
         &[
-            ("warning", "pink (D E F) … no cache: every start parses"),
+            ("warning", "pink (D E F) … no cache, so every start parses"),
             ("hint:", "overlay-ingest data-set --config overlay.json"),
         ],
     );
@@ -218,9 +223,9 @@ fn detects_corrupt_stale_and_missing_data() {
             fs::remove_dir_all(day.path()).unwrap();
         }
     }
-    check(&sandbox, 0, &[("warning", "pink: none of its days is on this host, so D E F will hold nothing")]);
+    check(&sandbox, 0, &[("warning", "pink: none of its days is on this host, so D E F will have no data")]);
     fs::remove_dir_all(sandbox.dataset_dir()).unwrap();
-    check(&sandbox, 1, &[("problem", "green: B C will not start: the data set folder data-set does not exist")]);
+    check(&sandbox, 1, &[("problem", "green: B C will not start: the dataset directory data-set does not exist")]);
 }
 
 #[test]
@@ -235,14 +240,13 @@ fn detects_insufficient_memory_and_unwritable_state() {
         &[
             (
                 "warning",
-                "green: about … of memory for its days here, shared by 2; data_bytes_max is 1000 B a node: the rest is read",
+                "green: … of memory (data nodes: 2); data_bytes_max is 1000 B per node: every scan reads the remainder",
             ),
-            ("problem", "state_dir overlay.json/state cannot be written to"),
+            ("problem", "state_dir overlay.json/state is not writable"),
         ],
     );
     // Without a cache there is nothing to read the rest from.
     fs::remove_dir_all(sandbox.path("cache")).unwrap();
-    let finding =
-        "green: about … of memory for its days here, shared by 2; data_bytes_max is 1000 B a node: too little";
+    let finding = "green: … of memory (data nodes: 2); data_bytes_max is 1000 B per node: not enough";
     check(&sandbox, 1, &[("problem", finding)]);
 }

@@ -38,7 +38,7 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     eventually("the Leader lists F as dead", || {
         // F must not be described as present just because it announced recently.
         let output = sandbox.run(&["query", "--format", "table"]);
-        assert!(output.code == Some(1) && !output.stderr.contains("is there"), "{output}");
+        assert!(output.code == Some(1) && !output.stderr.contains("is reachable"), "{output}");
         let status = sandbox.run(&["status"]);
         status.stdout_text().lines().any(|line| line.starts_with("F ") && line.contains(" dead ")).then_some(())
     });
@@ -46,8 +46,8 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     let status = sandbox.run_expecting(&["status"], 1, &[]);
     let ranges = overlay_core::date_summary::ranges(dates.iter().map(|date| date.parse().unwrap()));
     let (ranges, count) = (overlay_core::date_summary::format_ranges(&ranges), dates.len());
-    let holes: Vec<&str> = status.lines().filter(|line| line.starts_with("hole: ")).collect();
-    assert_eq!(holes, [format!("hole: {ranges} ({count} partitions of observations, last held by F)")]);
+    let missing: Vec<&str> = status.lines().filter(|line| line.starts_with("missing: ")).collect();
+    assert_eq!(missing, [format!("missing: {ranges} ({count} partitions of observations, last stored on F)")]);
 
     let partial = sandbox.run(&["query", "--allow-partial"]);
     partial.assert_exit(3, &["MISSING", "PARTIAL"]);
@@ -73,7 +73,7 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     assert_eq!(["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)).to_vec(), pids, "no other node was restarted");
     assert_eq!(stored_dates(&sandbox, "F"), dates);
     // `up` exits with 1 because one of its nodes died.
-    up.terminate().assert_exit(1, &["F ended by itself"]);
+    up.terminate().assert_exit(1, &["F exited unexpectedly"]);
     node.wait().assert_exit(0, &[]);
 }
 
@@ -106,7 +106,7 @@ fn interrupted_result_does_not_appear_complete() {
     assert!((1..=rows_except(&sandbox, &dates).len()).contains(&printed), "{printed}");
     let last = |rows: usize| Some(format!("incomplete: {rows} rows were printed"));
     for broken in [&json, &csv, &arrow] {
-        broken.assert_exit(1, &["the query's time was over before it ended", "F (route A → E → F)"]);
+        broken.assert_exit(1, &["query deadline exceeded", "F (route A → E → F)"]);
     }
     assert_eq!(csv.stderr.lines().last().map(str::to_owned), last(printed));
     assert_eq!(
@@ -118,7 +118,7 @@ fn interrupted_result_does_not_appear_complete() {
     assert!(!arrow.stdout.ends_with(&[255, 255, 255, 255, 0, 0, 0, 0]), "no end-of-stream marker");
     // Nothing was printed, so this is a timeout and not an incomplete result.
     for none in [&table, &file] {
-        none.assert_exit(124, &["F (route A → E → F)", "hint: give it more time with --timeout"]);
+        none.assert_exit(124, &["F (route A → E → F)", "hint: increase the timeout with --timeout"]);
         assert_eq!(none.stdout_text(), "");
     }
     assert!(!sandbox.path("answer.csv").exists());

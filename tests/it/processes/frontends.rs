@@ -59,5 +59,5 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
         let error = outcome.expect_err("F's rows are missing").to_string();
         assert!(error.contains('F'), "{error}");
     }
-    up.terminate().assert_exit(1, &["F ended by itself"]);
+    up.terminate().assert_exit(1, &["F exited unexpectedly"]);
 }

@@ -148,7 +148,7 @@ fn killed_one_after_the_other() {
     for outcome in outcomes.iter().filter(|outcome| outcome.kind != "right") {
         println!("{}: {}", outcome.kind, outcome.stderr.trim());
     }
-    println!("{kills} times {} {}", if is_graceful { "ended" } else { "killed" }, killed.join(" "));
+    println!("{kills} times {} {}", if is_graceful { "stopped" } else { "killed" }, killed.join(" "));
     let overlaps_kill =
         |outcome: &&Outcome| killed_at.iter().any(|at| (outcome.start..outcome.start + outcome.elapsed).contains(at));
     report("running during a kill", &outcomes.iter().filter(overlaps_kill).collect::<Vec<_>>());

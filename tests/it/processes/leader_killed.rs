@@ -48,7 +48,7 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     sandbox.kill("A");
     sandbox.signal("F", Signal::CONT);
     let (csv, json, table, file) = (csv.wait(), json.wait(), table.wait(), file.wait());
-    csv.assert_exit(0, &["asking whoever leads now to go on"]);
+    csv.assert_exit(0, &["resuming the query on the current Leader"]);
     assert_same(&csv_text::parse_result(&csv.stdout_text()), &expected, "stdout resumed on another Leader");
     check_interrupted(&json, json.stdout_text().matches("{\"latitude\"").count());
     assert!(!json.stdout_text().trim_end().ends_with(']'), "truncated output must not be valid JSON");
@@ -78,5 +78,5 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     assert_eq!(WORKERS.map(|id| sandbox.pid(id)), pids, "no other node was restarted");
     assert_eq!(loads(&sandbox), loaded, "no node reloaded its partitions");
     assert_eq!(leader.terminate().code, Some(0));
-    up.terminate().assert_exit(1, &["A ended by itself"]);
+    up.terminate().assert_exit(1, &["A exited unexpectedly"]);
 }

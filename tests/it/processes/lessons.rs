@@ -34,12 +34,12 @@ fn injected_faults_are_reported_and_healed() {
         sandbox.run_expecting(&["peers", "--format", "csv"], 0, &[]).contains("A,B,configured,down").then_some(())
     });
     check_complete("A and B are cut off from each other");
-    assert!(sandbox.run_expecting(&["peers"], 0, &[]).contains("on purpose: A-B cut; `overlay"));
-    assert!(sandbox.run(&["doctor"]).stdout_text().contains("on purpose: A-B cut"));
+    assert!(sandbox.run_expecting(&["peers"], 0, &[]).contains("injected faults: A-B cut; remove them with `overlay"));
+    assert!(sandbox.run(&["doctor"]).stdout_text().contains("injected faults: A-B cut"));
 
     let delay = Duration::from_millis(400);
     let quick = sandbox.run(&["query", "--limit", "1", "--from", "20200821"]).elapsed;
-    assert!(sandbox.run_expecting(&["slow", "E", "400ms"], 0, &[]).contains("400 ms late"));
+    assert!(sandbox.run_expecting(&["slow", "E", "400ms"], 0, &[]).contains("delayed by 400 ms"));
     eventually("E is slow", || {
         // The pink team's partitions are now reached through E.
         let slow = sandbox.run(&["query", "PM2.5", "--from", "20200821", "--format", "csv"]);
@@ -52,9 +52,9 @@ fn injected_faults_are_reported_and_healed() {
     eventually("C is no longer ready", || (state(&sandbox, "C") != "ready").then_some(()));
     check_complete("C is paused");
     let healed = sandbox.run_expecting(&["heal"], 0, &[]);
-    assert!(healed.contains("before: A-B cut, C paused, E 400 ms late"), "{healed}");
+    assert!(healed.contains("removed faults: A-B cut, C paused, E 400 ms late"), "{healed}");
     sandbox.wait_until_ready();
-    assert!(!sandbox.run_expecting(&["peers"], 0, &[]).contains("on purpose"));
+    assert!(!sandbox.run_expecting(&["peers"], 0, &[]).contains("injected faults"));
 
     // An isolated Leader adopts a link.
     sandbox.run_expecting(&["cut", "A-B"], 0, &[]);
@@ -78,8 +78,8 @@ fn injected_faults_are_reported_and_healed() {
     let pid = sandbox.pid("F");
     sandbox.run_expecting(&["kill", "F"], 0, &[]);
     check_complete("F is dead");
-    sandbox.run_expecting(&["kill", "F"], 1, &["F does not run"]);
-    assert!(sandbox.run_expecting(&["heal"], 0, &[]).contains("F does not run"));
+    sandbox.run_expecting(&["kill", "F"], 1, &["F is not running"]);
+    assert!(sandbox.run_expecting(&["heal"], 0, &[]).contains("F is not running"));
     sandbox.run_expecting(&["restart", "F"], 0, &[]);
     sandbox.wait_until_ready();
     assert_ne!(sandbox.pid("F"), pid);
@@ -89,5 +89,5 @@ fn injected_faults_are_reported_and_healed() {
     up.wait();
 
     sandbox.edit_config(|config| drop(config.as_object_mut().expect("an object").remove("lessons")));
-    sandbox.run_expecting(&["kill", "A"], 2, &["lessons are off"]);
+    sandbox.run_expecting(&["kill", "A"], 2, &["fault injection is disabled"]);
 }

@@ -20,7 +20,7 @@ fn up_exits_after_down() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let up = sandbox.up(&[]);
     sandbox.run_expecting(&["down"], 0, &[]);
-    up.wait().assert_exit(0, &["A ended"]);
+    up.wait().assert_exit(0, &["A stopped"]);
 }
 
 #[cfg(target_os = "linux")]
@@ -62,7 +62,7 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
         let cells: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
         assert_eq!((cells[0], cells[4], cells[6]), (id, "ready", sandbox.pid(id).to_string().as_str()), "{stdout}");
     }
-    for step in ["overlay --config overlay.json query", "overlay --config overlay.json status", "end:   Ctrl-C"] {
+    for step in ["overlay --config overlay.json query", "overlay --config overlay.json status", "stop:  Ctrl-C"] {
         assert!(stdout.contains(step), "{step}: {stdout}");
     }
     assert_eq!(sandbox.running(), SIX);
@@ -94,11 +94,11 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     let ids: Vec<String> = metrics.lines().map(|line| csv_text::cells(line)[0].clone()).collect();
     assert_eq!(ids, ["process_id", "A", "B", "C", "D", "E", "F"]);
     let changed = sandbox.run_expecting(&["control", "fairness", "weighted"], 0, &[]);
-    assert_eq!(changed, "fairness_strategy weighted (was fair_queue), until the Leader ends\n");
-    sandbox.run(&["control", "fairness", "unfair"]).assert_exit(2, &["there is no fairness strategy", "fair_queue"]);
+    assert_eq!(changed, "fairness_strategy weighted (was fair_queue), until the Leader restarts\n");
+    sandbox.run(&["control", "fairness", "unfair"]).assert_exit(2, &["unknown fairness strategy", "fair_queue"]);
     sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--as", "pink", "-o", "pink.csv"], 0, &[]);
     let check = sandbox.run_expecting(&["check"], 0, &[]);
-    assert!(check.starts_with("A, leader, is ready; fairness_strategy weighted\n"), "{check}");
+    assert!(check.starts_with("A (leader) is ready; fairness_strategy weighted\n"), "{check}");
     let pink = check.lines().find(|line| line.starts_with("pink")).unwrap_or_else(|| panic!("{check}"));
     assert_eq!(pink.split_whitespace().nth(3), Some("1"), "one query was admitted: {check}");
     let table = sandbox.run_expecting(&["metrics", "--all"], 0, &[]);
@@ -132,17 +132,17 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
         serde_json::from_str(&sandbox.run_expecting(&["metrics", "C", "--format", "json"], 0, &[])).unwrap();
     assert_eq!((&node_metrics["process_id"], &node_metrics["is_healthy"]), (&json!("C"), &json!(true)));
 
-    sandbox.run_expecting(&["up"], 1, &["A runs already", "overlay down"]);
+    sandbox.run_expecting(&["up"], 1, &["A is already running", "overlay down"]);
     sandbox.run_expecting(
         &["node", "--id", "C"],
         1,
-        &["another process with id C runs here", &sandbox.pid("C").to_string()],
+        &["another process with id C is running on this host", &sandbox.pid("C").to_string()],
     );
     assert_eq!(sandbox.running(), SIX, "the rejected commands stopped no node");
 
-    up.terminate().assert_exit(0, &["draining"]);
+    up.terminate().assert_exit(0, &["stopping; waiting"]);
     assert_eq!(sandbox.running(), [""; 0]);
-    sandbox.run_expecting(&["status"], 4, &["its address is not known", "overlay up"]);
+    sandbox.run_expecting(&["status"], 4, &["the address of A is unknown", "overlay up"]);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn sighup_stops_up_and_its_nodes() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let up = sandbox.up(&[]);
     up.signal(Signal::HUP);
-    up.wait().assert_exit(0, &["draining"]);
+    up.wait().assert_exit(0, &["stopping; waiting"]);
     assert_eq!(sandbox.running(), [""; 0]);
 }
 
@@ -160,12 +160,12 @@ fn up_survives_ignored_sighup() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let mut command = sandbox.command_after("trap '' HUP", &["up"]);
     let up = Process::start(command.stdin(Stdio::null()), "up without a terminal".to_owned());
-    eventually("up is ready", || up.stdout_text().contains("\nend: ").then_some(()));
+    eventually("up is ready", || up.stdout_text().contains("\nstop: ").then_some(()));
     sandbox.wait_until_ready();
     up.signal(Signal::HUP);
     sandbox.run_expecting(&["query", "PM2.5", "5", "35", "-o", "rows.csv"], 0, &[]);
-    assert_eq!(up.stderr_text(), "", "up must not be draining");
-    up.terminate().assert_exit(0, &["draining"]);
+    assert_eq!(up.stderr_text(), "", "up must not be stopping");
+    up.terminate().assert_exit(0, &["stopping; waiting"]);
 }
 
 #[test]
@@ -175,13 +175,13 @@ fn down_stops_detached_nodes() {
     assert!(shown.contains("overlay --config overlay.json down"), "{shown}");
     assert_eq!(sandbox.running().len(), 5);
     sandbox.run_expecting(&["status", "--wait", "60"], 0, &[]);
-    assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E ended\n");
+    assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E stopped\n");
     assert_eq!(sandbox.running(), ["A", "B", "C", "D"]);
     eventually("the Leader detects the loss of E", || (sandbox.run(&["status"]).code == Some(1)).then_some(()));
     let stdout = sandbox.run_expecting(&["down"], 0, &[]);
-    assert_eq!(stdout.lines().filter(|line| line.ends_with(" ended")).count(), 4, "{stdout}");
+    assert_eq!(stdout.lines().filter(|line| line.ends_with(" stopped")).count(), 4, "{stdout}");
     assert_eq!(sandbox.running(), [""; 0]);
-    assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "nothing was running\n");
+    assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "no nodes were running\n");
 }
 
 #[test]
@@ -194,8 +194,8 @@ fn only_starts_named_nodes_and_reports_missing_leader() {
     assert_eq!(sandbox.run_expecting(&["down", "--only", "C,B"], 0, &[]), "B was not running\nC was not running\n");
     // Without the other nodes, C becomes the Leader and stores the partitions for which it has files.
     let up = sandbox.start(&["up", "--only", "C,C"]);
-    let stdout = eventually("the table", || Some(up.stdout_text()).filter(|text| text.contains("\nend: ")));
-    assert!(stdout.contains("the Leader, A on 127.0.0.1, does not run yet"), "{stdout}");
+    let stdout = eventually("the table", || Some(up.stdout_text()).filter(|text| text.contains("\nstop: ")));
+    assert!(stdout.contains("the Leader, A on 127.0.0.1, is not running yet"), "{stdout}");
     assert_eq!(sandbox.running(), ["C"]);
     up.terminate().assert_exit(0, &[]);
 }
@@ -208,16 +208,16 @@ fn does_not_manage_nodes_of_other_hosts() {
         config["processes"]["F"]["port"] = json!(60056);
     });
     for command in ["up", "down"] {
-        let there = format!("type it on 192.0.2.1: overlay {command} --only F");
+        let there = format!("on 192.0.2.1, run `overlay {command} --only F`");
         sandbox.run_expecting(
             &[command, "--only", "C,F"],
             2,
-            &["F belongs on 192.0.2.1, which is not this machine", &there],
+            &["F is configured to run on 192.0.2.1, not on this host", &there],
         );
     }
-    sandbox.run_expecting(&["logs", "F"], 4, &["F on 192.0.2.1 cannot be reached", "overlay doctor"]);
+    sandbox.run_expecting(&["logs", "F"], 4, &["cannot reach F on 192.0.2.1", "overlay doctor"]);
     assert_eq!(sandbox.running(), [""; 0]);
-    assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "nothing was running\n");
+    assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "no nodes were running\n");
 }
 
 #[test]
@@ -244,11 +244,11 @@ fn csv_files_give_same_results_without_cache() {
     let partitions = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
     let counted = partitions.lines().skip(1).map(|line| csv_text::cells(line)[3].parse::<usize>().unwrap());
     assert_eq!(counted.sum::<usize>(), expected.len(), "parsed rows are counted");
-    let local = sandbox.run_expecting(&["query", "--local"], 0, &["no cache in cache: the CSV files are parsed"]);
+    let local = sandbox.run_expecting(&["query", "--local"], 0, &["no cache in cache: parsing the CSV files"]);
     csv_text::assert_same(&csv_text::parse_result(&local), &expected, "--local without a cache");
     up.terminate().assert_exit(0, &[]);
     let log = std::fs::read_to_string(sandbox.path("logs/F.err")).unwrap();
-    assert!(log.contains("no cache in cache: the CSV files are parsed"), "{log}");
+    assert!(log.contains("no cache in cache: parsing the CSV files"), "{log}");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn stale_cache_is_rejected_with_file_name() {
     let stale = "the cache is not up to date: data/20200822/20200822-05.csv";
     sandbox.run_expecting(&["node", "--id", "F"], 1, &[stale, "hint: run overlay-ingest"]);
     sandbox.run_expecting(&["query", "--local"], 1, &[stale, "hint: run overlay-ingest"]);
-    sandbox.run_expecting(&["up"], 1, &["ended while starting", stale]);
+    sandbox.run_expecting(&["up"], 1, &["exited during startup", stale]);
     assert_eq!(sandbox.running(), [""; 0], "the other nodes are stopped too");
     // The other team's dates are up to date.
     let green = sandbox.start(&["node", "--id", "C"]);

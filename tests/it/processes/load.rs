@@ -74,7 +74,11 @@ fn bench_counts_and_verifies_every_request() {
     assert_eq!(reports.len(), 3);
     let compared = sandbox.run_expecting(&["bench", "compare", &reports[0], &reports[2]], 0, &[]);
     assert!(compared.contains("figures.all.p99_ms"), "{compared}");
-    sandbox.run_expecting(&["bench", "compare", &reports[0], "requests.csv"], 2, &["requests.csv is no report"]);
+    sandbox.run_expecting(
+        &["bench", "compare", &reports[0], "requests.csv"],
+        2,
+        &["cannot read requests.csv as a benchmark report"],
+    );
 }
 
 /// Stopping a benchmark early keeps the measurements made so far.
@@ -88,7 +92,7 @@ fn interrupted_bench_writes_report() {
     eventually("some requests have ended", || bench.stderr_text().lines().any(has_some).then_some(()));
     bench.signal(Signal::INT);
     let output = bench.wait();
-    output.assert_exit(130, &["report: logs/bench-", "interrupted: these figures are of what was sent until then"]);
+    output.assert_exit(130, &["report: logs/bench-", "interrupted: the report covers only the requests sent so far"]);
     let report: Value = serde_json::from_str(&output.stdout_text()).unwrap();
     assert_eq!(report["about"]["interrupted"], true);
     let stats = &report["figures"]["all"];
@@ -100,9 +104,9 @@ fn interrupted_bench_writes_report() {
 #[test]
 fn invalid_bench_is_rejected_before_it_starts() {
     let sandbox = TestSandbox::new("embedded.json");
-    sandbox.run_expecting(&["bench", "--rate", "2000000"], 2, &["more than 1,000,000 requests"]);
+    sandbox.run_expecting(&["bench", "--rate", "2000000"], 2, &["limit of 1,000,000 requests"]);
     sandbox.run_expecting(&["bench", "--query", "PM2.5 35 5", "--leader", "127.0.0.1:1"], 2, &["the range is empty"]);
-    sandbox.run_expecting(&["bench", "--leader", "127.0.0.1:1"], 4, &["no node can be reached"]);
+    sandbox.run_expecting(&["bench", "--leader", "127.0.0.1:1"], 4, &["cannot reach a node"]);
 }
 
 #[test]
@@ -119,10 +123,13 @@ fn system_test_reports_success_failure_and_unreachable_node() {
     let _up = sandbox.up(&[]);
     let stdout = sandbox.run_expecting(&["test", &address(&sandbox)], 0, &[]);
     assert_eq!(stdout.lines().filter(|line| line.starts_with("✓ ")).count(), 6, "{stdout}");
-    assert!(stdout.contains("fetched singly are the same") && stdout.ends_with("all is well\n"), "{stdout}");
+    assert!(
+        stdout.contains("fetched individually match the stream") && stdout.ends_with("all tests passed\n"),
+        "{stdout}"
+    );
     let stdout = sandbox.run_expecting(&["test", &address(&sandbox), "--as", "nobody"], 1, &[]);
     assert!(stdout.contains("✗ single request: INVALID_ARGUMENT") && stdout.contains("tests failed"), "{stdout}");
-    sandbox.run_expecting(&["test", "127.0.0.1:1"], 4, &["no node can be reached"]);
+    sandbox.run_expecting(&["test", "127.0.0.1:1"], 4, &["cannot reach a node"]);
 }
 
 #[test]
@@ -141,13 +148,9 @@ fn rejected_query_retries_until_timeout() {
             serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
         (metrics["active_requests"] == 1 && metrics["queue_size"] == 1).then_some(())
     });
-    sandbox.run_expecting(
-        &["query", "--limit", "1", "--timeout", "3"],
-        5,
-        &["refused: ", "trying again in ", "error: "],
-    );
+    sandbox.run_expecting(&["query", "--limit", "1", "--timeout", "3"], 5, &["rejected: ", "retrying in ", "error: "]);
     let retrying = sandbox.start(&["query", "--limit", "1", "--timeout", "60", "--format", "csv"]);
-    eventually("the query is rejected", || retrying.stderr_text().contains("trying again in ").then_some(()));
+    eventually("the query is rejected", || retrying.stderr_text().contains("retrying in ").then_some(()));
     drop(busy);
     let output = retrying.wait();
     output.assert_exit(0, &["1 row in"]);

@@ -15,7 +15,7 @@ fn shows_and_follows_log_tail() {
     assert_eq!(sandbox.run_expecting(&["logs", "C", "--lines", "1"], 0, &[]).lines().count(), 1);
     assert_eq!(sandbox.run_expecting(&["logs", "C", "--lines", "0"], 0, &[]), "");
     for (id, hint) in [("c", "did you mean C?"), ("X", "A, B, C, D, E")] {
-        sandbox.run_expecting(&["logs", id], 2, &["there is no process", hint]);
+        sandbox.run_expecting(&["logs", id], 2, &["the configuration has no process", hint]);
     }
     sandbox.run_expecting(&["logs", "C", "--lines", "10001"], 2, &["10001"]);
 
@@ -30,10 +30,10 @@ fn shows_and_follows_log_tail() {
         (!followed.stdout_text().is_empty() && !killed.stdout_text().is_empty()).then_some(())
     });
     sandbox.kill("D");
-    killed.wait().assert_exit(4, &["went away", "overlay logs D"]);
-    assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E ended\n");
+    killed.wait().assert_exit(4, &["lost the connection to D", "overlay logs D"]);
+    assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E stopped\n");
     let output = followed.wait();
-    output.assert_exit(0, &["E ended"]);
+    output.assert_exit(0, &["E has stopped"]);
     assert!(output.stdout_text().contains("draining"), "lines written while following are shown: {output}");
     up.terminate().assert_exit(1, &[]);
 }
@@ -41,10 +41,14 @@ fn shows_and_follows_log_tail() {
 #[test]
 fn shows_log_file_of_stopped_node() {
     let sandbox = TestSandbox::new("one_host.json");
-    sandbox.run_expecting(&["logs", "B"], 4, &["B does not run, and there is no logs/B.log", "overlay up --only B"]);
+    sandbox.run_expecting(
+        &["logs", "B"],
+        4,
+        &["B is not running, and its log logs/B.log cannot be opened", "overlay up --only B"],
+    );
     fs::create_dir(sandbox.path("logs")).unwrap();
     fs::write(sandbox.path("logs/B.log"), "one\n\x1b[2Jtwo\n\u{202e}three\nfour").unwrap();
-    let notice = "B does not run; this is what it wrote last to logs/B.log";
+    let notice = "B is not running; these are the last lines of logs/B.log";
     let stdout = sandbox.run_expecting(&["logs", "B", "-n", "3"], 0, &[notice]);
     assert_eq!(stdout, "\\u{1b}[2Jtwo\n\\u{202e}three\nfour\n");
     sandbox.run_expecting(&["logs", "B", "-f"], 0, &[notice]);
@@ -55,6 +59,6 @@ fn log_on_stderr_cannot_be_fetched() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let node = sandbox.start(&["node", "--id", "A", "--log-to-stderr"]);
     sandbox.wait_until_ready();
-    sandbox.run_expecting(&["logs", "A"], 1, &["A writes no log file: its log goes to stderr"]);
+    sandbox.run_expecting(&["logs", "A"], 1, &["A has no log file because it logs to stderr"]);
     node.terminate().assert_exit(0, &["ready"]);
 }

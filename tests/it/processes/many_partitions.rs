@@ -104,7 +104,7 @@ fn up_fails_if_a_node_dies_while_loading() {
         (up.stderr_text().contains("still loading") || up.has_exited()).then_some(())
     });
     sandbox.kill("A");
-    up.wait().assert_exit(1, &["A ended while starting"]);
+    up.wait().assert_exit(1, &["A exited during startup"]);
 }
 
 #[test]
@@ -128,8 +128,8 @@ fn configured_dataset_works_at_the_partition_limit() {
     for id in ["B", "C", "D", "E"] {
         sandbox.kill(id);
     }
-    let status = eventually("status lists holes", || {
-        Some(sandbox.run(&["status"]).stdout_text()).filter(|text| text.contains("hole: "))
+    let status = eventually("status lists missing partitions", || {
+        Some(sandbox.run(&["status"]).stdout_text()).filter(|text| text.contains("missing: "))
     });
     assert!(status.lines().count() < 40, "{status}");
 }

@@ -68,6 +68,6 @@ fn without_sockets_everything_goes_over_tcp() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| config["unix_sockets"] = json!(false));
     let _up = sandbox.up(&[]);
     let peers = sandbox.run_expecting(&["peers"], 0, &[]);
-    assert!(peers.contains("TCP: no socket") && !peers.contains("Unix"), "{peers}");
+    assert!(peers.contains("TCP (no socket") && !peers.contains("Unix"), "{peers}");
     sandbox.run_expecting(&["query", "PM2.5", "5", "35"], 0, &["scanned"]);
 }

@@ -73,7 +73,7 @@ fn get_fetches_rows_by_key() {
     let (last, first) = (keys[keys.len() - 1].as_str(), keys[0].as_str());
 
     let output = sandbox.run(&["get", "--format", "csv", "--key", last, "8400", first, last]);
-    output.assert_exit(0, &["note: no rows of 8400\n"]);
+    output.assert_exit(0, &["note: no rows found for 8400\n"]);
     let text = output.stdout_text();
     let mut in_order: Vec<String> =
         text.lines().skip(1).map(|line| csv_text::cells(line).remove(FULL_AQS_ID)).collect();
@@ -121,7 +121,7 @@ fn partitions_beyond_memory_limit_are_read_from_disk() {
         assert_same(&result, &csv_text::select(&sandbox.dataset_dir(), predicate), &arguments.join(" "));
     }
     let status = sandbox.run_expecting(&["status"], 0, &[]);
-    assert!(status.contains("of its partitions from disk: limits.data_bytes_max is full"), "{status}");
+    assert!(status.contains("of its partitions from disk: limits.data_bytes_max is reached"), "{status}");
     let metrics: Vec<Value> =
         serde_json::from_str(&sandbox.run_expecting(&["metrics", "--all", "--format", "json"], 0, &[])).unwrap();
     let sum = |name: &str| metrics.iter().map(|node| node[name].as_u64().unwrap()).sum::<u64>();
@@ -248,13 +248,9 @@ fn output_file_is_atomic_and_format_follows_extension() {
         assert_same(&read(std::fs::read(sandbox.path(name)).unwrap()), &expected, name);
     }
     for (options, name, message) in [
-        (
-            &["--format", "csv"][..],
-            "other.parquet",
-            "--format csv and a file that ends in .parquet contradict each other",
-        ),
-        (&[], "other.xlsx", "no format is known by .xlsx; there are .csv, .tsv, .json"),
-        (&[], "other.parquet.gz", "leave out .gz"),
+        (&["--format", "csv"][..], "other.parquet", "--format csv conflicts with the file extension .parquet"),
+        (&[], "other.xlsx", "unknown file extension .xlsx; pass --format, or use one of .csv, .tsv, .json"),
+        (&[], "other.parquet.gz", "remove .gz"),
     ] {
         sandbox.run_expecting(&[&["query", "OZONE", "-o", name], options].concat(), 2, &[message]);
         assert!(!sandbox.path(name).exists());
@@ -293,24 +289,30 @@ fn empty_result_explains_unmatched_condition() {
             let output = sandbox.run(&[&["query"], arguments, options].concat());
             output.assert_exit(0, &["0 rows in", "note: ", patterns]);
             assert_eq!(
-                output.stderr.contains("is there a parameter"),
-                patterns.contains("is there a parameter"),
+                output.stderr.contains("no rows have parameter"),
+                patterns.contains("no rows have parameter"),
                 "{output}"
             );
         }
     };
-    check(&["PM25"], "is there a parameter \"PM25\"? did you mean PM2.5?");
-    check(&["lead"], "is there a parameter \"lead\"? there are CO, NO2, OZONE, PM10, PM2.5, SO2");
+    check(&["PM25"], "no rows have parameter \"PM25\"; did you mean PM2.5?");
+    check(&["lead"], "no rows have parameter \"lead\"; the valid names are CO, NO2, OZONE, PM10, PM2.5, SO2");
     check(
         &["PM2.5", "--from", "20300101"],
-        "of PM2.5 there is no day from 20300101 on; the first is 20200810, the last 2020",
+        "for PM2.5, there is no data from 20300101 on; the data covers 20200810 to 2020",
     );
-    check(&["PM2.5", "90000", "90001"], "no concentration from 90000 up to 90001; there are ");
-    check(&["--bbox=10,10,20,20"], "nothing from south 10, west 10 to north 20, east 20; there are latitudes ");
+    check(&["PM2.5", "90000", "90001"], "no concentration from 90000 up to 90001; observed values: ");
+    check(
+        &["--bbox=10,10,20,20"],
+        "no data in the box from south 10, west 10 to north 20, east 20; the data covers latitudes ",
+    );
     // The box lies between the sites, so no partition is pruned.
-    check(&["--bbox=33.00001,-99.00002,33.00002,-99.00001"], "nothing from south 33.00001, west -99.00002 to north ");
+    check(
+        &["--bbox=33.00001,-99.00002,33.00002,-99.00001"],
+        "no data in the box from south 33.00001, west -99.00002 to north ",
+    );
     // The coordinate order that other services use.
-    check(&["--bbox=-89,20,-67,50"], "if that was west,south,east,north: --bbox=20,-89,50,-67");
+    check(&["--bbox=-89,20,-67,50"], "if you meant west,south,east,north, use --bbox=20,-89,50,-67");
 }
 
 #[test]

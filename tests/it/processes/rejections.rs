@@ -61,9 +61,9 @@ fn usage_errors_exit_with_2_before_connecting() {
         (&["query", "--format", "xml"], &["xml"]),
         (&["query", "--encoding", "bson"], &["bson", "arrow_ipc"]),
         (&["sql"], &["Usage"]),
-        (&["sql", "-f", "none.sql"], &["none.sql cannot be read"]),
-        (&["node", "--id", "Z"], &["there is no process \"Z\"", "A, B, C, D, E, F"]),
-        (&["metrics", "Z"], &["there is no process \"Z\""]),
+        (&["sql", "-f", "none.sql"], &["cannot read none.sql"]),
+        (&["node", "--id", "Z"], &["the configuration has no process \"Z\"", "A, B, C, D, E, F"]),
+        (&["metrics", "Z"], &["the configuration has no process \"Z\""]),
         (&["up", "--chunk-size", "0"], &["chunk"]),
         (&["up", "--forwarding-strategy", "paralel"], &["paralel", "did you mean", "parallel"]),
     ];
@@ -90,7 +90,7 @@ fn leader_rejects_invalid_queries() {
         (&["sql", "SELECT * FROM '/etc/passwd'"], &["error: "]),
         (&["sql", "CREATE EXTERNAL TABLE x STORED AS CSV LOCATION '/etc/passwd'"], &["error: "]),
         (&["query", "--columns", "utc,sitename"], &["sitename"]),
-        (&["query", "--as", "blue"], &["there is no team \"blue\"", "all"]),
+        (&["query", "--as", "blue"], &["unknown team \"blue\"", "all"]),
     ];
     for (arguments, patterns) in cases {
         assert_eq!(sandbox.run_expecting(arguments, 2, patterns), "", "stdout is data only");
@@ -111,7 +111,7 @@ fn unreachable_cluster_exits_with_4() {
         // Find a free port by binding and releasing it.
         let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let with_leader = [&["--leader", &address], arguments].concat();
-        sandbox.run_expecting(&with_leader, 4, &[&format!("no node can be reached at {address}"), "overlay up"]);
+        sandbox.run_expecting(&with_leader, 4, &[&format!("cannot reach a node at {address}"), "overlay up"]);
     }
     sandbox.run_expecting(&["status", "--wait", "0.2"], 4, &[]);
     let worker = TestSandbox::with_data("five_process.json");
@@ -120,5 +120,5 @@ fn unreachable_cluster_exits_with_4() {
         serde_json::from_str(&worker.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let members = status["members"].as_array().unwrap();
     let address = members.iter().find(|member| member["process_id"] == "C").unwrap()["address"].as_str().unwrap();
-    worker.run_expecting(&["--leader", address, "query"], 1, &["C takes no queries", "ask the Leader, A at"]);
+    worker.run_expecting(&["--leader", address, "query"], 1, &["C is not the Leader", "send queries to A at"]);
 }

@@ -105,9 +105,9 @@ async fn rejected_statements_report_reason_and_free_memory() {
     let pairs =
         "(SELECT a.utc, a.aqi, b.utc AS other, b.site_name FROM observations a JOIN observations b USING (parameter))";
     let too_large = [
-        (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput wants "),
+        (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput needs "),
         (format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {pairs})"), "ExternalSorter"),
-        (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec wants "),
+        (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec needs "),
         // Any of several operators may fail here. It would spill, and its own error only reports that it cannot.
         (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {pairs})"), ""),
     ];
@@ -115,7 +115,8 @@ async fn rejected_statements_report_reason_and_free_memory() {
     for _ in 0..6 {
         for (text, operator) in &too_large {
             let failure = expect_failure(text).await;
-            let is_named = failure.message.starts_with(operator) && failure.message.contains("of 16.0 MB (limits.");
+            let is_named = failure.message.starts_with(&format!("out of memory: {operator}"))
+                && failure.message.contains("of 16.0 MB (limits.");
             assert!(failure.reason == Some(Reason::Memory) && is_named, "{text}: {failure}");
         }
         for text in &rejected {

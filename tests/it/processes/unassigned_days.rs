@@ -28,7 +28,7 @@ fn check(sandbox: &TestSandbox, arguments: &[&str], expected: &str) {
     for options in [&[][..], &["--local"]] {
         let output = sandbox.run(&[arguments, options].concat());
         output.assert_exit(0, &["coverage: "]);
-        let note = output.stderr.lines().find_map(|line| line.strip_prefix("not in any team's dates: "));
+        let note = output.stderr.lines().find_map(|line| line.strip_prefix("outside every team's date range: "));
         let days = note.map_or("", |note| note.split(", ").next().unwrap_or_default());
         assert_eq!(days, expected, "{output}");
     }
@@ -39,7 +39,7 @@ fn reports_unassigned_days_only_when_queried() {
     let sandbox =
         TestSandbox::with_data_and_config("one_host.json", |config| config["teams"]["pink"]["to"] = json!("20200823"));
     let up = sandbox.up(&[]);
-    assert!(up.stdout_text().contains("not in any team's dates: 20200824 20200825, "), "{}", up.stdout_text());
+    assert!(up.stdout_text().contains("outside every team's date range: 20200824 20200825, "), "{}", up.stdout_text());
     check(&sandbox, &["sql", EVERYTHING], "20200824 20200825");
     check(&sandbox, &["sql", "SELECT count(*) AS n FROM observations WHERE utc >= '2020-08-25'"], "20200825");
     check(&sandbox, &["sql", "SELECT max(aqi) FROM observations WHERE utc < '2020-08-24'"], "");
@@ -53,14 +53,14 @@ fn reports_unassigned_days_only_when_queried() {
         Some(sandbox.run_expecting(&["status"], 0, &[]))
             .filter(|status| status.contains("20200824 20200825 20201001, "))
     });
-    assert!(status.contains(" rows in 14 partitions; all are held\n"), "{status}");
+    assert!(status.contains(" rows in 14 partitions; all are available\n"), "{status}");
     let status: Value = serde_json::from_str(&sandbox.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let rows = |days: &Value| days["rows"].as_u64().unwrap();
     let unassigned = status["left_out"].as_array().unwrap();
     assert_eq!((&unassigned[1]["from"], &unassigned[1]["to"]), (&json!("20201001"), &json!("20201001")));
     assert!(rows(&unassigned[0]) > rows(&unassigned[1]) && rows(&unassigned[1]) > 0, "{unassigned:?}");
     let doctor = sandbox.run_expecting(&["doctor"], 0, &[]);
-    assert!(doctor.contains("warning  not in any team's dates: 20200824 20200825 20201001, "), "{doctor}");
+    assert!(doctor.contains("warning  outside every team's date range: 20200824 20200825 20201001, "), "{doctor}");
     up.terminate().assert_exit(0, &[]);
 }
 
@@ -70,8 +70,11 @@ fn doctor_suggests_team_dates_if_no_day_is_assigned() {
         config["teams"]["all"] = json!({ "from": "20210810", "to": "20210924" });
     });
     let doctor = sandbox.run_expecting(&["doctor"], 0, &[]);
-    assert!(doctor.contains("hint: the days here are 20200810 to 20200825: correct teams.all.from and to"), "{doctor}");
-    assert!(doctor.contains("warning  not in any team's dates: 20200810 to 20200825, "), "{doctor}");
+    assert!(
+        doctor.contains("hint: this host has data for 20200810 to 20200825; correct teams.all.from and .to"),
+        "{doctor}"
+    );
+    assert!(doctor.contains("warning  outside every team's date range: 20200810 to 20200825, "), "{doctor}");
     let up = sandbox.up(&[]);
     check(&sandbox, &["sql", EVERYTHING], "20200810 to 20200825");
     up.terminate().assert_exit(0, &[]);

@@ -230,7 +230,7 @@ fn single_node_forms_cluster_that_others_join() {
         "{}",
         founder.stderr_text()
     );
-    first.check(&["node"], 1, &["N1 runs here already", &format!("overlay node --join {address}")]);
+    first.check(&["node"], 1, &["N1 is already running in this directory", &format!("overlay node --join {address}")]);
     // Commands run in the node's directory find it.
     first.check(&["dataset", "add", "fire", "files"], 0, &[]);
     let rows = format!("rows\n{}\n", generated.rows);
@@ -242,7 +242,7 @@ fn single_node_forms_cluster_that_others_join() {
     first.wait_until_replicated(2);
     let taken = Host::new();
     taken.check(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
-    taken.check(&["node", "--join", &address, "--id", "west"], 2, &["west is here already"]);
+    taken.check(&["node", "--join", &address, "--id", "west"], 2, &["west is already in use"]);
 
     // Simulate a power failure on all hosts. The first node to restart remembers the members and the datasets.
     for node in [founder, joined] {
@@ -250,7 +250,7 @@ fn single_node_forms_cluster_that_others_join() {
         node.wait();
     }
     let (joined, _) = second.node(&[], &[]);
-    assert!(joined.stderr_text().contains("nobody whom west knows can be reached"), "{}", joined.stderr_text());
+    assert!(joined.stderr_text().contains("no known peer of west is reachable"), "{}", joined.stderr_text());
     let (_founder, again) = first.node(&[], &[]);
     assert_eq!(again, address);
     first.wait_until_replicated(2);
@@ -271,11 +271,11 @@ fn joining_requires_token_or_cluster_key() {
     let (address, other) = (advertised(), advertised());
     let (_founder, bound_address) = first.node(&["--advertise", &address], &[]);
     assert_eq!(bound_address, address);
-    second.check(&["node", "--join", &address], 2, &["joining needs a token"]);
+    second.check(&["node", "--join", &address], 2, &["the join token is missing"]);
     let token = |revoked: bool| {
-        let line = first.check(&["join-token"], 0, &["lets one node in"]).trim().to_owned();
+        let line = first.check(&["join-token"], 0, &["valid for one node"]).trim().to_owned();
         if revoked {
-            assert!(first.check(&["join-token", "--revoke"], 0, &[]).starts_with("1 token"));
+            assert!(first.check(&["join-token", "--revoke"], 0, &[]).starts_with("revoked 1 token"));
         }
         line
     };
@@ -290,15 +290,15 @@ fn joining_requires_token_or_cluster_key() {
     let (left, _) = third.node(&["--join", &address], &[("OVERLAY_KEY", before.trim())]);
     third.check(&["join-token"], 0, &[]);
     first.check(&["leave", "N3"], 0, &[]);
-    left.wait().assert_exit(0, &["N3 has left the overlay"]);
+    left.wait().assert_exit(0, &["N3 has left the cluster"]);
     let rotated = second.check(&["key", "rotate"], 0, &[]);
-    assert!(rotated.starts_with("2 nodes have another key"), "{rotated}");
+    assert!(rotated.starts_with("2 nodes now have the new key"), "{rotated}");
     let now = std::fs::read_to_string(key_of(&first)).unwrap();
     assert!(now != before && now == std::fs::read_to_string(key_of(&second)).unwrap());
     assert_eq!(std::fs::read_to_string(key_of(&third)).unwrap(), before);
     let shut_out = ["--leader", &address, "join-token"];
     third.check(&shut_out, 2, &["the call has the key of another cluster"]);
-    third.check(&["node", "--join", &address], 2, &["joining needs a token"]);
+    third.check(&["node", "--join", &address], 2, &["the join token is missing"]);
     // The other nodes keep running, and rejoin with the new key after a restart.
     joined.terminate().assert_exit(0, &[]);
     let (_joined, _) = second.node(&[], &[]);
@@ -310,11 +310,11 @@ fn joining_requires_token_or_cluster_key() {
 fn invalid_environment_variable_is_rejected_before_start() {
     let host = Host::new();
     for (name, value, pattern) in [
-        ("HEARTBEAT_TIMEOUT", "soon", "must be a time (is \"soon\")"),
-        ("MIN_CHUNK_REPLICAS", "3", "at most replicas"),
-        ("ADVERTISE_ADDR", "here", "write HOST:PORT"),
-        ("NODE_ID", "a b", "no id of a node"),
-        ("OVERLAY_KEY", "secret", "is no key"),
+        ("HEARTBEAT_TIMEOUT", "soon", "must be a duration (got \"soon\")"),
+        ("MIN_CHUNK_REPLICAS", "3", "must not exceed `replicas`"),
+        ("ADVERTISE_ADDR", "here", "expected HOST:PORT"),
+        ("NODE_ID", "a b", "invalid node id"),
+        ("OVERLAY_KEY", "secret", "is not a valid key"),
     ] {
         let mut command = host.command(&["node"]);
         Process::start(command.env(name, value), format!("{name}={value} node")).wait().assert_exit(2, &[pattern]);

@@ -77,7 +77,7 @@ fn worker_killed_during_queries_is_reported_and_rejoins() {
             (metrics["queries_admitted"].as_u64()? >= 6 && metrics["active_requests"].as_u64()? > 0).then_some(())
         });
         sandbox.kill("F");
-        eventually("F is seen as dead", || sandbox.run(&["status"]).stdout_text().contains("hole: ").then_some(()));
+        eventually("F is seen as dead", || sandbox.run(&["status"]).stdout_text().contains("missing: ").then_some(()));
         over.store(true, Ordering::Relaxed);
         let counts = clients.map(|client| client.join().unwrap());
         (counts[0].0 + counts[1].0, counts[0].1 + counts[1].1)
@@ -96,7 +96,7 @@ fn worker_killed_during_queries_is_reported_and_rejoins() {
     sandbox.wait_until_ready();
     assert_same(&parse_result(&sandbox.run_expecting(&CLASSIC, 0, &[])), classic(), "F is back");
     assert_eq!(["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)), pids, "no other node was restarted");
-    up.terminate().assert_exit(1, &["F ended by itself"]);
+    up.terminate().assert_exit(1, &["F exited unexpectedly"]);
     node.wait().assert_exit(0, &[]);
 }
 
@@ -118,7 +118,7 @@ fn paused_worker_delays_neither_first_rows_nor_failure() {
     assert!(start.elapsed() < timeout, "{:?}", start.elapsed());
     let output = query.wait();
     println!("{}", output.stderr);
-    output.assert_exit(1, &["F (route A → E → F): the link has fallen silent", "incomplete: "]);
+    output.assert_exit(1, &["F (route A → E → F): the neighbour stopped responding", "incomplete: "]);
     assert!(output.elapsed < timeout, "the query should fail before its deadline: {:?}", output.elapsed);
 
     let partial = sandbox.run(&[&CLASSIC[..], &["--timeout", "60", "--allow-partial"]].concat());

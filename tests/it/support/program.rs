@@ -162,7 +162,7 @@ impl TestSandbox {
     #[track_caller]
     pub fn up(&self, arguments: &[&str]) -> Process {
         let up = self.start(&[&["up"], arguments].concat());
-        eventually("up is ready", || (up.stdout_text().contains("\nend: ") || up.has_exited()).then_some(()));
+        eventually("up is ready", || (up.stdout_text().contains("\nstop: ") || up.has_exited()).then_some(()));
         assert!(!up.has_exited(), "{}", up.wait());
         self.wait_until_ready();
         up
