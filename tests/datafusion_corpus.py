@@ -136,14 +136,14 @@ RULES = {
         lambda case: case.uses("arrow_typeof") and case.agrees(case.expected, without_arrow_types),
     "PostgreSQL returns our result": lambda case: case.agrees(case.by_postgresql, without_arrow_types),
     "we reject a function outside the allow-list":
-        lambda case: re.search(r"^no function \w+(;|\s|$)|the function \w+ is not (available|supported)", case.error),
+        lambda case: re.search(r"^(table )?function \w+ does not exist|function \w+ is not available|the function \w+ is not supported", case.error),
     "we reject an array, struct or map value, or a lambda":
         lambda case: case.error and case.uses(r"\[|\{|->|\b(struct|array|make_array|map|row)\s*[(<]"),
     "we reject a fixed-size Arrow type": lambda case: case.error and "FixedSize" in case.sql,
     "we reject recursion, SELECT INTO, a variable regular expression, or to_char without a % field":
-        lambda case: re.search(r"recursive|^INTO |must be a constant|^the time format ", case.error, re.I),
+        lambda case: re.search(r"recursive|^INTO |must be a (string )?constant|^time format ", case.error, re.I),
     "we reject an integer outside the signed 64-bit range":
-        lambda case: re.search(r"64 bits|integer overflow|value \d{19,} to type Int64", case.error),
+        lambda case: re.search(r"64-bit range|out of range for type bigint|integer overflow|value \d{19,} to type Int64", case.error),
     "we reject it, and so does PostgreSQL, although it knows the syntax and the functions":
         lambda case: case.error and isinstance(case.by_postgresql, str),
     "the file has changed a setting of DataFusion that affects the meaning (SETTINGS)": lambda case: case.settings,
@@ -160,10 +160,10 @@ RULES = {
     "we reject a comparison of constant rows, or DISTINCT ON with unnest":
         lambda case: re.search(r"^a row value|^DISTINCT ON is not supported with unnest", case.error),
     "we reject months in date_bin and a number in to_date, as PostgreSQL does, and a zone in from_unixtime":
-        lambda case: re.search(r"date_bin does not take months|^to_date takes a string", case.error)
+        lambda case: re.search(r"cannot be binned into intervals|^to_date requires a string", case.error)
         or case.error and case.uses(r"from_unixtime\([^)]*,"),
     "a series has at most 100,000 rows, and an average of decimals at most 18 integer digits":
-        lambda case: "a series has at most" in case.error or "Overflowing on" in case.error and case.uses(r"avg\("),
+        lambda case: "series exceeds the limit" in case.error or "Overflowing on" in case.error and case.uses(r"avg\("),
     "generate_series in a select list returns rows, not a list":
         lambda case: not case.error and case.uses(r"select\s+generate_series"),
     "the query has a time with nanoseconds, and we compute in microseconds":
@@ -460,7 +460,7 @@ def main():
             results = list(pool.map(lambda case: ask_overlay(address, case.sql), cases))
         for case, result in zip(cases, results):
             case.ours, case.postgresql = result, postgresql
-            if case.error.startswith("no table "):
+            if re.match(r'table ".*" does not exist', case.error):
                 continue
             rule = classify(case)
             counts[rule] += 1

@@ -89,15 +89,15 @@ async fn scanning_node_rejects_disallowed_plans() {
         |column| TopRows { count: 1, order: vec![ColumnOrder { column, descending: false, nulls_first: false }] };
     for (forged, expected) in [
         (filtered(&plan_unchecked("repeat(unit, 2) = ''")), "repeat"),
-        (filtered(&plan_unchecked("site_name ~ agency")), "regular expression that is not constant"),
-        (filtered(&plan_unchecked("regexp_like(site_name, agency)")), "regular expression that is not constant"),
-        (filtered(&(Arc::new(IsNullExpr::new(fixed)) as _)), "type of a fixed size"),
+        (filtered(&plan_unchecked("site_name ~ agency")), "a non-constant regular expression"),
+        (filtered(&plan_unchecked("regexp_like(site_name, agency)")), "a non-constant regular expression"),
+        (filtered(&(Arc::new(IsNullExpr::new(fixed)) as _)), "a fixed-size type"),
         (counted_by(&["length(lpad(unit, 9))"], 0), "lpad"),
-        (counted_by(&["upper(unit)"], 0), "is no key for a holder"),
-        (counted_by(&["aqi"], 2), "2 of its 1 keys"),
+        (counted_by(&["upper(unit)"], 0), "is not supported as a group key"),
+        (counted_by(&["aqi"], 2), "2 extra keys but has only 1"),
         (counted_by(&["aqi"; 64], 0), "more than 64 keys and states"),
-        (counted_by(&[&padded_expression(40_000), &padded_expression(40_000)], 0), "at most 65536 are taken"),
-        (staged(PartialStage::Top(first_by(99))), "cannot be put in order"),
+        (counted_by(&[&padded_expression(40_000), &padded_expression(40_000)], 0), "exceeds the limit of 65536"),
+        (staged(PartialStage::Top(first_by(99))), "invalid top-k sort keys"),
     ] {
         let (zones, errors) = run_scan(&node, forged).await;
         assert!(zones == 0 && errors.contains(expected), "{expected}: {zones} zones, {errors:.300}");

@@ -312,9 +312,9 @@ async fn explain_analyze_reports_the_work_of_each_node() {
 async fn explain_reports_why_rows_are_sent() {
     let node = SingleNodeFixture::new(1);
     for (columns, keys, reason) in [
-        ("parameter, stddev(aqi)", "1", "holders do not compute stddev"),
-        ("upper(agency), max(aqi)", "1", "holders do not group by upper"),
-        ("parameter, max(aqi)", "ROLLUP (parameter)", "holders group in one way only"),
+        ("parameter, stddev(aqi)", "1", "stddev cannot be pushed down"),
+        ("upper(agency), max(aqi)", "1", "grouping by upper"),
+        ("parameter, max(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
     ] {
         let plan = explain(&node, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
         assert!(plan.contains(&format!("sends rows because {reason}")), "{plan}");
@@ -322,9 +322,9 @@ async fn explain_reports_why_rows_are_sent() {
     for (sql, reason) in [
         ("SELECT max(a.aqi) FROM observations a JOIN observations b USING (utc)", "joins are computed at the Leader"),
         ("SELECT rank() OVER (ORDER BY aqi) FROM observations", "windows are computed at the Leader"),
-        ("SELECT max(aqi) FROM observations WHERE random() < 2", "holders cannot evaluate all of the condition"),
-        ("SELECT max(aqi) FROM (SELECT aqi FROM observations LIMIT 5)", "the aggregate does not stand directly above"),
-        ("SELECT aqi FROM observations ORDER BY aqi LIMIT 4097", "holders find only the first 4,096 rows"),
+        ("SELECT max(aqi) FROM observations WHERE random() < 2", "the condition cannot be pushed down completely"),
+        ("SELECT max(aqi) FROM (SELECT aqi FROM observations LIMIT 5)", "the aggregate is not directly above"),
+        ("SELECT aqi FROM observations ORDER BY aqi LIMIT 4097", "top-k pushdown requires ordering by columns"),
     ] {
         let plan = explain(&node, sql).await;
         assert!(plan.contains(&format!("sends rows because {reason}")) && plan.contains("exchange=tree"), "{plan}");

@@ -430,7 +430,7 @@ async fn errors_include_code_and_reason() {
     assert_eq!(expect_error(&mut worker, "SELECT parametre FROM observations").await.message(), status.message());
     leader.set_header("overlay-team", "nobody");
     let rejected = leader.execute("SELECT 1".to_owned(), None).await.expect_err("no such team");
-    assert!(rejected.to_string().contains("there is no team"), "{rejected}");
+    assert!(rejected.to_string().contains("unknown team"), "{rejected}");
     let garbage = FlightDescriptor::new_cmd(b"\xff\xff\xff".to_vec());
     let status = worker.inner_mut().get_flight_info(garbage).await.expect_err("no command");
     assert_eq!(status.code(), Code::InvalidArgument);

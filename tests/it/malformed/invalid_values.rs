@@ -396,5 +396,5 @@ async fn node_with_exhausted_incarnation_fails_to_start() {
     state.expect("a directory").set_incarnation(MAX).expect("the write succeeds");
     let mut cluster = cluster;
     let error = cluster.start_with(&"A".into(), config).await.expect_err("the incarnation cannot increase");
-    assert!(error.to_string().contains("not a number of starts"), "{error}");
+    assert!(error.to_string().contains("valid range for incarnations"), "{error}");
 }

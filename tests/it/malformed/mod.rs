@@ -86,7 +86,7 @@ impl TargetCluster {
             let output = self.place.run(&["query", "--format", "csv"]);
             if output.code != Some(0) {
                 output.assert_exit(1, &[]);
-                let reasons = ["A was started again since this was ordered", "is there, but does not hold it"];
+                let reasons = ["A has restarted since it requested this scan", "no longer stores the partition"];
                 assert!(reasons.iter().any(|reason| output.stderr.contains(reason)), "{output}");
             }
             (output.code == Some(0)).then_some(output)

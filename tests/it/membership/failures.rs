@@ -268,7 +268,7 @@ async fn configuration_mismatch_is_rejected_with_differing_key() {
     cluster.start_node(&"E".into()).await;
     let config = other_config(&cluster, |json| json["dataset"]["table"] = "other".into());
     cluster.start_with(&"F".into(), config).await.expect("the node starts");
-    wait_until_link_rejected(&cluster, "E refuses the link: the configurations of E and F differ in dataset.table")
+    wait_until_link_rejected(&cluster, "E rejected the link: the configurations of E and F differ in dataset.table")
         .await;
 }
 
@@ -291,7 +291,7 @@ async fn rejects_second_process_with_same_id() {
     overlay::node::membership::key_file::store_if_absent(&elsewhere, &key).expect("the key is copied");
     let first = cluster.take("F");
     cluster.start_with(&"F".into(), config).await.expect("the node starts");
-    wait_until_link_rejected(&cluster, "E refuses the link: another process runs as F").await;
+    wait_until_link_rejected(&cluster, "E rejected the link: another process is already running as F").await;
     cluster.kill("F");
     cluster.put("F", first);
     check_complete(&cluster, "the first process still serves").await;
@@ -303,7 +303,7 @@ async fn only_leader_accepts_queries() {
     let failure =
         cluster.client_of("B").open(range(&OracleQuery::default())).await.err().expect("the query is rejected");
     assert_eq!((failure.kind, failure.reason_code()), (FailureKind::FailedPrecondition, "NOT_THE_LEADER"));
-    assert!(failure.message.contains("ask the Leader, A"), "{failure}");
+    assert!(failure.message.contains("send queries to A"), "{failure}");
 }
 
 /// A frozen node's connections stay open but silent, as if a cable was pulled. Connection keepalives would detect this
@@ -315,5 +315,5 @@ async fn silent_link_is_abandoned_before_keepalive_timeout() {
     let minute = QuerySpec { time_left: Some(Duration::from_secs(60)), ..range(&OracleQuery::default()) };
     let failure = expect_failure(&cluster, minute).await;
     assert_eq!((failure.reason_code(), failure.node), ("MISSING_PARTITIONS", Some("F".into())));
-    assert!(failure.message.contains("the link has fallen silent"), "{}", failure.message);
+    assert!(failure.message.contains("the neighbour stopped responding"), "{}", failure.message);
 }

@@ -291,7 +291,8 @@ async fn run_client(prepared: Arc<Cluster>, seed: u64, history: History) -> turm
         let start = turmoil::elapsed();
         let outcome = collect_result(&client, spec).await;
         let elapsed = turmoil::elapsed() - start;
-        let fell_silent = outcome.as_ref().is_err_and(|failure| failure.message.contains("fell silent after"));
+        let fell_silent =
+            outcome.as_ref().is_err_and(|failure| failure.message.contains("the Leader stopped responding"));
         let late = if fell_silent { LATE_MAX + PAUSE_MAX } else { LATE_MAX };
         assert!(elapsed <= time + late, "the query started at {start:?} took {elapsed:?}");
         let summary = match &outcome {

@@ -187,7 +187,7 @@ async fn client_abandons_silent_leader_once_replaced() {
         }
     };
     drop(frozen);
-    assert!(failure.message.ends_with("has fallen silent, and B leads now"), "{failure:?}");
+    assert!(failure.message.ends_with("stopped responding; B is the new Leader"), "{failure:?}");
     while let Some(batch) = resumed.next().await {
         rows.extend(row_strings(&batch.expect("B resumes the query")));
     }

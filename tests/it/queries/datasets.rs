@@ -87,7 +87,7 @@ async fn each_dataset_is_queried_by_its_table_name() {
     let unassigned = &result.footer.coverage.left_out;
     assert_eq!((unassigned.len(), unassigned[0].table.as_deref()), (1, Some("other")), "{unassigned:?}");
     let failure = cluster.query(range_on_table("third", &ALL)).await.err().expect("the table does not exist");
-    assert!(failure.message.contains("there are observations, other"), "{failure}");
+    assert!(failure.message.contains("the valid names are observations, other"), "{failure}");
 
     let pm_filter = "WHERE parameter = 'PM2.5'";
     let counts = [

@@ -186,7 +186,7 @@ async fn long_strings_reach_client_with_default_limits() {
             let rejected =
                 client.count_streamed(sql(&text, encoding)).await.expect_err("the value is larger than any message");
             assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected}");
-            assert!(rejected.message().contains("column names; at most 3145728"), "{rejected}");
+            assert!(rejected.message().contains("column names; the limit is 3145728"), "{rejected}");
         }
     }
 }

@@ -34,14 +34,18 @@ async fn rejects_oversized_statements() {
 async fn rejects_invalid_range_queries() {
     let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
     let all = OracleQuery::default();
-    check_rejected(&cluster, range(&OracleQuery { columns: &["nothing"], ..all.clone() }), "no column \"nothing\"")
-        .await;
-    check_rejected(&cluster, range(&OracleQuery { columns: &["aqi", "aqi"], ..all.clone() }), "named twice").await;
+    check_rejected(
+        &cluster,
+        range(&OracleQuery { columns: &["nothing"], ..all.clone() }),
+        "column \"nothing\" does not exist",
+    )
+    .await;
+    check_rejected(&cluster, range(&OracleQuery { columns: &["aqi", "aqi"], ..all.clone() }), "more than once").await;
     check_rejected(&cluster, range(&OracleQuery { min: Some(f64::NAN), ..all.clone() }), "not a number").await;
     check_rejected(&cluster, range(&OracleQuery { dates: Some(("20200820", "20200819")), ..all.clone() }), "before")
         .await;
     let unknown_team = QuerySpec { team: Some("blue".into()), ..range(&all) };
-    check_rejected(&cluster, unknown_team, "no team \"blue\"").await;
+    check_rejected(&cluster, unknown_team, "unknown team \"blue\"").await;
     let mut long = range(&all);
     if let QueryKind::Range(filter) = &mut long.kind {
         filter.parameter = Some("x".repeat(300));

@@ -15,10 +15,10 @@ async fn check(statements: &[(&str, &str)]) {
     for (sql, expected) in statements {
         let found = match node.query(sql, ScanPath::Any).await {
             Ok(rows) => rows.join(" "),
-            Err(error) => format!("refused: {error}"),
+            Err(error) => format!("rejected: {error}"),
         };
-        let is_correct = match expected.strip_prefix("refused: ") {
-            Some(pattern) => found.starts_with("refused: ") && found.contains(pattern),
+        let is_correct = match expected.strip_prefix("rejected: ") {
+            Some(pattern) => found.starts_with("rejected: ") && found.contains(pattern),
             None => found == *expected,
         };
         if !is_correct {
@@ -37,13 +37,13 @@ async fn aqi_follows_selected_standard() {
         ("SELECT aqi('PM2.5', 9.1, '2012'), aqi('pm2.5', 9.1, '2024')", "38|51"),
         (&times[0], "51"),
         (&times[1], "57"),
-        (&times[2], "refused: since 18 March 2013"),
-        ("SELECT aqi('OZONE', 60, TIMESTAMP '2015-12-27')", "refused: that of ozone is since 28 December 2015"),
+        (&times[2], "rejected: 2013-03-18 for other pollutants"),
+        ("SELECT aqi('OZONE', 60, TIMESTAMP '2015-12-27')", "rejected: 2015-12-28 for ozone"),
         ("SELECT aqi('TEMP', 20, '2012'), aqi(NULL, 20, '2012'), aqi('CO', NULL, '2012')", "null|null|null"),
-        ("SELECT aqi('O3', 20, '2012')", "refused: AirNow has no parameter \"O3\"; there are PM2.5, PM10, OZONE"),
-        ("SELECT aqi('PM2.5', 20, '2020')", "refused: there is no standard \"2020\"; write '2012', '2024', or a time"),
-        ("SELECT aqi('PM2.5', 20)", "refused: write aqi(parameter, concentration, '2012' | '2024' | utc)"),
-        ("SELECT aqi('PM2.5', '20', '2012')", "refused: write aqi(parameter, concentration, "),
+        ("SELECT aqi('O3', 20, '2012')", "rejected: parameter \"O3\"; valid parameters are PM2.5, PM10, OZONE"),
+        ("SELECT aqi('PM2.5', 20, '2020')", "rejected: AQI standard \"2020\"; use '2012', '2024', or a time"),
+        ("SELECT aqi('PM2.5', 20)", "rejected: use aqi(parameter, concentration, '2012' | '2024' | utc)"),
+        ("SELECT aqi('PM2.5', '20', '2012')", "rejected: use aqi(parameter, concentration, "),
         // The index is not capped.
         ("SELECT aqi('PM2.5', 5643.8, '2012'), aqi('PM2.5', -0.1, '2012')", "3897|null"),
         ("SELECT aqi_category(50), aqi_category(51), aqi_category(-1)", "1|2|null"),
@@ -51,7 +51,7 @@ async fn aqi_follows_selected_standard() {
         ("SELECT aqi_category(100.4), aqi_category(100.5), aqi_category_name(avg(aqi)) FROM observations WHERE aqi < 9",
          "2|3|Good"),
         // Interpreted as an index, every category would be "Good".
-        ("SELECT aqi_color(category) FROM observations", "refused: write aqi_color(aqi) of an index"),
+        ("SELECT aqi_color(category) FROM observations", "rejected: use aqi_color(aqi) with an index value"),
         ("SELECT count(*) FROM observations WHERE aqi_category(aqi) <> category", "0"),
         ("SELECT is_mobile('840MMA000123'), is_mobile('840060010001'), is_mobile(NULL)", "true|false|null"),
         ("SELECT count(*) > 0 FROM observations WHERE is_mobile(full_aqs_id) AND full_aqs_id NOT LIKE '%MM%'", "false"),
@@ -97,19 +97,19 @@ async fn nowcast_matches_reference_values() {
     check(&[
         (
             "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
-            "refused: that of ozone is a regression",
+            "rejected: the ozone NowCast is a two-week regression",
         ),
         (
             "SELECT nowcast(raw_concentration) OVER (ORDER BY utc) FROM observations WHERE parameter = 'PM2.5'",
-            "refused: write OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)",
+            "rejected: use OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)",
         ),
         (
             "SELECT nowcast(raw_concentration) OVER (PARTITION BY parameter ORDER BY utc) FROM observations
              WHERE parameter = 'PM2.5'",
-            "refused: one row for an hour",
+            "rejected: at most one row per hour",
         ),
-        ("SELECT nowcast(1)", "refused: nowcast is over a window"),
-        ("SELECT rank() OVER (ORDER BY utc) AS place, count(*) FROM observations GROUP BY 1", "refused: in a subquery"),
+        ("SELECT nowcast(1)", "rejected: nowcast requires an OVER clause"),
+        ("SELECT rank() OVER (ORDER BY utc) AS place, count(*) FROM observations GROUP BY 1", "rejected: in a subquery"),
     ])
     .await;
 }
@@ -191,15 +191,15 @@ async fn hours_function_returns_table() {
             "2020-08-10T02:00:00Z|2020-08-10T03:00:00Z",
         ),
         ("SELECT count(*) FROM hours('2020-08-10T01:10', '2020-08-10T01:50')", "0"),
-        ("SELECT * FROM hours('2020-08-10', '2020-08-10', 1)", "refused: write hours('2020-08-10', "),
+        ("SELECT * FROM hours('2020-08-10', '2020-08-10', 1)", "rejected: use hours('2020-08-10', "),
         ("SELECT count(*) FROM hours('2020-08-10', '2031-12-31')", "99841"),
-        ("SELECT * FROM hours('2020-08-10', '2032-12-31')", "refused: at most 100000 rows"),
-        ("SELECT * FROM hours('2020-08-11', '2020-08-10')", "refused: the first time is after the second"),
+        ("SELECT * FROM hours('2020-08-10', '2032-12-31')", "rejected: limit of 100000 rows"),
+        ("SELECT * FROM hours('2020-08-11', '2020-08-10')", "rejected: start time must not be after end time"),
         ("SELECT count(hours.utc) FROM HOURS('2020-08-10', '2020-08-10T03:00')", "4"),
-        ("SELECT hours('2020-08-10', '2020-08-11')", "refused: hours is a table: write FROM hours(…)"),
-        ("SELECT * FROM hours('soon', '2020-08-10')", "refused: invalid date or time"),
-        ("SELECT * FROM hours('2020-08-10')", "refused: write hours('2020-08-10', "),
-        ("SELECT * FROM range(1, 3)", "refused: "),
+        ("SELECT hours('2020-08-10', '2020-08-11')", "rejected: hours is a table function; use it as FROM hours(…)"),
+        ("SELECT * FROM hours('soon', '2020-08-10')", "rejected: invalid input syntax for date or timestamp"),
+        ("SELECT * FROM hours('2020-08-10')", "rejected: use hours('2020-08-10', "),
+        ("SELECT * FROM range(1, 3)", "rejected: "),
     ])
     .await;
 }
@@ -218,16 +218,16 @@ async fn tables_describe_themselves() {
         ),
         (columns, "13|1|13"),
         ("SELECT data_type FROM information_schema.columns WHERE column_name = 'utc'", "TIMESTAMP WITH TIME ZONE"),
-        ("DESCRIBE nothing", "refused: no table nothing"),
-        ("SHOW COLUMNS FROM nothing", "refused: no table nothing"),
-        ("DESCRIBE nowhere.observations", "refused: no table nowhere.observations"),
-        ("SHOW ALL", "refused: "),
+        ("DESCRIBE nothing", "rejected: table \"nothing\" does not exist"),
+        ("SHOW COLUMNS FROM nothing", "rejected: table \"nothing\" does not exist"),
+        ("DESCRIBE nowhere.observations", "rejected: table \"nowhere.observations\" does not exist"),
+        ("SHOW ALL", "rejected: "),
     ])
     .await;
     let node = SingleNodeFixture::new(4);
     let described = node.query("DESCRIBE observations", ScanPath::Any).await.unwrap();
     assert_eq!(described.len(), 13);
-    assert!(described.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|the key of a site")), "{described:?}");
+    assert!(described.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|unique site ID")), "{described:?}");
     // Repeating the statement may use a cached plan.
     for statement in [
         "DESCRIBE observations",

@@ -30,9 +30,12 @@ async fn rejects_short_statements_that_expand_hugely() {
     };
     for (sql, pattern) in [
         (chain(5, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), ""),
-        (chain(7, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "reads 128 tables"),
+        (
+            chain(7, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"),
+            "references 128 tables",
+        ),
         (chain(6, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), ""),
-        (chain(7, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), "reads 128 tables"),
+        (chain(7, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), "references 128 tables"),
         (
             format!(
                 "SELECT {}aqi > 1{} FROM observations LIMIT 1",
@@ -47,24 +50,27 @@ async fn rejects_short_statements_that_expand_hugely() {
                 "(".repeat(14),
                 ") BETWEEN false AND true".repeat(14)
             ),
-            "writes the same expressions out",
+            "would be duplicated",
         ),
-        (chain(60, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "reads"),
+        (chain(60, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "tables after WITH"),
         (chain(5, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), ""),
-        (chain(30, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), "too long when written out"),
+        (chain(30, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), "too complex after its subqueries are inlined"),
         (chain(3, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"), ""),
         (
             chain(30, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"),
-            "too long when written out",
+            "too complex after its subqueries are inlined",
         ),
         (cube(6), ""),
-        (cube(7), "groups its rows in 128 ways"),
+        (cube(7), "has 128 grouping sets"),
         (format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(30)), ""),
         (
             format!("SELECT max(length(replace(site_name, '', '{}'))) FROM observations", "x".repeat(60_000)),
-            "replace may make",
+            "replace could produce",
         ),
-        (format!("SELECT length(replace('{0}', 'x', '{0}'))", "x".repeat(20_000)), "replace may make 400040001 bytes"),
+        (
+            format!("SELECT length(replace('{0}', 'x', '{0}'))", "x".repeat(20_000)),
+            "replace could produce 400040001 bytes",
+        ),
         (format!("SELECT length('{0}' || '{0}')", "x".repeat(30_000)), ""),
         // In a filter, the limit applies per row, regardless of the batch size.
         (
@@ -75,9 +81,9 @@ async fn rejects_short_statements_that_expand_hugely() {
             "",
         ),
         // Functions that the planner or optimizer substitutes for the written ones.
-        (format!("SELECT max(length(concat(x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
-        (format!("SELECT max(length(concat_ws('', x, '{long}', 'y'))) FROM {thousand}"), "concat may make"),
-        (format!("SELECT max(length(OVERLAY(x PLACING '{long}' FROM 1))) FROM {thousand}"), "overlay may make"),
+        (format!("SELECT max(length(concat(x, '{long}', 'y'))) FROM {thousand}"), "concat could produce"),
+        (format!("SELECT max(length(concat_ws('', x, '{long}', 'y'))) FROM {thousand}"), "concat could produce"),
+        (format!("SELECT max(length(OVERLAY(x PLACING '{long}' FROM 1))) FROM {thousand}"), "overlay could produce"),
     ] {
         match (node.query(&sql, ScanPath::Any).await, pattern) {
             (Ok(_), "") => {}

@@ -56,7 +56,9 @@ fn unexpected_error(statement: &str, error: String) -> Verdict {
     let words =
         unquoted.split([' ', ':', '(']).filter(|word| !word.is_empty() && word.chars().all(char::is_alphabetic));
     let kind = format!("error: {}", words.take(10).collect::<Vec<_>>().join(" "));
-    let is_unsupported = UNSUPPORTED_ERRORS.iter().any(|pattern| error.contains(pattern));
+    // A worker that rejects a pushed-down aggregate also says "not supported", but that is a planner bug.
+    let is_unsupported = UNSUPPORTED_ERRORS.iter().any(|pattern| error.contains(pattern))
+        && !error.contains("invalid partial aggregate");
     let failure = Failure { statement: statement.to_owned(), kind, detail: error };
     if is_unsupported { Verdict::Unsupported(failure) } else { Verdict::Wrong(failure) }
 }

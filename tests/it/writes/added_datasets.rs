@@ -127,7 +127,11 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
         let entries = list(&cluster.client_of(id)).await;
         assert_eq!((entries.len(), entries[0].0.as_str(), &entries[0].1.tags), (1, "smoke", &tags("west")));
     }
-    for (name, pattern) in [("observations", "of the configuration"), ("Fire!", "no name"), ("select@2", "no name")] {
+    for (name, pattern) in [
+        ("observations", "defined in the configuration"),
+        ("Fire!", "expected a lower-case letter"),
+        ("select@2", "expected a lower-case letter"),
+    ] {
         let rejected = add(&cluster_client, &first, addition(name, &[])).await.expect_err("the request is rejected");
         assert!(rejected.reason_code() == "DATASET" && rejected.message.contains(pattern), "{rejected:?}");
     }

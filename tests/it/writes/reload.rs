@@ -186,7 +186,7 @@ async fn node_without_cache_ignores_changed_files_until_cache_is_committed() {
     write_version(&cluster.dataset_dir(), 2);
     assert_eq!(probe.version(&client, 0).await.expect("the query succeeds"), 1, "editing a CSV file commits nothing");
     let remark = cluster.node("B").data_remark().map(str::to_owned);
-    assert!(remark.as_ref().is_some_and(|remark| remark.ends_with("the CSV files are parsed")), "{remark:?}");
+    assert!(remark.as_ref().is_some_and(|remark| remark.ends_with("parsing the CSV files")), "{remark:?}");
     ingest(&cluster.dataset_dir(), Layout::default());
     wait_for_version(&cluster, &probe, 2).await;
 }
@@ -215,7 +215,7 @@ async fn node_with_different_files_is_reported_as_conflict() {
     wait_until("the conflict is reported", async || match probe.version(&client, 0).await {
         Err(failure) if failure.reason_code() == "CONFLICT" => {
             assert_eq!(failure.kind, FailureKind::FailedPrecondition);
-            assert!(failure.message.contains("E says") && failure.message.contains("run overlay-ingest"), "{failure}");
+            assert!(failure.message.contains("E has ") && failure.message.contains("run overlay-ingest"), "{failure}");
             Ok(())
         }
         other => Err(format!("{other:?}")),

@@ -131,7 +131,7 @@ async fn cluster_restarts_from_replicas_without_dataset() {
     }
     cluster.wait_until_complete().await;
     check_complete(&cluster, "after a start without files").await;
-    assert_eq!(cluster.status("F").await.data_source, "copies");
+    assert_eq!(cluster.status("F").await.data_source, "replicas");
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn replicas_stay_in_team_and_last_one_is_not_lost_silently() {
         (link_to(&cluster, "B"), cluster.node("B").store().ids()[0], cluster.node("D").store().ids()[0]);
     let rejected =
         link.replicate(&pink_partition, WAIT_TIMEOUT).await.expect_err("the partition belongs to another team");
-    assert!(rejected.message.contains("no partition of team green"), "{rejected}");
+    assert!(rejected.message.contains("does not belong to team green"), "{rejected}");
     assert!(!link.delete_replica(&pink_partition, WAIT_TIMEOUT).await.expect("B has no such replica"));
     assert!(link.delete_replica(&own, WAIT_TIMEOUT).await.expect("C has another replica"));
     cluster.kill("C");
