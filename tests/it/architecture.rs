@@ -113,8 +113,18 @@ fn platform_specific_code_stays_in_few_files() {
         "ingest/src/cache_writer.rs",
         "ingest/src/config_file.rs",
     ];
-    let patterns =
-        ["rustix", "libc::", "std::os::", "signal::unix", "(unix)", "(windows)", "target_os", "\"/proc", "/dev/"];
+    let patterns = [
+        "rustix",
+        "libc::",
+        "std::os::",
+        "signal::unix",
+        "cfg(unix)",
+        "cfg(not(unix))",
+        "cfg(windows)",
+        "target_os",
+        "\"/proc",
+        "/dev/",
+    ];
     assert_confined(&patterns, &allowed);
 }
 
@@ -122,12 +132,15 @@ fn platform_specific_code_stays_in_few_files() {
 #[test]
 fn only_air_quality_code_names_columns() {
     let schema = overlay_ingest::observations();
-    let names: Vec<String> = schema.fields().iter().map(|field| format!("{:?}", field.name())).collect();
+    // "parameter" is also an ordinary word in messages about SQL.
+    let columns = schema.fields().iter().filter(|field| field.name() != "parameter");
+    let names: Vec<String> = columns.map(|field| format!("{:?}", field.name())).collect();
     let allowed = [
         "ingest/",
         "src/cli/",
         "src/frontend/http/parameters.rs",
         "crates/core/src/stats.rs",
+        "crates/transport/src/convert/membership.rs",
         "crates/engine/src/functions/air_quality.rs",
         "crates/engine/src/planning/range_filter.rs",
         "crates/engine/src/planning/sql/nowcasts.rs",

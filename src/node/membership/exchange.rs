@@ -276,7 +276,7 @@ impl NeighborTable {
     }
 
     /// Queues the announcement of `origin` for every neighbour except `sender` and the origin itself.
-    pub(super) fn broadcast(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
+    pub(super) fn enqueue_for_all(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
         for (id, entry) in &mut self.links {
             if Some(id) != sender && id != origin {
                 entry.unsent.insert(origin.clone());

@@ -125,7 +125,7 @@ impl MembershipState {
 
     /// Queues the current announcement of `origin` for every neighbour but `sender`, and stores its partition list.
     fn propagate(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
-        self.neighbors.broadcast(origin, sender);
+        self.neighbors.enqueue_for_all(origin, sender);
         self.inventories.record(self.announcements.get(origin));
     }
 }

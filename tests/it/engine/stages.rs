@@ -312,7 +312,7 @@ async fn explain_analyze_reports_the_work_of_each_node() {
 async fn explain_reports_why_rows_are_sent() {
     let node = SingleNodeFixture::new(1);
     for (columns, keys, reason) in [
-        ("parameter, stddev(aqi)", "1", "stddev cannot be pushed down"),
+        ("parameter, stddev(aqi)", "1", "stddev(observations.aqi) cannot be pushed down"),
         ("upper(agency), max(aqi)", "1", "grouping by upper"),
         ("parameter, max(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
     ] {
