@@ -546,5 +546,12 @@ fn faults_never_cause_wrong_results() {
 #[test]
 fn same_seed_gives_same_history() {
     let prepared = prepared();
-    assert!((0..3).any(|seed| simulate(&prepared, seed) == simulate(&prepared, seed)));
+    let is_reproducible = |seed| {
+        let (first, second) = (simulate(&prepared, seed), simulate(&prepared, seed));
+        if let Some(difference) = first.iter().zip(&second).find(|(first, second)| first != second) {
+            println!("seed {seed} diverges at {difference:?}");
+        }
+        first == second
+    };
+    assert!((0..3).any(is_reproducible));
 }

@@ -40,7 +40,10 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay dataset add"), "{stdout}");
     check(&["up"], 1, &["overlay down"]);
 
-    check(&["dataset", "add", "fire", "../../data-set"], 0, &[]);
+    let mut add = sandbox.command(&["dataset", "add", "fire", "data-set"]);
+    let added = Process::start(add.env_remove("OVERLAY_CONFIG"), "dataset add".to_owned()).wait();
+    added.assert_exit(0, &[]);
+    assert!(!added.stderr.contains("other node"), "{}", added.stderr);
     let rows = |arguments: &[&str]| check(arguments, 0, &[]).lines().count() - 1;
     let all = rows(&["query", "--table", "fire"]);
     assert!(all > 0);

@@ -146,7 +146,14 @@ async fn write(
     };
     let (sent, started) = (UploadCount::default(), Instant::now());
     let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(to_cli_error(client))?;
-    report(&arguments.name, &outcome, &sent, started.elapsed(), &target::config_flag(common));
+    let flag = target::config_flag(common);
+    report(&arguments.name, &outcome, &sent, started.elapsed(), &flag);
+    if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
+        let status = client.status(Duration::from_secs(2)).await;
+        if !status.is_ok_and(|status| status.members.len() == 1) {
+            eprintln!("no other node has received this change yet; check `overlay{flag} status`");
+        }
+    }
     Ok(if has_problems { Exit::PARTIAL } else { Exit::OK })
 }
 
@@ -246,9 +253,6 @@ fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, elapsed: Duratio
         return;
     }
     println!("{name} is at version {}: {}, {}", summary.version, plural(days, "day"), plural(&rows, "row"));
-    if outcome.nodes_notified == 1 && outcome.replicas > 0 {
-        eprintln!("no other node has received this change yet; check `overlay{flag} status`");
-    }
     println!(
         "sent {}, {}, in {:.1} s; each day is on {}, {} {} of it",
         plural(sent.partitions.load(Ordering::Relaxed), "day"),
