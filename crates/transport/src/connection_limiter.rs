@@ -19,7 +19,7 @@ use std::task::Context;
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use overlay_core::moment::Moment;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
@@ -100,7 +100,7 @@ impl ConnectionLimiter {
         let host = network(host);
         let connection = Arc::new(ConnectionState::default());
         connection.last_call.store(self.next_call(), Ordering::Relaxed);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.count >= self.max {
             if !std::mem::replace(&mut state.has_warned_full, true) {
                 tracing::warn!(
@@ -121,7 +121,7 @@ impl ConnectionLimiter {
     /// Closes the connections of stalled clients while too many response bytes are buffered. Call this several times
     /// per second.
     pub fn close_stalled(&self, now: Moment) {
-        let overdue = self.responses().overdue(now);
+        let overdue = self.responses.lock().overdue(now);
         if !overdue.is_empty() {
             tracing::warn!(
                 connections = overdue.len(),
@@ -129,14 +129,6 @@ impl ConnectionLimiter {
             );
         }
         overdue.iter().for_each(|connection| connection.evict());
-    }
-
-    fn responses(&self) -> MutexGuard<'_, ResponseBuffers<ConnectionState>> {
-        self.responses.lock()
-    }
-
-    fn state(&self) -> MutexGuard<'_, ConnectionTable> {
-        self.state.lock()
     }
 
     fn next_call(&self) -> u64 {
@@ -174,7 +166,7 @@ impl ConnectionTable {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let mut state = self.limiter.state();
+        let mut state = self.limiter.state.lock();
         // An evicted connection has already been removed.
         state.remove(self.host, &self.connection);
         // Hysteresis: without it, the warning would repeat while usage hovers near the limit.
@@ -222,7 +214,7 @@ impl ConnectionLease {
     /// messages and for neighbors, which are not tracked.
     pub fn track_response(&self, message: &Bytes) -> Option<SplitMessage<ConnectionState>> {
         let is_counted = message.len() >= TRACKED_BYTES_MIN && !self.0.connection.is_neighbor.load(Ordering::Relaxed);
-        is_counted.then(|| self.0.limiter.responses().track(&self.0.connection, self.0.host, message.clone()))
+        is_counted.then(|| self.0.limiter.responses.lock().track(&self.0.connection, self.0.host, message.clone()))
     }
 
     /// Starts a call, which lasts until the guard is dropped.
@@ -287,7 +279,7 @@ mod tests {
         assert!(!is_evicted(&again));
         drop(call);
         drop((many, one, new, again));
-        let state = limiter.state();
+        let state = limiter.state.lock();
         assert_eq!((state.count, state.by_host.len()), (0, 0));
     }
 

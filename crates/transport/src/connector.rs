@@ -85,8 +85,8 @@ impl Connection {
     }
 
     /// Sets a callback that runs whenever data arrives.
-    pub fn with_read_callback(self, when_read: impl Fn() + Send + 'static) -> Connection {
-        Connection { on_read: Some(Box::new(when_read)), ..self }
+    pub fn with_read_callback(self, on_read: impl Fn() + Send + 'static) -> Connection {
+        Connection { on_read: Some(Box::new(on_read)), ..self }
     }
 
     /// Records the caller's address and the connection's lease.
@@ -100,9 +100,7 @@ impl Connection {
         self.caller.is_over_unix_socket = true;
         self
     }
-}
 
-impl Connection {
     /// Yields to other tasks once `YIELD_BYTES` have been transferred.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.transferred < YIELD_BYTES {

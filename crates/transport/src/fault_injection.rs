@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -48,14 +48,8 @@ impl Connector for FaultyConnector {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let connection = connector.connect(address).await?;
-            let (read_timer, write_timer) = (None, None);
-            Ok(Connection::new(FaultyStream {
-                connection,
-                current_fault,
-                delayed: VecDeque::new(),
-                read_timer,
-                write_timer,
-            }))
+            let (delayed, read_timer, write_timer) = (VecDeque::new(), None, None);
+            Ok(Connection::new(FaultyStream { connection, current_fault, delayed, read_timer, write_timer }))
         })
     }
 }
@@ -84,9 +78,7 @@ impl FaultyStream {
     /// Returns `Pending` while the connection is cut.
     fn poll_connected(current_fault: &FaultSource, timer: &mut WakeTimer, cx: &mut Context<'_>) -> Poll<()> {
         while current_fault().is_cut {
-            if poll_until(timer, Instant::now() + POLL_INTERVAL, cx).is_pending() {
-                return Poll::Pending;
-            }
+            ready!(poll_until(timer, Instant::now() + POLL_INTERVAL, cx));
         }
         Poll::Ready(())
     }
@@ -110,14 +102,14 @@ impl FaultyStream {
 impl AsyncRead for FaultyStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.read_timer, cx));
+        ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.read_timer, cx));
         let delay = (this.current_fault)().delay;
         if delay.is_zero() && this.delayed.is_empty() {
             return Pin::new(&mut this.connection).poll_read(cx, buf);
         }
         this.fetch(delay, cx);
         let Some((at, _)) = this.delayed.front() else { return Poll::Pending };
-        std::task::ready!(poll_until(&mut this.read_timer, *at, cx));
+        ready!(poll_until(&mut this.read_timer, *at, cx));
         let Some((_, data)) = this.delayed.front_mut() else { return Poll::Pending };
         match data {
             Ok(bytes) => {
@@ -138,7 +130,7 @@ impl AsyncRead for FaultyStream {
 impl AsyncWrite for FaultyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
+        ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
         Pin::new(&mut this.connection).poll_write(cx, buf)
     }
 
@@ -148,7 +140,7 @@ impl AsyncWrite for FaultyStream {
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        std::task::ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
+        ready!(FaultyStream::poll_connected(&this.current_fault, &mut this.write_timer, cx));
         Pin::new(&mut this.connection).poll_write_vectored(cx, buffers)
     }
 

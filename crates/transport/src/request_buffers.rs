@@ -5,7 +5,7 @@
 //! data are exempt from the total limit, so one client cannot lock others out.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,13 +56,9 @@ impl http_body::Body for RequestBody {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(REQUEST_TIMEOUT)));
-                let has_expired = deadline.as_mut().poll(context).is_ready();
+                ready!(deadline.as_mut().poll(context));
                 let message = format!("request was not received completely within {} s", REQUEST_TIMEOUT.as_secs());
-                return if has_expired {
-                    Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestTime, message)))))
-                } else {
-                    Poll::Pending
-                };
+                return Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestTime, message)))));
             }
         };
         let received =
