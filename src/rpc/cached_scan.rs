@@ -4,7 +4,7 @@ use bytes::Bytes;
 use overlay_core::PartitionId;
 use overlay_engine::message::{ScanMessage, ZoneResult, ZoneScan};
 use overlay_host::{CacheKey, EntryKind};
-use overlay_transport::convert::membership::partition_ref;
+use overlay_transport::convert::Wire;
 use overlay_transport::wire;
 use prost::Message;
 
@@ -15,7 +15,7 @@ use super::convert_scan::{scan_message_from_wire, scan_message_to_wire, zone_sca
 pub fn key(partitions: &[PartitionId], scan: &ZoneScan) -> Option<CacheKey> {
     let mut partitions = partitions.to_vec();
     partitions.sort_unstable();
-    let order = wire::ScanOrder { path: Vec::new(), partitions: partitions.iter().map(partition_ref).collect() };
+    let order = wire::ScanOrder { path: Vec::new(), partitions: partitions.into_wire() };
     // The result does not depend on which plan leaf requested it.
     let request = wire::ScanRequest { leaf: 0, orders: vec![order], ..zone_scan_to_wire(scan).ok()? };
     Some(CacheKey::new(EntryKind::Scan, &[&request.encode_to_vec()]))

@@ -6,52 +6,41 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use overlay_cluster::routing::assignment::Order;
-use overlay_cluster::routing::path::Path;
+use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::lengths::to_u32;
-use overlay_core::{NodeId, Team};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::message::{
     BranchFailure, ColumnOrder, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows, ZoneAccess,
     ZonePayload, ZoneResult, ZoneScan,
 };
 use overlay_engine::wire_predicate::WirePredicate;
+use overlay_transport::convert::Wire;
 use overlay_transport::convert::bounds::{
     check_column_count, check_cpu_time, check_partition_size, check_scan_size, check_unique, check_zone_size,
 };
-use overlay_transport::convert::membership::{
-    load_from_wire, load_to_wire, names, nodes, partition_id, partition_ids, partition_ref, position,
-};
+use overlay_transport::convert::membership::position;
 use overlay_transport::grpc_status::{malformed, micros, millis, time_left};
 use overlay_transport::wire;
+use overlay_transport::wire::scan_request::Stage;
 
 pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::Result<wire::ScanRequest> {
+    let zone_list = |(id, zones): (PartitionId, _)| wire::ZoneList { partition: id.into_wire(), zones };
     Ok(wire::ScanRequest {
         query_id: request.query.0.to_be_bytes().to_vec(),
         attempt: request.attempt,
-        team: request.team.map(|team| team.to_string()).unwrap_or_default(),
+        team: request.team.into_wire(),
         weight: request.weight,
         client: request.client,
         time_left_ms: millis(request.time_left),
-        hops: names(&request.hops),
+        hops: request.hops.into_wire(),
         leader: request.leader.id.to_string(),
         leader_incarnation: request.leader.incarnation,
-        orders: request
-            .orders
-            .iter()
-            .map(|order| wire::ScanOrder {
-                path: names(order.path.nodes()),
-                partitions: order.partitions.iter().map(partition_ref).collect(),
-            })
-            .collect(),
-        zones: request
-            .zones
-            .iter()
-            .map(|(id, zones)| wire::ZoneList { partition: Some(partition_ref(id)), zones: zones.clone() })
-            .collect(),
+        orders: request.orders.into_wire(),
+        zones: request.zones.into_iter().map(zone_list).collect(),
         in_flight: u32::try_from(request.in_flight).unwrap_or(u32::MAX),
         limit: request.limit,
         ..zone_scan_to_wire(&request.scan)?
@@ -70,24 +59,24 @@ pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wi
     })
 }
 
-fn stage_to_wire(stage: &PartialStage) -> wire::scan_request::Stage {
+fn stage_to_wire(stage: &PartialStage) -> Stage {
     match stage {
-        PartialStage::Aggregate(aggregate) => wire::scan_request::Stage::Aggregate(aggregate_to_wire(aggregate)),
+        PartialStage::Aggregate(aggregate) => Stage::Aggregate(aggregate_to_wire(aggregate)),
         PartialStage::Top(TopRows { count, order }) => {
             let order = order.iter().map(|ColumnOrder { column, descending, nulls_first }| wire::ColumnOrder {
                 column: to_u32(*column),
                 descending: *descending,
                 nulls_first: *nulls_first,
             });
-            wire::scan_request::Stage::Top(wire::TopRows { count: to_u32(*count), order: order.collect() })
+            Stage::Top(wire::TopRows { count: to_u32(*count), order: order.collect() })
         }
     }
 }
 
-fn stage_from_wire(stage: wire::scan_request::Stage) -> Result<PartialStage, Failure> {
+fn stage_from_wire(stage: Stage) -> Result<PartialStage, Failure> {
     Ok(match stage {
-        wire::scan_request::Stage::Aggregate(aggregate) => PartialStage::Aggregate(aggregate_from_wire(aggregate)?),
-        wire::scan_request::Stage::Top(wire::TopRows { count, order }) => {
+        Stage::Aggregate(aggregate) => PartialStage::Aggregate(aggregate_from_wire(aggregate)?),
+        Stage::Top(wire::TopRows { count, order }) => {
             let order = order.into_iter().map(|wire::ColumnOrder { column, descending, nulls_first }| ColumnOrder {
                 column: column as usize,
                 descending,
@@ -124,23 +113,11 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
 }
 
 pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanRequest, Failure> {
-    let query: [u8; 16] = request
-        .query_id
-        .try_into()
-        .map_err(|id: Vec<u8>| malformed(format!("query id has {} bytes; expected 16", id.len())))?;
-    let orders = request
-        .orders
-        .into_iter()
-        .map(|order| {
-            let path = Path::try_from(nodes(order.path)).map_err(|error| malformed(error.to_string()))?;
-            Ok(Order { path, partitions: partition_ids(order.partitions)? })
-        })
-        .collect::<Result<Vec<_>, Failure>>()?;
-    let zones = request
-        .zones
-        .into_iter()
-        .map(|list| Ok((partition_id(list.partition)?, list.zones)))
-        .collect::<Result<BTreeMap<_, _>, Failure>>()?;
+    let wrong_length = |id: Vec<u8>| malformed(format!("query id has {} bytes; expected 16", id.len()));
+    let query: [u8; 16] = request.query_id.try_into().map_err(wrong_length)?;
+    let orders: Vec<Order> = Wire::from_wire(request.orders)?;
+    let zone_list = |list: wire::ZoneList| Ok((PartitionId::from_wire(list.partition)?, list.zones));
+    let zones = request.zones.into_iter().map(zone_list).collect::<Result<BTreeMap<_, _>, Failure>>()?;
     // A duplicate would be scanned twice and appear twice in the result.
     check_unique(orders.iter().flat_map(|order| &order.partitions), "partition")?;
     check_column_count(request.projection.len())?;
@@ -157,12 +134,12 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
     Ok(ScanRequest {
         query: QueryId(u128::from_be_bytes(query)),
         attempt: request.attempt,
-        team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
+        team: Wire::from_wire(request.team)?,
         weight: request.weight,
         client: request.client,
         time_left: time_left(request.time_left_ms),
-        hops: nodes(request.hops),
-        leader: NodeInstance { id: NodeId::from(request.leader.as_str()), incarnation: request.leader_incarnation },
+        hops: Wire::from_wire(request.hops)?,
+        leader: NodeInstance { id: Wire::from_wire(request.leader)?, incarnation: request.leader_incarnation },
         orders,
         zones,
         in_flight: request.in_flight as usize,
@@ -196,21 +173,21 @@ pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
         }
         ScanMessage::Failed(failure) => Message::Failed(wire::BranchFailure {
             node: failure.node.to_string(),
-            route: names(&failure.route),
+            route: failure.route.into_wire(),
             code: position(&CODES, &failure.code),
             message: failure.message,
-            partitions: failure.partitions.iter().map(partition_ref).collect(),
-            load: failure.load.map(load_to_wire),
+            partitions: failure.partitions.into_wire(),
+            load: failure.load.into_wire(),
         }),
         ScanMessage::Done { work, skipped, load } => Message::Done(wire::ScanDone {
             node: work.node.to_string(),
-            route: names(&work.route),
+            route: work.route.into_wire(),
             cpu_us: micros(work.cpu),
             rows_scanned: work.rows_scanned,
             bytes_scanned: work.bytes_scanned,
             bytes_sent: work.bytes_sent,
-            skipped: skipped.iter().map(partition_ref).collect(),
-            load: load.map(load_to_wire),
+            skipped: skipped.into_wire(),
+            load: load.into_wire(),
         }),
     };
     wire::ScanReply { message: Some(message) }
@@ -223,37 +200,37 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
             ScanMessage::Zones(zones.answers.into_iter().map(zone_from_wire).collect::<Result<_, _>>()?)
         }
         Message::Failed(failure) => ScanMessage::Failed(BranchFailure {
-            node: NodeId::from(failure.node.as_str()),
-            route: nodes(failure.route),
+            node: Wire::from_wire(failure.node)?,
+            route: Wire::from_wire(failure.route)?,
             code: CODES.get(failure.code as usize).copied().unwrap_or(FailureKind::Internal),
             message: failure.message,
-            partitions: partition_ids(failure.partitions)?,
-            load: failure.load.map(load_from_wire).transpose()?,
+            partitions: Wire::from_wire(failure.partitions)?,
+            load: Wire::from_wire(failure.load)?,
         }),
         Message::Done(done) => ScanMessage::Done {
             work: NodeWork {
-                node: NodeId::from(done.node.as_str()),
-                route: nodes(done.route),
+                node: Wire::from_wire(done.node)?,
+                route: Wire::from_wire(done.route)?,
                 cpu: check_cpu_time(Duration::from_micros(done.cpu_us))?,
                 rows_scanned: check_scan_size(done.rows_scanned, "rows scanned")?,
                 bytes_scanned: check_scan_size(done.bytes_scanned, "bytes scanned")?,
                 bytes_sent: check_scan_size(done.bytes_sent, "bytes sent")?,
             },
-            skipped: partition_ids(done.skipped)?,
-            load: done.load.map(load_from_wire).transpose()?,
+            skipped: Wire::from_wire(done.skipped)?,
+            load: Wire::from_wire(done.load)?,
         },
     })
 }
 
 fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
-    let (checksum, block, answers) = match result.payload {
+    let (checksum, block, result_count) = match result.payload {
         ZonePayload::Packed { bytes, xxh3, result_count } => (xxh3, bytes, result_count),
         // Unpacked payloads go only to consumers in this process, so they never reach the wire.
         ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Block { .. } => (0, Bytes::new(), 1),
     };
     wire::ZoneAnswer {
-        asked: Some(partition_ref(&result.requested)),
-        partition: Some(partition_ref(&result.partition)),
+        asked: result.requested.into_wire(),
+        partition: result.partition.into_wire(),
         zone: result.zone,
         zone_count: result.zone_count,
         part: result.part,
@@ -267,14 +244,16 @@ fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
         node: result.node.to_string(),
         checksum,
         block,
-        sharing: answers.saturating_sub(1),
+        sharing: result_count.saturating_sub(1),
     }
 }
 
 fn zone_from_wire(result: wire::ZoneAnswer) -> Result<ZoneResult, Failure> {
+    let unknown_access = || malformed(format!("unknown zone access method {}", result.how));
+    let result_count = result.sharing.saturating_add(1);
     Ok(ZoneResult {
-        requested: partition_id(result.asked)?,
-        partition: partition_id(result.partition)?,
+        requested: Wire::from_wire(result.asked)?,
+        partition: Wire::from_wire(result.partition)?,
         zone: result.zone,
         zone_count: result.zone_count,
         part: result.part,
@@ -283,17 +262,12 @@ fn zone_from_wire(result: wire::ZoneAnswer) -> Result<ZoneResult, Failure> {
         rows_scanned: check_partition_size(result.rows_scanned, "rows scanned")?,
         bytes_scanned: check_zone_size(result.bytes_scanned, "bytes scanned")?,
         cpu: check_cpu_time(Duration::from_nanos(result.cpu_ns))?,
-        access: *ZONE_ACCESSES
-            .get(result.how as usize)
-            .ok_or_else(|| malformed(format!("unknown zone access method {}", result.how)))?,
+        access: *ZONE_ACCESSES.get(result.how as usize).ok_or_else(unknown_access)?,
         truncated: result.cut,
-        node: NodeId::from(result.node.as_str()),
+        node: Wire::from_wire(result.node)?,
         payload: match result.block.is_empty() {
             true => ZonePayload::None,
-            false => {
-                let result_count = result.sharing.saturating_add(1);
-                ZonePayload::Packed { bytes: result.block, xxh3: result.checksum, result_count }
-            }
+            false => ZonePayload::Packed { bytes: result.block, xxh3: result.checksum, result_count },
         },
     })
 }

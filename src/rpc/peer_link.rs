@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::reason::FailureKind;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan};
 use overlay_engine::message::{ScanMessage, ScanRequest};
@@ -17,16 +17,11 @@ use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_transport::channel::{AddressResolver, channel};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
-use overlay_transport::convert::membership::{
-    announcement_from_wire, announcement_to_wire, incarnation, load_from_wire, load_to_wire, names, nodes,
-    partition_ids, partition_ref,
-};
-use overlay_transport::convert::replica::{fetch_request_to_wire, replica_fragment_from_wire};
-use overlay_transport::convert::trace::trace_request_to_wire;
-use overlay_transport::convert::{Wire, dataset};
-use overlay_transport::grpc_status::{from_status, millis};
+use overlay_transport::convert::Wire;
+use overlay_transport::convert::replica::replica_fragment_from_wire;
+use overlay_transport::grpc_status::{call_with_timeout, from_status, timeout_failure};
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, LinkKind, ReplicaStream, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, ReplicaStream, SharedStateUpdate,
 };
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
@@ -36,6 +31,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use super::convert_scan::{scan_message_from_wire, scan_request_to_wire};
+
+/// The messages of a scan that runs on a neighbour.
+type RemoteMessages = BoxStream<'static, Result<ScanMessage, RemoteError>>;
 
 /// A connection to one neighbour.
 #[derive(Clone)]
@@ -71,60 +69,29 @@ impl PeerLink {
 
     /// Performs the link handshake.
     pub async fn hello(&self, hello: Hello, timeout: Duration) -> Result<HelloResponse, Failure> {
-        let kind = match hello.kind {
-            LinkKind::Configured => wire::LinkKind::Configured,
-            LinkKind::Adopted => wire::LinkKind::Adopted,
-            LinkKind::AdoptedBack => wire::LinkKind::AdoptedBack,
-        };
-        let message = wire::HelloRequest {
-            process_id: hello.process_id.to_string(),
-            incarnation: hello.incarnation,
-            fingerprint: hello.fingerprint.into_iter().collect(),
-            kind: kind.into(),
-            nonce: hello.nonce,
-        };
-        let mut client = self.client.clone();
-        let reply = call_with_timeout(timeout, client.hello(message)).await?;
-        Ok(HelloResponse {
-            process_id: NodeId::from(reply.process_id.as_str()),
-            incarnation: reply.incarnation,
-            newest_incarnation: incarnation(reply.newest_incarnation, "this node")?,
-            nonce: reply.nonce,
-            is_over_unix_socket: reply.over_unix_socket,
-        })
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().hello(hello.into_wire())).await?)
     }
 
     /// Sends announcements to the neighbour.
     pub async fn announce(&self, batch: AnnouncementBatch, timeout: Duration) -> Result<AnnounceResponse, Failure> {
-        let message = wire::AnnounceRequest {
-            from: batch.from.to_string(),
-            incarnation: batch.incarnation,
-            announcements: batch.announcements.iter().map(announcement_to_wire).collect(),
-            bases: batch.bases.iter().map(|(origin, sequence)| (origin.to_string(), *sequence)).collect(),
-        };
-        let mut client = self.client.clone();
-        let reply = call_with_timeout(timeout, client.announce(message)).await?;
-        let load = reply.load.map(load_from_wire).transpose()?;
-        Ok(AnnounceResponse { resend: nodes(reply.wanted), nonce: reply.nonce, load, digest: reply.digest })
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().announce(batch.into_wire())).await?)
     }
 
     /// Traces the routes through the neighbour.
     pub async fn trace(&self, request: TraceRequest, timeout: Duration) -> Result<TraceHop, Failure> {
-        let mut client = self.client.clone();
-        Wire::from_wire(call_with_timeout(timeout, client.trace(trace_request_to_wire(request))).await?)
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().trace(request.into_wire())).await?)
     }
 
     /// Fetches a replica from the neighbour or a node behind it. `fragment_timeout` applies to the call and then to
     /// each fragment.
     pub async fn fetch(&self, request: FetchRequest, fragment_timeout: Duration) -> Result<ReplicaStream, Failure> {
         let mut client = self.client.clone();
-        let fragments =
-            call_with_timeout(fragment_timeout, client.fetch_partition(fetch_request_to_wire(&request))).await?;
+        let fragments = call_with_timeout(fragment_timeout, client.fetch_partition(request.into_wire())).await?;
         let next = move |mut fragments: tonic::Streaming<wire::CopyPiece>| async move {
             let fragment = match tokio::time::timeout(fragment_timeout, fragments.message()).await {
                 Ok(Ok(fragment)) => replica_fragment_from_wire(fragment?),
                 Ok(Err(status)) => Err(from_status(&status)),
-                Err(_) => Err(timed_out(fragment_timeout)),
+                Err(_) => Err(timeout_failure(fragment_timeout)),
             };
             Some((fragment, fragments))
         };
@@ -134,20 +101,21 @@ impl PeerLink {
 
     /// Lists the replicas in the neighbour's directory.
     pub async fn list_replicas(&self, timeout: Duration) -> Result<Vec<PartitionId>, Failure> {
-        let mut client = self.client.clone();
-        partition_ids(
-            call_with_timeout(timeout, client.list_partitions(wire::ListPartitionsRequest {})).await?.partitions,
-        )
+        let list =
+            call_with_timeout(timeout, self.client.clone().list_partitions(wire::ListPartitionsRequest {})).await?;
+        Wire::from_wire(list.partitions)
     }
 
     /// Requests that the neighbour verify its replica or create one. Returns whether it created one.
     pub async fn replicate(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
-        Ok(call_with_timeout(timeout, self.client.clone().replicate_partition(partition_ref(partition))).await?.changed)
+        let request: wire::PartitionRef = partition.into_wire();
+        Ok(call_with_timeout(timeout, self.client.clone().replicate_partition(request)).await?.changed)
     }
 
     /// Requests that the neighbour delete its replica. Returns whether one existed.
     pub async fn delete_replica(&self, partition: &PartitionId, timeout: Duration) -> Result<bool, Failure> {
-        Ok(call_with_timeout(timeout, self.client.clone().delete_partition(partition_ref(partition))).await?.changed)
+        let request: wire::PartitionRef = partition.into_wire();
+        Ok(call_with_timeout(timeout, self.client.clone().delete_partition(request)).await?.changed)
     }
 
     /// Sends one message of a catalog exchange and returns the neighbour's response.
@@ -156,16 +124,10 @@ impl PeerLink {
         update: SharedStateUpdate,
         timeout: Duration,
     ) -> Result<SharedStateUpdate, Failure> {
-        let mut client = self.client.clone();
-        dataset::shared_update_from_wire(
-            call_with_timeout(timeout, client.exchange_shared(dataset::shared_update_to_wire(update))).await?,
-        )
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().exchange_shared(update.into_wire())).await?)
     }
 
-    async fn scan(
-        &self,
-        request: ScanRequest,
-    ) -> Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError> {
+    async fn scan(&self, request: ScanRequest) -> Result<RemoteMessages, RemoteError> {
         let time_left = request.time_left;
         let request = scan_request_to_wire(request)
             .map_err(|error| RemoteError { code: FailureKind::Internal, message: error.to_string() })?;
@@ -183,19 +145,13 @@ impl PeerLink {
             opened = tokio::time::timeout(time_left, client.scan(message)) => opened,
             error = &mut silent => return Err(error),
         };
-        let replies = match opened {
-            Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => return Err(remote_error(from_status(&status))),
-            Err(_) => {
-                return Err(RemoteError {
-                    code: FailureKind::DeadlineExceeded,
-                    message: "no response to the scan request before the deadline".into(),
-                });
-            }
-        };
+        let opened = opened.map_err(|_| RemoteError {
+            code: FailureKind::DeadlineExceeded,
+            message: "no response to the scan request before the deadline".into(),
+        })?;
+        let replies = opened.map_err(remote_error)?.into_inner();
         let messages = replies.map(|reply| {
-            let reply = reply.map_err(|status| remote_error(from_status(&status)))?;
-            scan_message_from_wire(reply)
+            scan_message_from_wire(reply.map_err(remote_error)?)
                 .map_err(|failure| RemoteError { code: FailureKind::DataLoss, message: failure.message })
         });
         let until_silent = stream::unfold(Some((messages, silent)), |state| async {
@@ -210,27 +166,13 @@ impl PeerLink {
     }
 }
 
-async fn call_with_timeout<T>(
-    timeout: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, Failure> {
-    match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(from_status(&status)),
-        Err(_) => Err(timed_out(timeout)),
-    }
-}
-
-fn timed_out(timeout: Duration) -> Failure {
-    Failure::new(Reason::Timeout, format!("no response within {} ms", millis(timeout)))
-}
-
-fn remote_error(failure: Failure) -> RemoteError {
+fn remote_error(status: tonic::Status) -> RemoteError {
+    let failure = from_status(&status);
     let code = match failure.kind {
-        FailureKind::FailedPrecondition => FailureKind::FailedPrecondition,
-        FailureKind::DeadlineExceeded => FailureKind::DeadlineExceeded,
-        FailureKind::ResourceExhausted => FailureKind::ResourceExhausted,
-        FailureKind::DataLoss => FailureKind::DataLoss,
+        FailureKind::FailedPrecondition
+        | FailureKind::DeadlineExceeded
+        | FailureKind::ResourceExhausted
+        | FailureKind::DataLoss => failure.kind,
         FailureKind::Unavailable | FailureKind::Cancelled => FailureKind::Unavailable,
         _ => FailureKind::Internal,
     };
@@ -261,11 +203,7 @@ impl PeerLinks {
 }
 
 impl RemoteScan for PeerLinks {
-    fn scan(
-        &self,
-        next: &NodeId,
-        request: ScanRequest,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError>> {
+    fn scan(&self, next: &NodeId, request: ScanRequest) -> BoxFuture<'static, Result<RemoteMessages, RemoteError>> {
         let link = self.get(next);
         let message = format!("no link to {next}");
         async move {
@@ -275,23 +213,5 @@ impl RemoteScan for PeerLinks {
             }
         }
         .boxed()
-    }
-}
-
-pub(crate) fn announcement_batch_from_wire(request: wire::AnnounceRequest) -> Result<AnnouncementBatch, Failure> {
-    Ok(AnnouncementBatch {
-        from: NodeId::from(request.from.as_str()),
-        incarnation: request.incarnation,
-        announcements: request.announcements.into_iter().map(announcement_from_wire).collect::<Result<_, _>>()?,
-        bases: request.bases.iter().map(|(origin, sequence)| (NodeId::from(origin.as_str()), *sequence)).collect(),
-    })
-}
-
-pub(crate) fn announce_response_to_wire(response: AnnounceResponse) -> wire::AnnounceReply {
-    wire::AnnounceReply {
-        wanted: names(&response.resend),
-        nonce: response.nonce,
-        load: response.load.map(load_to_wire),
-        digest: response.digest,
     }
 }

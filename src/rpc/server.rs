@@ -10,7 +10,6 @@ use futures::stream::{self};
 use futures::{Stream, StreamExt};
 use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::schema::encode_schema;
-use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
@@ -22,14 +21,12 @@ use overlay_transport::call_tracking::CountedCalls;
 use overlay_transport::chunk_batch::ChunkBatch;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::connector::{Caller, Incoming};
-use overlay_transport::convert::membership::{partition_id, partition_ref};
+use overlay_transport::convert::Wire;
 use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, query_id, spec_from_wire};
-use overlay_transport::convert::replica::{fetch_request_from_wire, replica_fragment_to_wire};
-use overlay_transport::convert::trace::trace_request_from_wire;
-use overlay_transport::convert::{Wire, dataset};
+use overlay_transport::convert::replica::replica_fragment_to_wire;
 use overlay_transport::grpc_status::to_status;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
-use overlay_transport::services::{ClientService, ClientServices, Hello, LinkKind, LogRequest};
+use overlay_transport::services::{ClientService, ClientServices, HelloResponse};
 use overlay_transport::wire::overlay_server::{Overlay, OverlayServer};
 use overlay_transport::wire::peer_server::{Peer, PeerServer};
 use overlay_transport::{
@@ -45,7 +42,6 @@ use tonic_health::ServingStatus;
 use tower::layer::layer_fn;
 
 use super::convert_scan::{scan_message_to_wire, scan_request_from_wire};
-use super::peer_link::{announce_response_to_wire, announcement_batch_from_wire};
 use super::peer_service::PeerService;
 
 /// The interval and timeout of keepalive pings to clients and neighbours.
@@ -144,41 +140,31 @@ fn serve_routes(
     async move { serving.await.map_err(ServeError) }
 }
 
+/// Validates and converts the message of a request.
+fn parse<W, T: Wire<W>>(request: Request<W>) -> Result<T, Status> {
+    T::from_wire(request.into_inner()).map_err(to_status)
+}
+
+/// Converts the outcome of a call to its response.
+fn respond<W, T: Wire<W>>(outcome: Result<T, Failure>) -> Result<Response<W>, Status> {
+    outcome.map(|value| Response::new(value.into_wire())).map_err(to_status)
+}
+
 struct PeerWire(Arc<dyn PeerService>);
 
 #[async_trait]
 impl Peer for PeerWire {
     async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloReply>, Status> {
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
-        let request = request.into_inner();
-        let hello = Hello {
-            process_id: NodeId::from(request.process_id.as_str()),
-            incarnation: request.incarnation,
-            nonce: request.nonce,
-            kind: match request.kind() {
-                wire::LinkKind::Configured => LinkKind::Configured,
-                wire::LinkKind::Adopted => LinkKind::Adopted,
-                wire::LinkKind::AdoptedBack => LinkKind::AdoptedBack,
-            },
-            fingerprint: request.fingerprint.into_iter().collect(),
-        };
-        let response = self.0.hello(hello).await.map_err(to_status)?;
+        let response = self.0.hello(parse(request)?).await.map_err(to_status)?;
         if let Some(slot) = caller.lease {
             slot.mark_neighbor();
         }
-        Ok(Response::new(wire::HelloReply {
-            process_id: response.process_id.to_string(),
-            incarnation: response.incarnation,
-            newest_incarnation: response.newest_incarnation,
-            nonce: response.nonce,
-            over_unix_socket: caller.is_over_unix_socket,
-        }))
+        Ok(Response::new(HelloResponse { is_over_unix_socket: caller.is_over_unix_socket, ..response }.into_wire()))
     }
 
     async fn announce(&self, request: Request<wire::AnnounceRequest>) -> Result<Response<wire::AnnounceReply>, Status> {
-        let batch = announcement_batch_from_wire(request.into_inner()).map_err(to_status)?;
-        let response = self.0.announce(batch).map_err(to_status)?;
-        Ok(Response::new(announce_response_to_wire(response)))
+        respond(self.0.announce(parse(request)?))
     }
 
     type ScanStream = WireStream<wire::ScanReply>;
@@ -191,8 +177,7 @@ impl Peer for PeerWire {
     }
 
     async fn trace(&self, request: Request<wire::TraceRequest>) -> Result<Response<wire::TraceHop>, Status> {
-        let request = trace_request_from_wire(request.into_inner()).map_err(to_status)?;
-        Ok(Response::new(Wire::into_wire(self.0.trace(request).await.map_err(to_status)?)))
+        respond(self.0.trace(parse(request)?).await)
     }
 
     type FetchPartitionStream = WireStream<wire::CopyPiece>;
@@ -201,8 +186,7 @@ impl Peer for PeerWire {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchPartitionStream>, Status> {
-        let request = fetch_request_from_wire(request.into_inner()).map_err(to_status)?;
-        let fragments = self.0.fetch(request).await.map_err(to_status)?;
+        let fragments = self.0.fetch(parse(request)?).await.map_err(to_status)?;
         Ok(Response::new(fragments.map(|fragment| fragment.map(replica_fragment_to_wire).map_err(to_status)).boxed()))
     }
 
@@ -210,14 +194,14 @@ impl Peer for PeerWire {
         &self,
         _: Request<wire::ListPartitionsRequest>,
     ) -> Result<Response<wire::CopyList>, Status> {
-        Ok(Response::new(wire::CopyList { partitions: self.0.list_replicas().iter().map(partition_ref).collect() }))
+        Ok(Response::new(wire::CopyList { partitions: self.0.list_replicas().into_wire() }))
     }
 
     async fn replicate_partition(
         &self,
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<wire::CopyChange>, Status> {
-        let partition = partition_id(Some(request.into_inner())).map_err(to_status)?;
+        let partition = parse(request)?;
         Ok(Response::new(wire::CopyChange { changed: self.0.replicate(partition).await.map_err(to_status)? }))
     }
 
@@ -225,13 +209,12 @@ impl Peer for PeerWire {
         &self,
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<wire::CopyChange>, Status> {
-        let partition = partition_id(Some(request.into_inner())).map_err(to_status)?;
+        let partition = parse(request)?;
         Ok(Response::new(wire::CopyChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
     }
 
     async fn exchange_shared(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {
-        let update = dataset::shared_update_from_wire(request.into_inner()).map_err(to_status)?;
-        Ok(Response::new(dataset::shared_update_to_wire(self.0.exchange_shared(update))))
+        Ok(Response::new(self.0.exchange_shared(parse(request)?).into_wire()))
     }
 }
 
@@ -323,8 +306,7 @@ impl Overlay for ClientWire {
     async fn query(&self, request: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReply>, Status> {
         let clients = self.service_for(request.metadata());
         let (spec, client) = parse_query(request)?;
-        let submitted = clients.submit(spec, &client).await.map_err(to_status)?;
-        Ok(Response::new(Wire::into_wire(submitted)))
+        respond(clients.submit(spec, &client).await)
     }
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
@@ -394,9 +376,8 @@ impl Overlay for ClientWire {
         _: Request<wire::DataVersionRequest>,
     ) -> Result<Response<wire::DataVersionReply>, Status> {
         let version = self.clients.direct.data_version().map_err(to_status)?;
-        Ok(Response::new(wire::DataVersionReply {
-            version: version.map_or(Vec::new(), |version| version.to_be_bytes().to_vec()),
-        }))
+        let version = version.map_or(Vec::new(), |version| version.to_be_bytes().to_vec());
+        Ok(Response::new(wire::DataVersionReply { version }))
     }
 
     async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardReply>, Status> {
@@ -410,13 +391,7 @@ impl Overlay for ClientWire {
     type GetLogsStream = WireStream<wire::LogsReply>;
 
     async fn get_logs(&self, request: Request<wire::LogsRequest>) -> Result<Response<Self::GetLogsStream>, Status> {
-        let request = request.into_inner();
-        let log_request = LogRequest {
-            node: NodeId::from(request.process_id.as_str()),
-            lines: request.lines,
-            follow: request.follow,
-        };
-        let lines = self.clients.direct.logs(log_request).map_err(to_status)?;
+        let lines = self.clients.direct.logs(parse(request)?).map_err(to_status)?;
         let replies = lines.map(|lines| lines.map(|lines| wire::LogsReply { lines }).map_err(to_status));
         Ok(Response::new(replies.boxed()))
     }

@@ -14,13 +14,12 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster_key::ClusterKey;
 use crate::convert::dataset::{
-    addition_from_wire, addition_to_wire, distinct_partition_ids, edit_from_wire, edit_to_wire, entry_from_wire,
-    entry_to_wire, outcome_from_wire, outcome_to_wire, partition_refs, piece_from_wire, piece_to_wire,
-    upload_progress_from_wire, upload_progress_to_wire,
+    check_unique_dates, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire,
+    upload_fragment_to_wire,
 };
-use crate::convert::membership::{partition_id, partition_ref};
 use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
-use crate::grpc_status::{from_status, to_status};
+use crate::convert::{Wire, list_to_wire};
+use crate::grpc_status::{to_failure, to_status};
 use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment};
 use crate::wire::datasets_client::DatasetsClient;
 use crate::wire::datasets_server::{Datasets, DatasetsServer};
@@ -31,14 +30,12 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// Wraps a dataset service as a gRPC server.
 pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
-    DatasetsServer::new(DatasetWire { datasets })
+    DatasetsServer::new(DatasetWire(datasets))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub struct DatasetWire {
-    datasets: Arc<dyn DatasetService>,
-}
+pub struct DatasetWire(Arc<dyn DatasetService>);
 
 #[async_trait]
 impl Datasets for DatasetWire {
@@ -48,7 +45,7 @@ impl Datasets for DatasetWire {
         &self,
         _: Request<wire::DatasetListRequest>,
     ) -> Result<Response<Self::ListDatasetsStream>, Status> {
-        let entries = self.datasets.list().await.map_err(to_status)?.into_iter().map(|entry| Ok(entry_to_wire(entry)));
+        let entries = self.0.list().await.map_err(to_status)?.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))
     }
 
@@ -56,13 +53,15 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetOffer>,
     ) -> Result<Response<wire::DatasetWants>, Status> {
-        let partitions = distinct_partition_ids(request.into_inner().partitions).map_err(to_status)?;
-        Ok(Response::new(upload_progress_to_wire(&self.datasets.offer(partitions).await.map_err(to_status)?)))
+        let partitions: Vec<PartitionId> = Wire::from_wire(request.into_inner().partitions).map_err(to_status)?;
+        check_unique_dates(&partitions).map_err(to_status)?;
+        let progress = self.0.offer(partitions).await.map_err(to_status)?;
+        Ok(Response::new(wire::DatasetWants { partitions: progress.into_wire() }))
     }
 
     async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
-        let fragment = piece_from_wire(request.into_inner()).map_err(to_status)?;
-        let received = self.datasets.upload(fragment).await.map_err(to_status)?;
+        let fragment = upload_fragment_from_wire(request.into_inner()).map_err(to_status)?;
+        let received = self.0.upload(fragment).await.map_err(to_status)?;
         Ok(Response::new(wire::PieceReply { received }))
     }
 
@@ -70,8 +69,8 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::DatasetAddRequest>,
     ) -> Result<Response<wire::DatasetAddReply>, Status> {
-        let addition = addition_from_wire(request.into_inner()).map_err(to_status)?;
-        Ok(Response::new(outcome_to_wire(&self.datasets.add(addition).await.map_err(to_status)?)))
+        let addition = Wire::from_wire(request.into_inner()).map_err(to_status)?;
+        Ok(Response::new(self.0.add(addition).await.map_err(to_status)?.into_wire()))
     }
 
     async fn edit_dataset(
@@ -79,7 +78,7 @@ impl Datasets for DatasetWire {
         request: Request<wire::DatasetEditRequest>,
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
         let (name, edit, change) = edit_from_wire(request.into_inner()).map_err(to_status)?;
-        let nodes_told = self.datasets.edit(&name, edit, change).await.map_err(to_status)?;
+        let nodes_told = self.0.edit(&name, edit, change).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))
     }
 
@@ -89,8 +88,8 @@ impl Datasets for DatasetWire {
         &self,
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<Self::DownloadPartitionStream>, Status> {
-        let id = partition_id(Some(request.into_inner())).map_err(to_status)?;
-        let fragments = self.datasets.download(id).await.map_err(to_status)?;
+        let id = Wire::from_wire(request.into_inner()).map_err(to_status)?;
+        let fragments = self.0.download(id).await.map_err(to_status)?;
         Ok(Response::new(fragments.map_ok(replica_fragment_to_wire).map_err(to_status).boxed()))
     }
 }
@@ -118,20 +117,20 @@ impl DatasetConnection {
 
     /// Offers partitions for upload. Returns those that the node needs, each with the number of bytes it already has.
     pub async fn offer(&self, partitions: &[PartitionId]) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        let offer = wire::DatasetOffer { partitions: partition_refs(partitions) };
-        upload_progress_from_wire(self.client.clone().offer_partitions(offer).await.map_err(to_failure)?.into_inner())
+        let offer = wire::DatasetOffer { partitions: list_to_wire(partitions) };
+        Wire::from_wire(self.client.clone().offer_partitions(offer).await.map_err(to_failure)?.into_inner().partitions)
     }
 
     /// Uploads one fragment of a partition. Returns the number of bytes received so far.
     pub async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
-        let reply = self.client.clone().upload_piece(piece_to_wire(fragment)).await.map_err(to_failure)?;
+        let reply = self.client.clone().upload_piece(upload_fragment_to_wire(fragment)).await.map_err(to_failure)?;
         Ok(reply.into_inner().received)
     }
 
     /// Creates a dataset from the uploaded partitions, or adds them to an existing one.
     pub async fn add(&self, addition: &DatasetAddition) -> Result<AddOutcome, Failure> {
-        let reply = self.client.clone().add_partitions(addition_to_wire(addition)).await.map_err(to_failure)?;
-        Ok(outcome_from_wire(reply.into_inner()))
+        let reply = self.client.clone().add_partitions(addition.clone().into_wire()).await.map_err(to_failure)?;
+        Wire::from_wire(reply.into_inner())
     }
 
     /// Edits a dataset. Returns the number of nodes that have received the change.
@@ -142,11 +141,8 @@ impl DatasetConnection {
 
     /// Downloads a partition's file.
     pub async fn download(&self, partition: &PartitionId) -> Result<ReplicaStream, Failure> {
-        let fragments = self.client.clone().download_partition(partition_ref(partition)).await.map_err(to_failure)?;
+        let request: wire::PartitionRef = partition.into_wire();
+        let fragments = self.client.clone().download_partition(request).await.map_err(to_failure)?;
         Ok(fragments.into_inner().map(|fragment| replica_fragment_from_wire(fragment.map_err(to_failure)?)).boxed())
     }
-}
-
-fn to_failure(status: Status) -> Failure {
-    from_status(&status)
 }

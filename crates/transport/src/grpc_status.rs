@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::iter::successors;
 use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::TIME_LEFT_MAX;
-use tonic::{Code, Status, TimeoutExpired};
+use tonic::{Code, Response, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, StatusExt};
 
 const DOMAIN: &str = "overlay";
@@ -96,28 +97,33 @@ pub fn from_status(status: &Status) -> Failure {
     failure
 }
 
+/// Like [`from_status`], for use with `map_err`.
+pub(crate) fn to_failure(status: Status) -> Failure {
+    from_status(&status)
+}
+
+/// Awaits a call's response. Fails with `TIMEOUT` if it does not arrive in time.
+pub async fn call_with_timeout<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Failure> {
+    let response = tokio::time::timeout(timeout, call).await.map_err(|_| timeout_failure(timeout))?;
+    response.map(Response::into_inner).map_err(to_failure)
+}
+
+/// Creates the failure for a response that did not arrive within `timeout`.
+pub fn timeout_failure(timeout: Duration) -> Failure {
+    Failure::new(Reason::Timeout, format!("no response within {} ms", millis(timeout)))
+}
+
 /// Returns the failure from the first gRPC status in an HTTP error's source chain, if there is one.
 pub fn find_failure(error: &(dyn Error + 'static)) -> Option<Failure> {
-    let mut source = Some(error);
-    while let Some(error) = source {
-        if let Some(status) = error.downcast_ref::<Status>() {
-            return Some(from_status(status));
-        }
-        source = error.source();
-    }
-    None
+    successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref()).map(from_status)
 }
 
 /// Returns whether the call hit its local timeout, which tonic reports as a cancellation.
 fn timed_out(status: &Status) -> bool {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<TimeoutExpired>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    successors(status.source(), |&error| error.source()).any(|error| error.is::<TimeoutExpired>())
 }
 
 /// Returns whether the connection broke during the call.

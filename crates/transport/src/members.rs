@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
-use overlay_core::lengths::to_u32;
-use overlay_core::{NodeId, Team};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::access_control::TokenExemption;
 use crate::cluster_key::{ClusterKey, KeyStep};
-use crate::convert::membership::{is_address, names, nodes};
-use crate::grpc_status::{from_status, malformed, to_status};
+use crate::convert::Wire;
+use crate::convert::membership::{is_address, position};
+use crate::grpc_status::{malformed, to_failure, to_status};
 use crate::services::{JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome, MemberService};
 use crate::wire;
 use crate::wire::members_client::MembersClient;
@@ -24,12 +24,10 @@ const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle]
 
 /// Wraps a membership service as a gRPC server.
 pub fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
-    MembersServer::new(MemberWire { members })
+    MembersServer::new(MemberWire(members))
 }
 
-pub struct MemberWire {
-    members: Arc<dyn MemberService>,
-}
+pub struct MemberWire(Arc<dyn MemberService>);
 
 #[async_trait]
 impl Members for MemberWire {
@@ -37,14 +35,14 @@ impl Members for MemberWire {
         &self,
         _: Request<wire::JoinTokenRequest>,
     ) -> Result<Response<wire::JoinTokenReply>, Status> {
-        Ok(Response::new(wire::JoinTokenReply { token: self.members.create_token().map_err(to_status)? }))
+        Ok(Response::new(wire::JoinTokenReply { token: self.0.create_token().map_err(to_status)? }))
     }
 
     async fn revoke_join_tokens(
         &self,
         _: Request<wire::RevokeTokensRequest>,
     ) -> Result<Response<wire::RevokeTokensReply>, Status> {
-        Ok(Response::new(wire::RevokeTokensReply { revoked: self.members.revoke_tokens().map_err(to_status)? }))
+        Ok(Response::new(wire::RevokeTokensReply { revoked: self.0.revoke_tokens().map_err(to_status)? }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -56,35 +54,31 @@ impl Members for MemberWire {
         let port =
             u16::try_from(request.port).map_err(|_| to_status(malformed("the join request has an invalid port")))?;
         let offer = JoinOffer {
-            id: (!request.id.is_empty()).then(|| NodeId::from(request.id.as_str())),
+            id: Wire::from_wire(request.id).map_err(to_status)?,
             admitted_ms: request.admitted_ms,
-            name: (!request.name.is_empty()).then(|| NodeId::from(request.name.as_str())),
-            team: (!request.team.is_empty()).then(|| Team::from(request.team.as_str())),
+            name: Wire::from_wire(request.name).map_err(to_status)?,
+            team: Wire::from_wire(request.team).map_err(to_status)?,
             host: request.host,
             port,
             token: needs_token.then_some(request.token),
         };
-        let JoinAcceptance { id, team, neighbors, shared_config, key } =
-            self.members.join(offer).await.map_err(to_status)?;
-        let (id, team, neighbors) = (id.to_string(), team.to_string(), names(&neighbors));
-        Ok(Response::new(wire::JoinReply { id, team, neighbors, agreed: shared_config, key: key.unwrap_or_default() }))
+        Ok(Response::new(self.0.join(offer).await.map_err(to_status)?.into_wire()))
     }
 
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveReply>, Status> {
         let wire::LeaveRequest { id, force } = request.into_inner();
-        let outcome = self.members.leave(&NodeId::from(id.as_str()), force).await.map_err(to_status)?;
-        Ok(Response::new(wire::LeaveReply { partitions: outcome.partitions, abandoned: outcome.abandoned }))
+        let outcome = self.0.leave(&NodeId::from(id.as_str()), force).await.map_err(to_status)?;
+        Ok(Response::new(outcome.into_wire()))
     }
 
     async fn rotate_key(&self, _: Request<wire::RotateKeyRequest>) -> Result<Response<wire::RotateKeyReply>, Status> {
-        let KeyRotation { updated, unreachable } = self.members.rotate_key().await.map_err(to_status)?;
-        Ok(Response::new(wire::RotateKeyReply { told: names(&updated), untold: names(&unreachable) }))
+        Ok(Response::new(self.0.rotate_key().await.map_err(to_status)?.into_wire()))
     }
 
     async fn change_key(&self, request: Request<wire::KeyChange>) -> Result<Response<wire::KeyChanged>, Status> {
         let wire::KeyChange { key, step } = request.into_inner();
         let step = KEY_STEPS.get(step as usize).ok_or_else(|| to_status(malformed("unknown key rotation step")))?;
-        self.members.change_key(*step, &key).map_err(to_status)?;
+        self.0.change_key(*step, &key).map_err(to_status)?;
         Ok(Response::new(wire::KeyChanged {}))
     }
 }
@@ -117,21 +111,14 @@ impl MemberConnection {
     pub async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure> {
         let request = wire::JoinRequest {
             token: offer.token.unwrap_or_default(),
-            id: offer.id.as_ref().map(NodeId::to_string).unwrap_or_default(),
+            id: offer.id.into_wire(),
             admitted_ms: offer.admitted_ms,
-            name: offer.name.as_ref().map(NodeId::to_string).unwrap_or_default(),
-            team: offer.team.as_ref().map(Team::to_string).unwrap_or_default(),
+            name: offer.name.into_wire(),
+            team: offer.team.into_wire(),
             host: offer.host,
             port: u32::from(offer.port),
         };
-        let reply = self.client.clone().join(request).await.map_err(to_failure)?.into_inner();
-        Ok(JoinAcceptance {
-            id: NodeId::from(reply.id.as_str()),
-            team: Team::from(reply.team.as_str()),
-            neighbors: nodes(reply.neighbors),
-            shared_config: reply.agreed,
-            key: (!reply.key.is_empty()).then_some(reply.key),
-        })
+        Wire::from_wire(self.client.clone().join(request).await.map_err(to_failure)?.into_inner())
     }
 
     /// Removes a node gracefully. Returns the number of partitions that other nodes took over.
@@ -142,24 +129,18 @@ impl MemberConnection {
     /// Removes a member. `force` removes a dead one even if it has the only replica of a partition.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let request = wire::LeaveRequest { id: id.to_string(), force };
-        let reply = self.client.clone().leave(request).await.map_err(to_failure)?.into_inner();
-        Ok(LeaveOutcome { partitions: reply.partitions, abandoned: reply.abandoned })
+        Wire::from_wire(self.client.clone().leave(request).await.map_err(to_failure)?.into_inner())
     }
 
     /// Replaces the cluster key with a new one.
     pub async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
         let reply = self.client.clone().rotate_key(wire::RotateKeyRequest {}).await.map_err(to_failure)?.into_inner();
-        Ok(KeyRotation { updated: nodes(reply.told), unreachable: nodes(reply.untold) })
+        Wire::from_wire(reply)
     }
 
     /// Applies one step of the rotation to `key` on the node.
     pub async fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure> {
-        let step = KEY_STEPS.iter().position(|candidate| *candidate == step).map_or(u32::MAX, to_u32);
-        let change = wire::KeyChange { key: key.to_owned(), step };
+        let change = wire::KeyChange { key: key.to_owned(), step: position(&KEY_STEPS, &step) };
         self.client.clone().change_key(change).await.map_err(to_failure).map(drop)
     }
-}
-
-fn to_failure(status: Status) -> Failure {
-    from_status(&status)
 }

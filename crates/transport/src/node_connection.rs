@@ -27,7 +27,7 @@ use crate::connector::SharedConnector;
 use crate::convert::Wire;
 use crate::convert::query::{batch_from_wire, chunk_from_wire, query_id, spec_to_wire, state};
 use crate::datasets::DatasetConnection;
-use crate::grpc_status::{from_status, malformed, millis};
+use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
 use crate::members::MemberConnection;
 use crate::services::LogRequest;
 use crate::wire::overlay_client::OverlayClient;
@@ -123,9 +123,8 @@ impl NodeConnection {
     ) -> Result<ChunkMessage, Failure> {
         let request =
             wire::ChunkRequest { uid: id.to_string(), chunk_index: index, acknowledged_through, columns_only: false };
-        chunk_from_wire(
-            self.client.clone().get_chunk(with_timeout(request, timeout)).await.map_err(to_failure)?.into_inner(),
-        )
+        let reply = self.client.clone().get_chunk(with_timeout(request, timeout)).await.map_err(to_failure)?;
+        chunk_from_wire(reply.into_inner())
     }
 
     /// Fetches a result's header, waiting until its schema is known.
@@ -208,28 +207,16 @@ impl NodeConnection {
         options: LogRequest,
         timeout: Duration,
     ) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        let message =
-            wire::LogsRequest { process_id: options.node.to_string(), lines: options.lines, follow: options.follow };
-        let (request, mut client) = (self.with_key(Request::new(message)), self.client.clone());
-        let opened = tokio::time::timeout(timeout, client.get_logs(request)).await;
-        let opened = opened.map_err(|_| {
-            let message = format!("no response within {} ms", millis(timeout));
-            Failure::new(Reason::Timeout, message)
-        })?;
-        let stream = opened.map_err(to_failure)?.into_inner();
+        let request = self.with_key(Request::new(options.into_wire()));
+        let stream = call_with_timeout(timeout, self.client.clone().get_logs(request)).await?;
         Ok(stream.map(|reply| reply.map(|reply| reply.lines).map_err(to_failure)).boxed())
     }
 
     /// Sets the fairness strategy, if one is given, and returns the active strategy.
     pub async fn control(&self, fairness_strategy: Option<&str>, timeout: Duration) -> Result<String, Failure> {
         let request = wire::ControlRequest { fairness_strategy: fairness_strategy.unwrap_or_default().to_owned() };
-        let reply = self
-            .client
-            .clone()
-            .control(self.with_key(with_timeout(request, Some(timeout))))
-            .await
-            .map_err(to_failure)?;
-        Ok(reply.into_inner().fairness_strategy)
+        let request = self.with_key(with_timeout(request, Some(timeout)));
+        Ok(self.client.clone().control(request).await.map_err(to_failure)?.into_inner().fairness_strategy)
     }
 
     /// Attaches the cluster key to a request.
@@ -244,10 +231,6 @@ impl NodeConnection {
         self.client.clone().shutdown(request).await.map_err(to_failure)?;
         Ok(())
     }
-}
-
-fn to_failure(status: Status) -> Failure {
-    from_status(&status)
 }
 
 fn with_timeout<T>(message: T, timeout: Option<Duration>) -> Request<T> {

@@ -1,8 +1,11 @@
-//! Wire representation of announcements, placements, partition IDs and partition statistics.
+//! Wire representation of link handshakes, announcements, placements, membership changes, partition IDs and partition
+//! statistics.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use overlay_cluster::routing::Order;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_cluster::routing::placement::Placement;
@@ -12,35 +15,79 @@ use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_core::{Date, NodeId, PartitionId};
 
 use super::bounds::{check_cores, check_partition_size};
+use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
+use crate::services::{
+    AnnounceResponse, AnnouncementBatch, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome, LinkKind,
+};
 use crate::wire;
 
-pub fn names(nodes: &[NodeId]) -> Vec<String> {
-    nodes.iter().map(NodeId::to_string).collect()
+message! { Hello as wire::HelloRequest { process_id, incarnation, nonce, fingerprint, kind } }
+message! {
+    HelloResponse as wire::HelloReply {
+        process_id, incarnation, newest_incarnation, nonce, is_over_unix_socket: over_unix_socket,
+    }
+    checked by check_newest_incarnation
+}
+message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases } }
+message! { AnnounceResponse as wire::AnnounceReply { resend: wanted, nonce, load, digest } }
+message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
+message! { Placement as wire::Placement { leader, incarnation, version, holders: partitions, homeless, added, basis } }
+message! { Order as wire::ScanOrder { path, partitions } }
+message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config: agreed, key } }
+message! { LeaveOutcome as wire::LeaveReply { partitions, abandoned } }
+message! { KeyRotation as wire::RotateKeyReply { updated: told, unreachable: untold } }
+
+representation!(Announcement as wire::Announcement, |sent| announcement_to_wire(sent), |received| {
+    announcement_from_wire(received)
+});
+representation!(KnownPartition as wire::KnownPartition, |known| known_to_wire(&known), |known| known_from_wire(known));
+representation!(PartitionId as wire::PartitionRef, |id| partition_ref(id), |partition| partition_id(partition));
+required!(PartitionId as wire::PartitionRef, "a partition reference is missing");
+representation!(
+    BTreeMap<NodeId, u64> as BTreeMap<String, u64>,
+    |map| map.into_iter().map(|(node, number)| (node.to_string(), number)).collect(),
+    |map| Ok(map.into_iter().map(|(name, number)| (name.as_str().into(), number)).collect())
+);
+representation!(
+    (PartitionId, Vec<NodeId>) as wire::PlacedPartition,
+    |(id, replica_nodes)| wire::PlacedPartition { partition: id.into_wire(), holders: replica_nodes.into_wire() },
+    |placed| match placed.holders.is_empty() {
+        true => Err(malformed("a partition in the placement has no replica node")),
+        false => Ok((Wire::from_wire(placed.partition)?, Wire::from_wire(placed.holders)?)),
+    }
+);
+
+impl Wire<i32> for LinkKind {
+    fn into_wire(self) -> i32 {
+        match self {
+            LinkKind::Configured => wire::LinkKind::Configured.into(),
+            LinkKind::Adopted => wire::LinkKind::Adopted.into(),
+            LinkKind::AdoptedBack => wire::LinkKind::AdoptedBack.into(),
+        }
+    }
+
+    fn from_wire(code: i32) -> Result<LinkKind, Failure> {
+        Ok(match wire::LinkKind::try_from(code).unwrap_or_default() {
+            wire::LinkKind::Configured => LinkKind::Configured,
+            wire::LinkKind::Adopted => LinkKind::Adopted,
+            wire::LinkKind::AdoptedBack => LinkKind::AdoptedBack,
+        })
+    }
 }
 
-pub fn nodes(names: Vec<String>) -> Vec<NodeId> {
-    names.iter().map(|name| NodeId::from(name.as_str())).collect()
-}
-
-pub fn partition_ref(id: &PartitionId) -> wire::PartitionRef {
+fn partition_ref(id: PartitionId) -> wire::PartitionRef {
     wire::PartitionRef { day: id.date.days(), digest: id.digest.to_be_bytes().to_vec() }
 }
 
-pub fn partition_id(partition: Option<wire::PartitionRef>) -> Result<PartitionId, Failure> {
-    let partition = partition.ok_or_else(|| malformed("a partition reference is missing"))?;
+fn partition_id(partition: wire::PartitionRef) -> Result<PartitionId, Failure> {
     let date = Date::from_unix_seconds(i64::from(partition.day) * 86_400).ok_or_else(|| {
         malformed(format!("partition day number {} is outside the supported date range", partition.day))
     })?;
-    let digest: [u8; 16] = partition
-        .digest
-        .try_into()
-        .map_err(|digest: Vec<u8>| malformed(format!("a partition digest has {} bytes; expected 16", digest.len())))?;
+    let wrong_length =
+        |digest: Vec<u8>| malformed(format!("a partition digest has {} bytes; expected 16", digest.len()));
+    let digest: [u8; 16] = partition.digest.try_into().map_err(wrong_length)?;
     Ok(PartitionId { date, digest: u128::from_be_bytes(digest) })
-}
-
-pub fn partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
-    partitions.into_iter().map(|partition| partition_id(Some(partition))).collect()
 }
 
 /// Returns the wire code of `value`: its index in `table`.
@@ -50,7 +97,7 @@ pub fn position<T: PartialEq>(table: &[T], value: &T) -> u32 {
 
 const STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
 
-pub fn announcement_to_wire(announcement: &Announcement) -> wire::Announcement {
+fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
     wire::Announcement {
         origin: announcement.origin.to_string(),
         incarnation: announcement.incarnation,
@@ -59,53 +106,50 @@ pub fn announcement_to_wire(announcement: &Announcement) -> wire::Announcement {
         state: position(&STATES, &announcement.state),
         address: announcement.address.to_string(),
         gossip_port: announcement.gossip_port.map_or(0, u32::from),
-        links: names(&announcement.links),
-        socket_links: names(&announcement.socket_links),
+        links: list_to_wire(&announcement.links),
+        socket_links: list_to_wire(&announcement.socket_links),
         known_digest: announcement.known_digest,
         known: (announcement.known.as_ref())
             .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_to_wire).collect() }),
-        holds: announcement.holds.iter().map(partition_ref).collect(),
-        on_disk: announcement.on_disk.iter().map(partition_ref).collect(),
-        quarantined: announcement.quarantined.iter().map(partition_ref).collect(),
-        copies: announcement.copies.iter().map(partition_ref).collect(),
+        holds: list_to_wire(&announcement.holds),
+        on_disk: list_to_wire(&announcement.on_disk),
+        quarantined: list_to_wire(&announcement.quarantined),
+        copies: list_to_wire(&announcement.copies),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
-        load: Some(load_to_wire(announcement.load)),
-        placement: announcement.placement.as_ref().map(|placement| placement_to_wire(placement)),
+        load: Some(announcement.load.into_wire()),
+        placement: announcement.placement.map(Arc::unwrap_or_clone).into_wire(),
         term: announcement.sync.term,
         leader_term: announcement.sync.leader_term,
         lists_digest: announcement.sync.lists_digest,
-        down: names(&announcement.sync.down),
+        down: list_to_wire(&announcement.sync.down),
         catalog_unstored: announcement.sync.is_catalog_unstored,
     }
 }
 
-pub(crate) fn known_to_wire(known: &KnownPartition) -> wire::KnownPartition {
+fn known_to_wire(known: &KnownPartition) -> wire::KnownPartition {
     wire::KnownPartition {
-        partition: Some(partition_ref(&known.id)),
+        partition: known.id.into_wire(),
         dataset: known.dataset.0,
         csv_bytes: known.csv_bytes,
         stats: known.stats.as_ref().map(stats_to_wire),
     }
 }
 
-pub fn load_to_wire(load: Load) -> wire::Load {
-    let Load { active, queued, capacity, service_ms } = load;
-    wire::Load { active, queued, capacity, service_ms }
-}
-
-pub fn load_from_wire(load: wire::Load) -> Result<Load, Failure> {
-    let wire::Load { active, queued, capacity, service_ms } = load;
+fn check_load(&Load { capacity, service_ms, .. }: &Load) -> Result<(), Failure> {
     if !(service_ms.is_finite() && service_ms >= 0.0) {
         return Err(malformed(format!("invalid service time of {service_ms} ms; it must be finite and not negative")));
     }
-    let capacity = check_cores(capacity)?;
-    Ok(Load { active, queued, capacity, service_ms })
+    check_cores(capacity).map(drop)
+}
+
+fn check_newest_incarnation(response: &HelloResponse) -> Result<(), Failure> {
+    incarnation(response.newest_incarnation, "this node").map(drop)
 }
 
 /// Validates an incarnation number, so that the node can always restart with a higher one.
 #[expect(clippy::disallowed_methods, reason = "the limit depends on wall-clock time, not on the node's injected clock")]
-pub fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
+pub(super) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if number > incarnation_max(now) {
         let node: String = node.chars().take(64).collect();
@@ -114,16 +158,11 @@ pub fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     Ok(number)
 }
 
-pub fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
+fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
     let incarnation = incarnation(announcement.incarnation, &announcement.origin)?;
     let state = STATES.get(announcement.state as usize);
-    let load = load_from_wire(announcement.load.unwrap_or_default())?;
-    let known = match announcement.known {
-        None => None,
-        Some(known) => {
-            Some(Arc::new(known.partitions.into_iter().map(known_from_wire).collect::<Result<Vec<_>, Failure>>()?))
-        }
-    };
+    let load = Load::from_wire(announcement.load.unwrap_or_default())?;
+    let known = announcement.known.map(|known| Wire::from_wire(known.partitions)).transpose()?.map(Arc::new);
     Ok(Announcement {
         origin: NodeId::from(announcement.origin.as_str()),
         incarnation,
@@ -133,32 +172,33 @@ pub fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announ
         // The address is never used to connect, so an invalid one is dropped instead of rejected.
         address: Some(announcement.address).filter(|address| is_address(address)).unwrap_or_default().into(),
         gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
-        links: nodes(announcement.links),
-        socket_links: nodes(announcement.socket_links),
+        links: Wire::from_wire(announcement.links)?,
+        socket_links: Wire::from_wire(announcement.socket_links)?,
         known_digest: announcement.known_digest,
         known,
-        holds: Arc::new(ascending(partition_ids(announcement.holds)?)),
-        on_disk: Arc::new(ascending(partition_ids(announcement.on_disk)?)),
-        quarantined: Arc::new(ascending(partition_ids(announcement.quarantined)?)),
-        copies: Arc::new(ascending(partition_ids(announcement.copies)?)),
+        holds: Arc::new(sorted_partition_ids(announcement.holds)?),
+        on_disk: Arc::new(sorted_partition_ids(announcement.on_disk)?),
+        quarantined: Arc::new(sorted_partition_ids(announcement.quarantined)?),
+        copies: Arc::new(sorted_partition_ids(announcement.copies)?),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
         load,
-        placement: announcement.placement.map(placement_from_wire).transpose()?.map(Arc::new),
+        placement: announcement.placement.map(Placement::from_wire).transpose()?.map(Arc::new),
         sync: SyncReport {
             term: announcement.term,
             leader_term: announcement.leader_term,
             lists_digest: announcement.lists_digest,
-            down: nodes(announcement.down),
+            down: Wire::from_wire(announcement.down)?,
             is_catalog_unstored: announcement.catalog_unstored,
         },
     })
 }
 
-/// Sorts the IDs, because lookups rely on the order.
-pub(crate) fn ascending(mut ids: Vec<PartitionId>) -> Vec<PartitionId> {
+/// Converts and sorts the IDs, because lookups rely on the order.
+pub(super) fn sorted_partition_ids(partitions: Vec<wire::PartitionRef>) -> Result<Vec<PartitionId>, Failure> {
+    let mut ids: Vec<PartitionId> = Wire::from_wire(partitions)?;
     ids.sort_unstable();
-    ids
+    Ok(ids)
 }
 
 /// Returns whether the string is plausible as a host and port.
@@ -166,8 +206,8 @@ pub(crate) fn is_address(text: &str) -> bool {
     text.len() <= 300 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-pub(crate) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
-    let id = partition_id(known.partition)?;
+fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
+    let id = PartitionId::from_wire(known.partition)?;
     let csv_bytes = check_partition_size(known.csv_bytes, "bytes of CSV")?;
     let stats = known.stats.map(stats_from_wire).transpose()?;
     // Scan results are checked against this row count. Each row occupies at least one CSV line.
@@ -175,38 +215,6 @@ pub(crate) fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartit
         return Err(malformed(format!("partition {id} cannot have {} rows in {csv_bytes} bytes of CSV", stats.rows)));
     }
     Ok(KnownPartition { id, dataset: DatasetId(known.dataset), csv_bytes, stats })
-}
-
-fn placement_to_wire(placement: &Placement) -> wire::Placement {
-    let placed = |(id, replica_nodes): (&PartitionId, &Vec<NodeId>)| wire::PlacedPartition {
-        partition: Some(partition_ref(id)),
-        holders: names(replica_nodes),
-    };
-    wire::Placement {
-        leader: placement.leader.to_string(),
-        incarnation: placement.incarnation,
-        version: placement.version,
-        partitions: placement.holders.iter().map(placed).collect(),
-        homeless: placement.homeless.iter().map(partition_ref).collect(),
-        added: placement.added.iter().map(partition_ref).collect(),
-        basis: placement.basis,
-    }
-}
-
-fn placement_from_wire(placement: wire::Placement) -> Result<Placement, Failure> {
-    let placed = |placed: wire::PlacedPartition| match placed.holders.is_empty() {
-        true => Err(malformed("a partition in the placement has no replica node")),
-        false => Ok((partition_id(placed.partition)?, nodes(placed.holders))),
-    };
-    Ok(Placement {
-        leader: NodeId::from(placement.leader.as_str()),
-        incarnation: placement.incarnation,
-        version: placement.version,
-        holders: placement.partitions.into_iter().map(placed).collect::<Result<_, _>>()?,
-        homeless: partition_ids(placement.homeless)?,
-        added: partition_ids(placement.added)?.into_iter().collect(),
-        basis: placement.basis,
-    })
 }
 
 fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {

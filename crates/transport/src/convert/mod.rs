@@ -14,9 +14,10 @@ pub mod query;
 pub mod replica;
 pub mod trace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use overlay_cluster::routing::Path;
 use overlay_core::api::failure::Failure;
 use overlay_core::{Date, NodeId, Role, Team};
 
@@ -33,7 +34,7 @@ pub trait Wire<W>: Sized {
 
 /// Implements [`Wire`] for a type, given the conversion in each direction.
 macro_rules! representation {
-    ($type:ty as $wire:ty, |$value:ident| $into_wire:expr, |$received:ident| $from_wire:expr) => {
+    ($type:ty as $wire:ty, |$value:pat_param| $into_wire:expr, |$received:pat_param| $from_wire:expr) => {
         impl Wire<$wire> for $type {
             fn into_wire(self) -> $wire {
                 let $value = self;
@@ -49,23 +50,35 @@ macro_rules! representation {
 
 /// Implements [`Wire`] for a struct, field by field.
 ///
-/// `renamed` lists the fields whose name differs on the wire. `derived` lists wire fields that are computed by the
-/// struct's method of the same name and ignored on receipt.
+/// A field whose name differs on the wire is written `field: wire_name`. Received fields are converted in the listed
+/// order. `derived` lists wire fields that are computed by the struct's method of the same name and ignored on receipt.
+/// `checked by` names a function that validates a received value after its fields have been converted.
 macro_rules! message {
-    ($type:ident as wire::$wire:ident { $($field:ident),* $(,)? }
-     $(renamed { $($ours:ident: $theirs:ident),* })? $(derived { $($derived:ident),* })?) => {
-        representation!(
-            $type as wire::$wire,
-            |value| wire::$wire {
-                $($($derived: value.$derived(),)*)?
-                $($field: value.$field.into_wire(),)*
-                $($($theirs: value.$ours.into_wire(),)*)?
-            },
-            |received| Ok($type {
-                $($field: Wire::from_wire(received.$field)?,)*
-                $($($ours: Wire::from_wire(received.$theirs)?,)*)?
-            })
-        );
+    ($type:ident as wire::$wire:ident { $($field:ident $(: $wire_name:ident)?),* $(,)? }
+     $(derived { $($derived:ident),* })? $(checked by $check:ident)?) => {
+        impl Wire<wire::$wire> for $type {
+            fn into_wire(self) -> wire::$wire {
+                $($(let $derived = self.$derived();)*)?
+                $(let $field = self.$field.into_wire();)*
+                wire::$wire { $($($wire_name:)? $field,)* $($($derived,)*)? }
+            }
+
+            fn from_wire(received: wire::$wire) -> Result<Self, Failure> {
+                let wire::$wire { $($($wire_name:)? $field,)* .. } = received;
+                let value = $type { $($field: Wire::from_wire($field)?,)* };
+                $($check(&value)?;)?
+                Ok(value)
+            }
+        }
+    };
+}
+
+/// Implements [`Wire`] for a message field that must be present, given the error message for its absence.
+macro_rules! required {
+    ($type:ident as $wire:ty, $missing:literal) => {
+        representation!($type as Option<$wire>, |value| Some(value.into_wire()), |received| {
+            Wire::from_wire(received.ok_or_else(|| malformed($missing))?)
+        });
     };
 }
 
@@ -73,15 +86,23 @@ macro_rules! unchanged {
     ($($type:ty),*) => { $(representation!($type as $type, |value| value, |value| Ok(value));)* };
 }
 
-pub(super) use {message, representation};
+pub(super) use {message, representation, required};
 
-unchanged!(bool, u32, u64, f64, String, BTreeMap<String, u64>);
+unchanged!(bool, u32, u64, f32, f64, String, BTreeMap<String, u64>);
 representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
 representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
 representation!(Role as String, |role| role.to_string(), |name| role(&name));
 representation!(Date as String, |date| date.to_string(), |text| date(&text));
+representation!(Path as Vec<String>, |path| list_to_wire(path.nodes()), |names| {
+    Path::try_from(Vec::<NodeId>::from_wire(names)?).map_err(|error| malformed(error.to_string()))
+});
 // Only for fields in microseconds (`_us`).
 representation!(Duration as u64, |duration| micros(duration), |count| Ok(Duration::from_micros(count)));
+
+/// Converts borrowed items for sending.
+pub fn list_to_wire<W, T: Wire<W> + Clone>(items: &[T]) -> Vec<W> {
+    items.iter().cloned().map(T::into_wire).collect()
+}
 
 fn role(name: &str) -> Result<Role, Failure> {
     let role = [Role::Leader, Role::TeamLeader, Role::Worker].into_iter().find(|role| role.to_string() == name);
@@ -99,6 +120,30 @@ impl<W, T: Wire<W>> Wire<Vec<W>> for Vec<T> {
 
     fn from_wire(items: Vec<W>) -> Result<Vec<T>, Failure> {
         items.into_iter().map(T::from_wire).collect()
+    }
+}
+
+impl<W, T: Wire<W> + Ord> Wire<Vec<W>> for BTreeSet<T> {
+    fn into_wire(self) -> Vec<W> {
+        self.into_iter().map(T::into_wire).collect()
+    }
+
+    fn from_wire(items: Vec<W>) -> Result<BTreeSet<T>, Failure> {
+        items.into_iter().map(T::from_wire).collect()
+    }
+}
+
+/// A map is represented as a list with one message per entry.
+impl<W, K: Ord, V> Wire<Vec<W>> for BTreeMap<K, V>
+where
+    (K, V): Wire<W>,
+{
+    fn into_wire(self) -> Vec<W> {
+        self.into_iter().map(Wire::into_wire).collect()
+    }
+
+    fn from_wire(entries: Vec<W>) -> Result<BTreeMap<K, V>, Failure> {
+        entries.into_iter().map(<(K, V)>::from_wire).collect()
     }
 }
 

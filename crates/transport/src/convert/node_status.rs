@@ -1,11 +1,12 @@
-//! Wire representation of node status and metrics.
+//! Wire representation of node status, metrics and log requests.
 
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::{flow_metrics, node_metrics, peer_metrics};
 
-use super::{Wire, message, representation};
+use super::{Wire, message};
+use crate::services::LogRequest;
 use crate::wire;
 
 message! {
@@ -27,6 +28,8 @@ message! {
         table, date, partition, team, rows, csv_bytes, holders, last_holders, placed, on_disk, quarantined,
     }
 }
+
+message! { LogRequest as wire::LogsRequest { node: process_id, lines, follow } }
 
 /// Passes the fields of a table of metrics to `message!`.
 macro_rules! metrics_message {

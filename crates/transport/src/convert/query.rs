@@ -11,7 +11,7 @@ use overlay_core::api::response::{
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Link};
 
-use super::{Wire, message, representation};
+use super::{Wire, message, representation, required};
 use crate::chunk_batch::ChunkBatch;
 use crate::chunk_message::ChunkMessage;
 use crate::grpc_status::{malformed, millis, time_left};
@@ -142,7 +142,7 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
         site_contains: range.site_contains,
         hour: hour.map_err(|hour| malformed(format!("hour {hour} is out of range; it must be between 0 and 23")))?,
         aqi_min: aqi_min.map_err(|min| malformed(format!("aqi_min {min} is out of range for an air quality index")))?,
-        table: Some(range.table).filter(|table| !table.is_empty()),
+        table: Wire::from_wire(range.table)?,
         parameter: range.parameter,
         min: range.min_value,
         max: range.max_value,
@@ -216,36 +216,30 @@ representation!(
     |link| wire::LinkEnds { a: link.ends().0.to_string(), b: link.ends().1.to_string() },
     |ends| Ok(Link::between(&ends.a.as_str().into(), &ends.b.as_str().into()))
 );
-representation!(CoverageSummary as Option<wire::Coverage>, |coverage| Some(coverage.into_wire()), |coverage| {
-    Wire::from_wire(coverage.ok_or_else(|| malformed("the footer has no coverage"))?)
-});
+required!(CoverageSummary as wire::Coverage, "the footer has no coverage");
 
 message! {
-    QueryHandle as wire::QueryReply { total_chunks, total_records, hops, partial_allowed }
-    renamed { id: uid, state: status }
+    QueryHandle as wire::QueryReply { total_chunks, total_records, hops, partial_allowed, id: uid, state: status }
 }
-
 message! {
-    QueryStatus as wire::QueryStatus { total_chunks, total_records, records_so_far, partial, footer }
-    renamed { id: uid, state: status }
+    QueryStatus as wire::QueryStatus {
+        total_chunks, total_records, records_so_far, partial, footer, id: uid, state: status,
+    }
 }
-
 message! {
-    Footer as wire::Footer { rows, coverage }
-    renamed {
-        id: uid, state: status, elapsed: elapsed_us, queued: queued_us, planned: planned_us, is_cached: cached,
-        work: nodes, adopted: adopted_links
+    Footer as wire::Footer {
+        rows, coverage, id: uid, state: status, elapsed: elapsed_us, queued: queued_us, planned: planned_us,
+        is_cached: cached, work: nodes, adopted: adopted_links,
     }
     derived { rows_scanned, bytes_scanned }
 }
-
 message! {
     CoverageSummary as wire::Coverage {
         manifest_version, partitions, answered, pruned, not_needed, gaps, unheard, left_out,
     }
 }
 
-message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes } renamed { index: chunk_index } }
-message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent } renamed { cpu: cpu_us } }
+message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes, index: chunk_index } }
+message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent, cpu: cpu_us } }
 message! { MissingPartition as wire::Gap { date, partition, node, route, code, message } }
 message! { UnassignedDays as wire::LeftOutDays { table, from, to, rows, team } }

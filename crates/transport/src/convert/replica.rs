@@ -1,33 +1,14 @@
 //! Wire representation of replica transfers between neighbors.
 
-use overlay_cluster::routing::path::Path;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::membership::{names, nodes, partition_id, partition_ref};
-use crate::grpc_status::malformed;
+use super::{Wire, message};
 use crate::services::{FetchRequest, ReplicaFragment};
 use crate::wire;
 
-pub fn fetch_request_to_wire(request: &FetchRequest) -> wire::FetchRequest {
-    wire::FetchRequest {
-        path: names(request.path.nodes()),
-        partition: Some(partition_ref(&request.partition)),
-        offset: request.offset,
-        confirm_only: request.confirm_only,
-    }
-}
-
-pub fn fetch_request_from_wire(request: wire::FetchRequest) -> Result<FetchRequest, Failure> {
-    let path = Path::try_from(nodes(request.path)).map_err(|error| malformed(error.to_string()))?;
-    Ok(FetchRequest {
-        path,
-        partition: partition_id(request.partition)?,
-        offset: request.offset,
-        confirm_only: request.confirm_only,
-    })
-}
+message! { FetchRequest as wire::FetchRequest { path, partition, offset, confirm_only } }
 
 pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
     wire::CopyPiece {
