@@ -58,22 +58,13 @@ impl Config {
             changed.replicas_min = Some(minimum);
             Ok(minimum.to_string())
         });
-        let problems = match problems.into_vec() {
-            none if none.is_empty() => {
-                // Values that are valid individually may be inconsistent with each other.
-                let problems = Problems::default();
-                check_replicas_min(changed.replicas, changed.replicas_min, "MIN_CHUNK_REPLICAS", &problems);
-                check_membership(&changed.membership, "HEARTBEAT_TIMEOUT", &problems);
-                problems.into_vec()
-            }
-            some => some,
-        };
-        if problems.is_empty() {
-            *self = changed;
-            Ok(messages)
-        } else {
-            Err(ConfigError::Problems { name: "environment".into(), problems })
-        }
+        problems.check("environment")?;
+        // Values that are valid individually may be inconsistent with each other.
+        check_replicas_min(changed.replicas, changed.replicas_min, "MIN_CHUNK_REPLICAS", &problems);
+        check_membership(&changed.membership, "HEARTBEAT_TIMEOUT", &problems);
+        problems.check("environment")?;
+        *self = changed;
+        Ok(messages)
     }
 }
 

@@ -83,6 +83,12 @@ impl Problems {
         result.map_err(|fault| self.add(path, fault)).ok()
     }
 
+    /// Fails if any problem was recorded. `name` identifies the source of the settings.
+    pub(super) fn check(&self, name: &str) -> Result<(), ConfigError> {
+        let problems = self.0.borrow().clone();
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError::Problems { name: name.into(), problems }) }
+    }
+
     pub(super) fn into_vec(self) -> Vec<Problem> {
         self.0.into_inner()
     }

@@ -44,6 +44,7 @@ use overlay_cluster::routing::{Graph, JoinedNodes, MemberRole, Replicas, Topolog
 use overlay_core::suggestion::suggestion;
 use overlay_core::{Link, NodeId, Role, Team};
 use overlay_scheduler::{chunking, fairness};
+use serde::Serialize;
 
 use error::Problems;
 
@@ -140,7 +141,7 @@ pub struct HostCacheConfig {
 }
 
 /// Settings for failure detection and gossip. Each node applies its own, so hosts may differ.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MembershipConfig {
     /// The interval between probes; default 500. A lower value detects failures sooner and sends more datagrams.
     pub probe_interval_ms: u64,
@@ -192,7 +193,7 @@ pub struct TeamConfig {
 }
 
 /// Strategies for forwarding, chunking and admitting queries. The acting Leader's settings apply, so hosts may differ.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StrategyConfig {
     /// A name from `routing::forwarding::STRATEGIES`; default `round_robin`.
     pub forwarding_strategy: String,

@@ -6,7 +6,7 @@ use overlay_core::NodeId;
 
 use super::error::{ConfigFault, Problems};
 use super::json::ConfigValue;
-use super::value::{address, bytes_or_zero, integer, integer_u32, one_of, path};
+use super::value::{address, bytes_or_zero, integer, one_of, path};
 use super::{Config, ConfigError, chunking_names, fairness_names, forwarding_names};
 
 /// The flags of `overlay node` that override the file. `None` keeps the file's setting.
@@ -43,10 +43,7 @@ impl Config {
             }
             _ => {}
         }
-        match problems.into_vec() {
-            none if none.is_empty() => Ok(()),
-            problems => Err(ConfigError::Problems { name: "command line".into(), problems }),
-        }
+        problems.check("command line")
     }
 
     /// Applies all overrides. If any is invalid, applies none and reports every problem.
@@ -68,7 +65,7 @@ impl Config {
             strategies.async_forwarding = asynchronous;
         }
         if let Some(rows) = overrides.chunk_size {
-            let read = integer_u32(1, self.limits.chunk_rows_max)(&ConfigValue::Integer(i128::from(rows)));
+            let read = integer(1, self.limits.chunk_rows_max)(&ConfigValue::Integer(i128::from(rows)));
             strategies.chunk_size = problems.record("--chunk-size", read).unwrap_or(strategies.chunk_size);
         }
         if let Some(seconds) = overrides.result_ttl_s {
@@ -90,13 +87,9 @@ impl Config {
                 dataset.root = root.clone();
             }
         }
-        let problems = problems.into_vec();
-        if problems.is_empty() {
-            *self = changed;
-            Ok(())
-        } else {
-            Err(ConfigError::Problems { name: "command line".into(), problems })
-        }
+        problems.check("command line")?;
+        *self = changed;
+        Ok(())
     }
 }
 

@@ -109,7 +109,7 @@ pub(super) fn read(tree: &ConfigValue, problems: &Problems) -> Option<Draft> {
         replicas: root.optional("replicas", Replicas::Count(1), replicas),
         is_replicas_default: !root.has("replicas"),
         replicas_min: root.optional("replicas_min", None, |tree| replicas_min(tree).map(Some)),
-        versions_kept: root.optional("versions_kept", 2, count(1, 100)),
+        versions_kept: root.optional("versions_kept", 2, integer(1, 100)),
         repair_after_s: root.optional("repair_after_s", 15, integer(0, 86_400)),
         repair_interval_s: root.optional("repair_interval_s", 10, repair_interval_s),
         membership: root.section_or_empty("membership").and_then(read_membership),
@@ -189,7 +189,7 @@ fn read_teams(section: ConfigSection, problems: &Problems) -> BTreeMap<Team, Opt
 }
 
 fn read_team(section: ConfigSection, problems: &Problems) -> Option<TeamConfig> {
-    let weight = section.optional("weight", 1, integer_u32(1, 1000));
+    let weight = section.optional("weight", 1, integer(1, 1000));
     let range = if section.has("from") || section.has("to") { Some(read_date_range(&section, problems)) } else { None };
     section.close();
     match range {
@@ -219,7 +219,7 @@ fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<Strate
     let async_forwarding = section.optional("async_forwarding", false, boolean);
     let chunking_strategy = name("chunking_strategy", &super::chunking_names());
     let fairness_strategy = name("fairness_strategy", &super::fairness_names());
-    let chunk_size = section.optional("chunk_size", CHUNK_SIZE.min(chunk_rows_max), integer_u32(1, chunk_rows_max));
+    let chunk_size = section.optional("chunk_size", CHUNK_SIZE.min(chunk_rows_max), integer(1, chunk_rows_max));
     // There is only one exchange strategy, so the value is validated but not stored.
     let exchange = name("exchange", &[EXCHANGE]);
     section.close();
@@ -235,19 +235,19 @@ fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<Strate
 
 fn read_limits(section: ConfigSection) -> Option<Limits> {
     const DAY: u64 = 86_400;
-    let queue_capacity = section.optional("queue_capacity", 200, count(1, 1_000_000));
-    let concurrent_max = section.optional("concurrent_max", 100, count(1, 100_000));
-    let team_limit = concurrent_max.unwrap_or(100_000);
-    let team_concurrent_max = section.optional("team_concurrent_max", 60.min(team_limit), count(1, team_limit as u32));
+    let queue_capacity = section.optional("queue_capacity", 200, integer(1, 1_000_000));
+    let concurrent_max = section.optional("concurrent_max", 100, integer(1, 100_000));
+    let team_limit: usize = concurrent_max.unwrap_or(100_000);
+    let team_concurrent_max = section.optional("team_concurrent_max", 60.min(team_limit), integer(1, team_limit));
     let result_ttl_s = section.optional("result_ttl_s", 300, integer(1, DAY));
     let result_bytes_max = section.optional("result_bytes_max", 512 << 20, bytes);
     let result_disk_bytes_max = section.optional("result_disk_bytes_max", 4 << 30, bytes_or_zero);
     let data_bytes_max = section.optional("data_bytes_max", 8 << 30, bytes);
     let memory_bytes_max = section.optional("memory_bytes_max", 2 << 30, bytes);
-    let chunk_rows_max = section.optional("chunk_rows_max", CHUNK_ROWS_MAX, integer_u32(1, 1 << 20));
+    let chunk_rows_max = section.optional("chunk_rows_max", CHUNK_ROWS_MAX, integer(1, 1 << 20));
     let deadline_s = section.optional("deadline_s", 60, integer(1, DAY));
     let idle_s = section.optional("idle_s", 30, integer(1, DAY));
-    let threads = section.optional("threads", 0, count(0, 1024));
+    let threads = section.optional("threads", 0, integer(0, 1024));
     section.close();
     Some(Limits {
         queue_capacity: queue_capacity?,
@@ -293,7 +293,7 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
     // A process with an advertised address may bind all interfaces.
     let advertised = if section.has("advertise") { Some(section.required("advertise", address)) } else { None };
     let listens_at = section.required("host", if advertised.is_some() { listening_host } else { host });
-    let port = section.required("port", port_number(if advertised.is_some() { 1 } else { 0 }));
+    let port = section.required("port", integer(if advertised.is_some() { 1 } else { 0 }, u16::MAX));
     let (host, port, listens_at) = match advertised {
         None => (listens_at, port, None),
         Some(advertised) => {
@@ -302,7 +302,7 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
         }
     };
     let http_port = section.optional("http_port", HttpPort::Default, http_port);
-    let gossip_port = section.optional("gossip_port", None, |tree| port_number(0)(tree).map(Some));
+    let gossip_port = section.optional("gossip_port", None, |tree| integer(0, u16::MAX)(tree).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
     let holds_data = section.optional("holds_data", role != Some(Role::Leader), boolean);
     section.close();

@@ -54,13 +54,7 @@ impl<'a> ConfigSection<'a> {
         key: &'static str,
         read: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
     ) -> Option<T> {
-        match self.find(key) {
-            Some(tree) => self.problems.record(&self.path_of(key), read(tree)),
-            None => {
-                self.problems.add(self.path_of(key), ConfigFault::new("required key is missing"));
-                None
-            }
-        }
+        self.problems.record(&self.path_of(key), read(self.find_required(key)?))
     }
 
     /// Parses an optional key, using `default` if it is absent. Records a problem and returns `None` if it is invalid.
@@ -78,43 +72,25 @@ impl<'a> ConfigSection<'a> {
 
     /// Opens a required nested object.
     pub(super) fn section(&self, key: &'static str) -> Option<ConfigSection<'a>> {
-        match self.find(key) {
-            Some(tree) => ConfigSection::at(self.path_of(key), tree, self.problems),
-            None => {
-                self.problems.add(self.path_of(key), ConfigFault::new("required key is missing"));
-                None
-            }
-        }
+        ConfigSection::at(self.path_of(key), self.find_required(key)?, self.problems)
     }
 
     /// Opens an optional nested object, which is empty if absent.
     pub(super) fn section_or_empty(&self, key: &'static str) -> Option<ConfigSection<'a>> {
-        match self.find(key) {
-            Some(tree) => ConfigSection::at(self.path_of(key), tree, self.problems),
-            None => {
-                let known_keys = RefCell::default();
-                Some(ConfigSection { path: self.path_of(key), entries: &[], known_keys, problems: self.problems })
-            }
-        }
+        static EMPTY: ConfigValue = ConfigValue::Object(Vec::new());
+        ConfigSection::at(self.path_of(key), self.find(key).unwrap_or(&EMPTY), self.problems)
     }
 
     /// Returns the elements of a list with their paths. Records a problem and returns `None` if the key is missing or
     /// not a list.
     pub(super) fn elements(&self, key: &'static str) -> Option<Vec<(String, &'a ConfigValue)>> {
         let path = self.path_of(key);
-        match self.find(key) {
-            Some(ConfigValue::List(list)) => {
-                Some(list.iter().enumerate().map(|(i, tree)| (format!("{path}[{i}]"), tree)).collect())
-            }
-            Some(other) => {
-                self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (got {other})")));
-                None
-            }
-            None => {
-                self.problems.add(path, ConfigFault::new("required key is missing"));
-                None
-            }
-        }
+        let tree = self.find_required(key)?;
+        let ConfigValue::List(list) = tree else {
+            self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (got {tree})")));
+            return None;
+        };
+        Some(list.iter().enumerate().map(|(i, tree)| (format!("{path}[{i}]"), tree)).collect())
     }
 
     /// Opens each object in a list. An invalid element, or an invalid list, is recorded as a problem and becomes
@@ -146,6 +122,12 @@ impl<'a> ConfigSection<'a> {
     /// Returns whether a key is present, regardless of its value.
     pub(super) fn has(&self, key: &'static str) -> bool {
         self.find(key).is_some()
+    }
+
+    /// Looks up a key and records a problem if it is missing.
+    fn find_required(&self, key: &'static str) -> Option<&'a ConfigValue> {
+        let found = self.find(key).ok_or_else(|| ConfigFault::new("required key is missing"));
+        self.problems.record(&self.path_of(key), found)
     }
 
     fn find(&self, key: &'static str) -> Option<&'a ConfigValue> {

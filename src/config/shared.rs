@@ -6,7 +6,7 @@ use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
 use overlay_core::{NodeId, Role};
 use serde_json::{Map, Value, json};
 
-use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MembershipConfig, ProcessConfig, join_host_port};
+use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, ProcessConfig, join_host_port};
 
 /// The directory under `state_dir` that stands in for the root of a dataset without files on this host.
 const NO_DATA: &str = "no-data";
@@ -51,39 +51,17 @@ impl Config {
             }
             (name.to_string(), object)
         };
-        let datasets = self
-            .datasets
-            .iter()
-            .map(|dataset| json!({ "name": dataset.name, "root": NO_DATA, "table": dataset.table }));
-        let strategies = &self.strategies;
-        let MembershipConfig {
-            probe_interval_ms,
-            down_after_ms,
-            gossip_interval_ms,
-            gossip_fanout,
-            anti_entropy_interval_ms,
-        } = &self.membership;
+        let dataset =
+            |dataset: &DatasetConfig| json!({ "name": dataset.name, "root": NO_DATA, "table": dataset.table });
         let succession: Vec<&str> = self.succession.iter().map(NodeId::as_str).collect();
         let mut object = json!({
-            "datasets": datasets.collect::<Vec<_>>(),
+            "datasets": self.datasets.iter().map(dataset).collect::<Vec<_>>(),
             "teams": self.teams.iter().map(team).collect::<Map<String, Value>>(),
-            "strategies": {
-                "forwarding_strategy": strategies.forwarding_strategy,
-                "async_forwarding": strategies.async_forwarding,
-                "chunking_strategy": strategies.chunking_strategy,
-                "fairness_strategy": strategies.fairness_strategy,
-                "chunk_size": strategies.chunk_size,
-            },
+            "strategies": self.strategies,
             "versions_kept": self.versions_kept,
             "repair_after_s": self.repair_after_s,
             "repair_interval_s": self.repair_interval_s,
-            "membership": {
-                "probe_interval_ms": probe_interval_ms,
-                "down_after_ms": down_after_ms,
-                "gossip_interval_ms": gossip_interval_ms,
-                "gossip_fanout": gossip_fanout,
-                "anti_entropy_interval_ms": anti_entropy_interval_ms,
-            },
+            "membership": self.membership,
             "adopt_links": self.adopt_links,
             "succession": succession,
             "clients_insecure": self.clients_insecure,

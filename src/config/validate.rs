@@ -114,10 +114,8 @@ fn check_ids(processes: &ProcessTable, problems: &Problems) {
     for id in processes.keys() {
         if let Some(other) = seen.insert(id.as_str().to_ascii_lowercase(), id) {
             let fault = ConfigFault::new(format!("differs from {other} only in case"));
-            problems.add(
-                format!("processes.{id}"),
-                fault.hint("rename one, because ids are used in file names and some file systems ignore case"),
-            );
+            let hint = "rename one, because ids are used in file names and some file systems ignore case";
+            problems.add(format!("processes.{id}"), fault.hint(hint));
         }
     }
 }
@@ -128,10 +126,8 @@ fn check_leader(processes: &ProcessTable, problems: &Problems) {
     // A role that failed to parse may have been `leader`.
     let all_read = processes.values().all(|draft| draft.role.is_some());
     if leaders.is_empty() && all_read && !processes.is_empty() {
-        problems.add(
-            "processes",
-            ConfigFault::new("no process has the role leader").hint("exactly one process must have it"),
-        );
+        let fault = ConfigFault::new("no process has the role leader").hint("exactly one process must have it");
+        problems.add("processes", fault);
     }
     for second in leaders.iter().skip(1) {
         let fault = ConfigFault::new(format!("{} is already the leader", leaders[0]))

@@ -1,5 +1,6 @@
 //! Parsers for individual configuration values, with their valid ranges and error messages.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use overlay_cluster::routing::Replicas;
@@ -10,7 +11,7 @@ use super::HttpPort;
 use super::error::ConfigFault;
 use super::json::ConfigValue;
 
-fn invalid<T>(expected: impl std::fmt::Display, tree: &ConfigValue) -> Result<T, ConfigFault> {
+fn invalid<T>(expected: impl Display, tree: &ConfigValue) -> Result<T, ConfigFault> {
     Err(ConfigFault::new(format!("must be {expected} (got {tree})")))
 }
 
@@ -26,38 +27,20 @@ pub(super) fn boolean(tree: &ConfigValue) -> Result<bool, ConfigFault> {
 }
 
 /// Returns a parser for an integer from `low` to `high`, inclusive.
-pub(super) fn integer(low: u64, high: u64) -> impl Fn(&ConfigValue) -> Result<u64, ConfigFault> {
-    move |tree| match tree {
-        ConfigValue::Integer(number) if (i128::from(low)..=i128::from(high)).contains(number) => {
-            Ok(u64::try_from(*number).expect("the value is within a u64 range"))
-        }
-        ConfigValue::String(text) if text.parse::<u64>().is_ok() => {
-            invalid(format!("an integer from {low} to {high}"), tree)
-                .map_err(|fault| fault.hint("write it without quotes"))
-        }
-        other => invalid(format!("an integer from {low} to {high}"), other),
-    }
-}
-
-/// Returns a parser for a `u32` from `low` to `high`, inclusive.
-pub(super) fn integer_u32(low: u32, high: u32) -> impl Fn(&ConfigValue) -> Result<u32, ConfigFault> {
+pub(super) fn integer<T>(low: T, high: T) -> impl Fn(&ConfigValue) -> Result<T, ConfigFault>
+where
+    T: TryFrom<i128> + PartialOrd + Display,
+{
     move |tree| {
-        let number = integer(u64::from(low), u64::from(high))(tree)?;
-        Ok(u32::try_from(number).expect("the value is within a u32 range"))
+        let fault = || ConfigFault::new(format!("must be an integer from {low} to {high} (got {tree})"));
+        match tree {
+            ConfigValue::Integer(number) => {
+                T::try_from(*number).ok().filter(|number| (&low..=&high).contains(&number)).ok_or_else(fault)
+            }
+            ConfigValue::String(text) if text.parse::<u64>().is_ok() => Err(fault().hint("write it without quotes")),
+            _ => Err(fault()),
+        }
     }
-}
-
-/// Returns a parser for a port number of at least `low`.
-pub(super) fn port_number(low: u16) -> impl Fn(&ConfigValue) -> Result<u16, ConfigFault> {
-    move |tree| {
-        let number = integer(u64::from(low), u64::from(u16::MAX))(tree)?;
-        Ok(u16::try_from(number).expect("the value is within a u16 range"))
-    }
-}
-
-/// Returns a parser for a `usize` from `low` to `high`, inclusive.
-pub(super) fn count(low: u32, high: u32) -> impl Fn(&ConfigValue) -> Result<usize, ConfigFault> {
-    move |tree| integer_u32(low, high)(tree).map(|number| number as usize)
 }
 
 const UNITS: &[(&str, u64)] = &[("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
@@ -232,7 +215,7 @@ pub(super) fn replicas(tree: &ConfigValue) -> Result<Replicas, ConfigFault> {
 
 /// Parses a minimum number of replicas.
 pub(super) fn replicas_min(tree: &ConfigValue) -> Result<u32, ConfigFault> {
-    integer_u32(1, 1000)(tree)
+    integer(1, 1000)(tree)
 }
 
 /// Parses a membership interval, from 10 ms to one hour.
@@ -241,7 +224,7 @@ pub(super) fn interval_ms(tree: &ConfigValue) -> Result<u64, ConfigFault> {
 }
 
 pub(super) fn gossip_fanout(tree: &ConfigValue) -> Result<usize, ConfigFault> {
-    count(1, 1000)(tree)
+    integer(1, 1000)(tree)
 }
 
 pub(super) fn repair_interval_s(tree: &ConfigValue) -> Result<u64, ConfigFault> {
