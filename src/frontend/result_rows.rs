@@ -121,12 +121,8 @@ impl ResultRowReader {
 
     /// Receives the next message. The flag is set if it is a complete result small enough to decode inline.
     async fn next_message(&mut self) -> Result<(OpenMessage, bool), Failure> {
-        let message = match self.messages.next().await {
-            Some(message) => message?,
-            None => {
-                return Err(Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer"));
-            }
-        };
+        let no_footer = || Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer");
+        let message = self.messages.next().await.ok_or_else(no_footer)??;
         let schema = match &self.schema {
             Some(schema) => Arc::clone(schema),
             None => schema::decode_schema(&message.schema).map_err(|error| conversion_failure(&error))?,
@@ -181,6 +177,11 @@ pub fn prefetch_one<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::I
         }
         Poll::Ready(item)
     })
+}
+
+/// Builds the failure for rows that a frontend's writer cannot encode.
+pub fn encoding_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Reason::Execution, error.to_string())
 }
 
 /// Builds the failure for rows or metadata that cannot be converted to another format.

@@ -84,11 +84,8 @@ impl CallOptions {
                 "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
                 "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
                 other => {
-                    return Err(invalid(
-                        other,
-                        value,
-                        &format!("unknown header; expected one of {}", NAMES.join(", ")),
-                    ));
+                    let reason = format!("unknown header; expected one of {}", NAMES.join(", "));
+                    return Err(invalid(other, value, &reason));
                 }
             }
         }

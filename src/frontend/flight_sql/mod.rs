@@ -90,11 +90,11 @@ const PARTS_MAX: u64 = 8;
 pub fn routes(service: Service) -> Router {
     let flight = FlightSql(service);
     let rows = post(do_get::do_get).with_state(flight.clone());
-    let others = FlightServiceServer::new(flight)
+    let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let name = FlightServiceServer::<FlightSql>::NAME;
-    Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), others)
+    Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), other_methods)
 }
 
 /// Formats an access failure, if `path` is a method of this service.

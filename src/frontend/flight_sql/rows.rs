@@ -1,6 +1,5 @@
 //! Encodes result rows as Flight messages, and defines the tickets that identify them.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
@@ -8,7 +7,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
-use arrow::error::ArrowError;
 use arrow::ipc::writer::StreamEncoder;
 use arrow_flight::sql::{Command, ProstMessageExt, TicketStatementQuery};
 use bytes::Bytes;
@@ -31,7 +29,7 @@ use super::row_message::RowMessage;
 use super::status::to_status;
 use super::{FlightStream, malformed, read_command};
 use crate::frontend::Service;
-use crate::frontend::result_rows::{FrontendBatch, ResultRowReader, prefetch_one};
+use crate::frontend::result_rows::{FrontendBatch, ResultRowReader, encoding_failure, prefetch_one};
 
 /// The target size of the rows in one message. Some clients accept at most 4 MiB; smaller messages need more time
 /// slices.
@@ -133,7 +131,7 @@ impl FlightWriter {
             Some(growing) => Arc::clone(growing.schema()),
             None => Arc::new(with_plain_strings(result)),
         };
-        let encoder = StreamEncoder::try_new(&schema).map_err(|error| encoding_failure(&error))?;
+        let encoder = StreamEncoder::try_new(&schema).map_err(encoding_failure)?;
         Ok(FlightWriter { schema, encoder, dictionaries, written: Vec::new() })
     }
 
@@ -141,19 +139,19 @@ impl FlightWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Failure> {
         match &mut self.dictionaries {
             Some(growing) => {
-                let ready = growing.push(batch).map_err(|error| encoding_failure(&error))?;
+                let ready = growing.push(batch).map_err(encoding_failure)?;
                 self.write_dictionary_encoded(&ready)
             }
             None => plain_parts(batch, BATCH_BYTES).into_iter().try_for_each(|rows| {
                 let rows = cast_to_schema(&batch.slice(rows.start, rows.len()), &self.schema);
-                self.encode(&rows.map_err(|error| encoding_failure(&error))?)
+                self.encode(&rows.map_err(encoding_failure)?)
             }),
         }
     }
 
     fn write_dictionary_encoded(&mut self, batches: &[RecordBatch]) -> Result<(), Failure> {
         for batch in batches {
-            for rows in size::parts(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(|error| encoding_failure(&error))? {
+            for rows in size::parts(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(encoding_failure)? {
                 self.encode(&batch.slice(rows.start, rows.len()))?;
             }
         }
@@ -161,8 +159,8 @@ impl FlightWriter {
     }
 
     fn encode(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
-        let encoded = self.encoder.encode(rows).map_err(|error| encoding_failure(&error))?;
-        for message in RowMessage::from_stream(encoded).map_err(|error| encoding_failure(&error))? {
+        let encoded = self.encoder.encode(rows).map_err(encoding_failure)?;
+        for message in RowMessage::from_stream(encoded).map_err(encoding_failure)? {
             let bytes = message.encoded_len();
             if bytes > CLIENT_MESSAGE_BYTES_MAX {
                 let detail =
@@ -177,7 +175,7 @@ impl FlightWriter {
     /// Writes the rows that were buffered until their dictionaries were ready.
     fn flush(&mut self) -> Result<(), Failure> {
         let Some(growing) = &mut self.dictionaries else { return Ok(()) };
-        let remaining = growing.finish().map_err(|error| encoding_failure(&error))?;
+        let remaining = growing.finish().map_err(encoding_failure)?;
         self.write_dictionary_encoded(&remaining)
     }
 
@@ -213,10 +211,6 @@ impl FlightWriter {
     }
 }
 
-fn encoding_failure(error: &ArrowError) -> Failure {
-    Failure::new(Reason::Execution, error.to_string())
-}
-
 /// Streams a locally built batch.
 pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> {
     let mut writer = FlightWriter::new(&rows.schema(), false)?;
@@ -242,7 +236,7 @@ pub fn stream_query(
         Some(match next_messages(&mut rows, writer, ticket.dictionaries, is_resumable).await {
             Ok((messages, writer)) => {
                 rows.bill_sent(messages.iter().map(Bytes::len).sum::<usize>() * BILLED_PERCENT / 100);
-                let messages: VecDeque<_> = messages.into_iter().map(Ok).collect();
+                let messages: Vec<_> = messages.into_iter().map(Ok).collect();
                 (messages, writer.map(|writer| (rows, Some(writer))))
             }
             Err(failure) => ([Err(to_status(failure))].into(), None),

@@ -8,7 +8,6 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_transport;
 use tonic::Status;
 
 /// Converts a failure to a gRPC status.

@@ -2,7 +2,6 @@
 //! supports dictionaries.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io::{self, Write};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -18,12 +17,12 @@ use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_columnar::text::csv::CsvRows;
 use overlay_columnar::text::json::JsonRows;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::Reason;
 use overlay_core::api::response::Footer;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::compression::{BodyCoding, BodyEncoder};
+use crate::frontend::result_rows::encoding_failure;
 
 /// The approximate number of bytes encoded before sending. A smaller value needs more time slices; a larger one holds
 /// more memory for slow clients.
@@ -130,28 +129,31 @@ impl Write for DrainableBuffer {
 impl RowEncoder {
     /// Creates an encoder for rows of `schema`. Fails if the format cannot represent them.
     pub fn new(format: HttpFormat, coding: BodyCoding, schema: &SchemaRef) -> Result<RowEncoder, Failure> {
-        let output_schema = schema_for_format(schema, format);
+        // Arrow output needs plain strings; the text and Parquet writers handle dictionaries efficiently.
+        let output_schema = match format {
+            HttpFormat::Arrow => Arc::new(with_plain_strings(schema)),
+            _ => Arc::clone(schema),
+        };
         let out = DrainableBuffer::default();
         let writer = match format {
             HttpFormat::Csv => {
                 if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
                     let (name, kind) = (field.name(), field.data_type());
-                    return Err(encoding_failure(&format!(
-                        "CSV cannot represent column {name:?} of type {kind}; use format=json"
-                    )));
+                    let message = format!("CSV cannot represent column {name:?} of type {kind}; use format=json");
+                    return Err(encoding_failure(message));
                 }
-                FormatWriter::Csv(CsvRows::new(out.clone(), &output_schema).map_err(|error| encoding_failure(&error))?)
+                FormatWriter::Csv(CsvRows::new(out.clone(), &output_schema).map_err(encoding_failure)?)
             }
             HttpFormat::Json => FormatWriter::Json(Box::new(JsonRows::new(out.clone()))),
             HttpFormat::JsonLines => FormatWriter::JsonLines(Box::new(JsonRows::new(out.clone()))),
             HttpFormat::Arrow => FormatWriter::Arrow(Box::new(
-                StreamWriter::try_new(out.clone(), &output_schema).map_err(|error| encoding_failure(&error))?,
+                StreamWriter::try_new(out.clone(), &output_schema).map_err(encoding_failure)?,
             )),
-            HttpFormat::Parquet => FormatWriter::Parquet(Some(Box::new(
-                ParquetRows::new(out.clone(), schema).map_err(|error| encoding_failure(&error))?,
-            ))),
+            HttpFormat::Parquet => {
+                FormatWriter::Parquet(Some(Box::new(ParquetRows::new(out.clone(), schema).map_err(encoding_failure)?)))
+            }
         };
-        let body = BodyEncoder::new(coding).map_err(|error| encoding_failure(&error))?;
+        let body = BodyEncoder::new(coding).map_err(encoding_failure)?;
         Ok(RowEncoder {
             output_schema,
             out,
@@ -190,18 +192,16 @@ impl RowEncoder {
             return Ok(());
         }
         self.has_rows = true;
-        let batch = cast_to_schema(batch, &self.output_schema).map_err(|error| encoding_failure(&error))?;
+        let batch = cast_to_schema(batch, &self.output_schema).map_err(encoding_failure)?;
         let written = match &mut self.writer {
             FormatWriter::Csv(rows) => rows.write(&batch),
             FormatWriter::Json(rows) => rows.write(&batch),
             FormatWriter::JsonLines(rows) => rows.write(&batch),
             FormatWriter::Arrow(rows) => rows.write(&batch),
-            FormatWriter::Parquet(rows) => match rows {
-                Some(rows) => rows.write(&batch).map_err(ArrowError::from),
-                None => Ok(()),
-            },
+            FormatWriter::Parquet(Some(rows)) => rows.write(&batch).map_err(ArrowError::from),
+            FormatWriter::Parquet(None) => Ok(()),
         };
-        written.map_err(|error| encoding_failure(&error))
+        written.map_err(encoding_failure)
     }
 
     /// Completes the output. JSON Lines ends with a line that reports the status and coverage.
@@ -226,25 +226,12 @@ impl RowEncoder {
             },
         };
         self.is_finished = true;
-        finished.map_err(|error| encoding_failure(&error))
+        finished.map_err(encoding_failure)
     }
 
     /// Returns the output produced since the last call.
     pub fn take(&mut self) -> Result<Bytes, Failure> {
         let written = std::mem::take(&mut *self.out.0.lock());
-        self.body.encode(written, self.is_finished).map(Bytes::from).map_err(|error| encoding_failure(&error))
-    }
-}
-
-fn encoding_failure(error: &dyn fmt::Display) -> Failure {
-    Failure::new(Reason::Execution, error.to_string())
-}
-
-/// Returns the schema to encode. Arrow output needs plain strings; the text and Parquet writers handle dictionaries
-/// efficiently.
-fn schema_for_format(schema: &SchemaRef, format: HttpFormat) -> SchemaRef {
-    match format {
-        HttpFormat::Arrow => Arc::new(with_plain_strings(schema)),
-        _ => Arc::clone(schema),
+        self.body.encode(written, self.is_finished).map(Bytes::from).map_err(encoding_failure)
     }
 }

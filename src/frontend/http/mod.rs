@@ -189,8 +189,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let id = frontend.service.submit(parameters.spec, &client).await?.id;
     let mut result = EncodedResult::open(&frontend.service, id, format, coding);
     // Type errors surface with the first rows, so encode those before sending the status.
-    let first = result.next().await;
-    let first = first.transpose()?;
+    let first = result.next().await.transpose()?;
     let rest = stream::unfold(Some(result), |result| async move {
         let mut result = result?;
         let next = result.next().await?;
@@ -382,12 +381,8 @@ impl EncodedResult {
     async fn step(&mut self) -> Result<Bytes, Failure> {
         if let Some(encoder) = self.encoder.take_if(|_| !self.batches.is_empty()) {
             let mut batches = std::mem::take(&mut self.batches);
-            let (bytes, rest) = self
-                .write(encoder, move |encoder| {
-                    encoder.write_some(&mut batches)?;
-                    Ok(batches)
-                })
-                .await?;
+            let write_some = move |encoder: &mut RowEncoder| encoder.write_some(&mut batches).map(|()| batches);
+            let (bytes, rest) = self.write(encoder, write_some).await?;
             self.batches = rest;
             return Ok(bytes);
         }
@@ -449,14 +444,12 @@ impl EncodedResult {
 /// Builds the JSON error response for a failure, with the matching status code.
 pub(super) fn error_response(failure: &Failure) -> Response {
     // A failure without a reason code comes from the connection to the Leader.
-    let code = failure.reason.map_or_else(
-        || match failure.kind {
-            FailureKind::Unavailable => 503,
-            FailureKind::DeadlineExceeded => 504,
-            _ => 500,
-        },
-        |reason| reason.row().http,
-    );
+    let code = match (failure.reason, failure.kind) {
+        (Some(reason), _) => reason.row().http,
+        (None, FailureKind::Unavailable) => 503,
+        (None, FailureKind::DeadlineExceeded) => 504,
+        (None, _) => 500,
+    };
     let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let error = json!({
         "reason": failure.reason_code(),

@@ -101,10 +101,8 @@ impl Parameters {
                 "format" => parsed.format = Some(parse_value("format", &value)?),
                 other => {
                     let shown: String = other.chars().take(64).collect();
-                    return Err(Failure::new(
-                        Reason::Query,
-                        format!("unknown parameter {shown:?}; expected one of {}", NAMES.join(", ")),
-                    ));
+                    let message = format!("unknown parameter {shown:?}; expected one of {}", NAMES.join(", "));
+                    return Err(Failure::new(Reason::Query, message));
                 }
             }
         }
@@ -112,17 +110,11 @@ impl Parameters {
             filter.dates =
                 Some(DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
         }
-        let kind = match sql {
-            Some(_) if is_range => {
-                return Err(Failure::new(
-                    Reason::Query,
-                    "sql cannot be combined with range parameters; remove them or use a WHERE clause",
-                ));
-            }
-            Some(sql) => QueryKind::Sql(sql),
-            None => QueryKind::Range(filter),
-        };
-        parsed.spec.kind = kind;
+        if sql.is_some() && is_range {
+            let message = "sql cannot be combined with range parameters; remove them or use a WHERE clause";
+            return Err(Failure::new(Reason::Query, message));
+        }
+        parsed.spec.kind = sql.map_or(QueryKind::Range(filter), QueryKind::Sql);
         parsed.spec.encoding = row_block::NAME;
         // An HTTP client cannot resume a stream after disconnecting.
         parsed.spec.cancel_on_disconnect = true;
