@@ -5,7 +5,7 @@
 //! Invariant: `bytes` is the total footprint of the in-memory batches, counting each dictionary once, plus
 //! [`SPILLED_ENTRY_BYTES`] for each spilled batch.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::size::{Portion, Size};
@@ -82,16 +82,10 @@ impl RowBuffer {
             return 0;
         }
         let footprint = footprint::measure(slice);
-        let mut new = footprint.dictionaries;
-        new.retain(|dictionary| !self.dictionaries.contains_key(dictionary));
-        // Two columns may share one dictionary; a batch has few columns, so comparing them all is cheap.
-        let mut seen: Vec<Dictionary> = Vec::new();
-        for dictionary in new {
-            if !seen.contains(&dictionary) {
-                seen.push(dictionary);
-            }
-        }
-        footprint.rows_bytes + seen.iter().map(|dictionary| dictionary.bytes).sum::<u64>()
+        let new = footprint.dictionaries.iter().filter(|dictionary| !self.dictionaries.contains_key(*dictionary));
+        // Two columns may share one dictionary.
+        let new: HashSet<&Dictionary> = new.collect();
+        footprint.rows_bytes + new.iter().map(|dictionary| dictionary.bytes).sum::<u64>()
     }
 
     /// Appends a batch. Empty batches are ignored.

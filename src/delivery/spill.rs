@@ -179,11 +179,8 @@ impl SpilledBatch {
         }
         let block = RowBlock::open(bytes.into(), &self.schema)?;
         if block.rows() as u64 != self.rows {
-            return Err(SpillReadError::Corrupt(format!(
-                "found {}, expected {}",
-                plural(block.rows(), "row"),
-                self.rows
-            )));
+            let detail = format!("found {}, expected {}", plural(block.rows(), "row"), self.rows);
+            return Err(SpillReadError::Corrupt(detail));
         }
         Ok(block.into())
     }

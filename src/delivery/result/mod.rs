@@ -158,11 +158,6 @@ impl ResultBuffer {
         self.rows.cost(rows)
     }
 
-    /// Updates the row estimate of a running query. Fixed boundaries do not move.
-    pub fn set_estimate(&mut self, rows: u64) {
-        self.chunking.estimate = rows;
-    }
-
     /// Marks the result as complete, unless it has already ended.
     pub fn finish(&mut self) {
         if self.phase == Phase::Running {
@@ -271,11 +266,6 @@ impl ResultBuffer {
     /// Returns the bytes of rows on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.rows.disk_bytes()
-    }
-
-    /// Returns whether the result has finished or failed.
-    pub fn has_ended(&self) -> bool {
-        self.phase != Phase::Running
     }
 
     /// Returns the error message, if the result has failed.

@@ -126,7 +126,7 @@ fn failed_result_reports_error_and_frees_rows() {
     let mut result = new_result("fixed", 3);
     result.append(numbers(0, 4)).expect("same schema");
     result.fail("broken");
-    assert_eq!((result.bytes(), result.failure(), result.has_ended()), (0, Some("broken"), true));
+    assert_eq!((result.bytes(), result.failure(), result.phase != Phase::Running), (0, Some("broken"), true));
     assert_eq!(result.append(numbers(4, 5)), Err(BatchError::Ended));
 }
 
@@ -182,7 +182,7 @@ fn chunks_grow_beyond_small_batches() {
 fn chunks_align_to_blocks_within_overshoot_limit() {
     let check = |strategy: &str, block_rows: i64, expected: &[usize]| {
         let mut result = new_result(strategy, 200);
-        result.set_estimate(100_000);
+        result.chunking.estimate = 100_000;
         for block in 0..4 {
             let rows = numbers(block * block_rows, (block + 1) * block_rows);
             let bytes = RowBlock::from_batch(&rows).expect("packs").bytes().clone();
@@ -257,7 +257,7 @@ fn random_reads_are_repeatable_and_cover_each_row_once() {
                 assert_eq!(before.rows(), chunk.rows(), "chunk {index} moved, seed {seed}, {strategy}");
                 assert_eq!(before.is_last, chunk.is_last, "seed {seed}, {strategy}");
             }
-            if result.has_ended() && random.u8(..10) == 0 {
+            if result.phase != Phase::Running && random.u8(..10) == 0 {
                 break;
             }
         }

@@ -330,11 +330,6 @@ impl ResultStore {
         }
     }
 
-    /// Updates the row estimate of a running query.
-    pub fn set_estimate(&mut self, id: QueryId, rows: u64) {
-        self.change(id, |entry| entry.result.set_estimate(rows));
-    }
-
     /// Marks a result as complete. Returns `false` if it has been removed.
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {
         self.end(id, now, ResultBuffer::finish)
