@@ -88,13 +88,7 @@ impl CatalogSnapshot {
         if let [only] = self.manifests.as_slice() {
             return only.version;
         }
-        let mut hash = Xxh3::new();
-        for (manifest, table) in self.manifests.iter().zip(self.tables.iter()) {
-            hash.update(&manifest.version.to_be_bytes());
-            hash.update(table.name.as_bytes());
-            hash.update(&[0]);
-        }
-        hash.digest128()
+        self.version_of(&DatasetId::enumerate(&self.manifests).map(|(dataset, _)| dataset).collect())
     }
 
     /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they start again

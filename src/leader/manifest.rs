@@ -151,11 +151,6 @@ impl Manifest {
             unassigned: UnassignedDaySet::new(dataset, names),
         }
     }
-
-    /// Returns the partitions within a date range, in order.
-    pub fn within(&self, range: DateRange) -> impl Iterator<Item = &ManifestEntry> {
-        self.partitions.iter().filter(move |(date, _)| range.contains(**date)).map(|(_, entry)| entry)
-    }
 }
 
 /// Finds the days that only nodes of other teams report. `foreign` lists those reports, from live nodes first. A day is
@@ -231,12 +226,12 @@ fn entry(reports: &[PartitionReport]) -> ManifestEntry {
     let agreeing: Vec<&PartitionReport> = reports.iter().filter(|report| report.known.id == id).collect();
     let stats: Option<&PartitionStats> = agreeing.iter().find_map(|report| report.known.stats.as_ref());
     // Include dead nodes only if they agree. Otherwise their files must be assumed to be a different partition.
-    let source_nodes = reports.iter().filter(|report| report.alive || report.known.id == id);
-    let knowers: BTreeSet<&NodeId> = source_nodes.map(|report| report.node).collect();
+    let source_reports = reports.iter().filter(|report| report.alive || report.known.id == id);
+    let source_nodes: BTreeSet<&NodeId> = source_reports.map(|report| report.node).collect();
     ManifestEntry {
         partition: KnownPartition { stats: stats.cloned(), ..*chosen.known },
         team: chosen.team.clone(),
-        source_nodes: knowers.into_iter().cloned().collect(),
+        source_nodes: source_nodes.into_iter().cloned().collect(),
     }
 }
 
@@ -368,10 +363,9 @@ impl StoredManifest {
     pub fn replica_nodes_by_partition(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let mut by_partition: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            node.inventory
-                .holds
-                .iter()
-                .for_each(|partition| by_partition.entry(*partition).or_default().push(id.clone()));
+            for partition in &node.inventory.holds {
+                by_partition.entry(*partition).or_default().push(id.clone());
+            }
         }
         by_partition
     }
@@ -379,11 +373,8 @@ impl StoredManifest {
     /// Returns the nodes that were serving a partition at their last report, ordered by id. Errors about missing data
     /// name them.
     pub fn last_replica_nodes(&self, partition: &PartitionId) -> Vec<NodeId> {
-        self.nodes
-            .iter()
-            .filter(|(_, node)| node.inventory.holds.binary_search(partition).is_ok())
-            .map(|(id, _)| id.clone())
-            .collect()
+        let serving = self.nodes.iter().filter(|(_, node)| node.inventory.holds.binary_search(partition).is_ok());
+        serving.map(|(id, _)| id.clone()).collect()
     }
 }
 

@@ -171,9 +171,9 @@ fn uses_statistics_from_any_node() {
     counted.known = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
     let alive = [announce("B", "10:1"), counted, announce("D", "")];
     let manifest = Manifest::build(&expected(), FIRST, &alive, &StoredManifest::default());
-    let entry = manifest.within(expected().ranges[&Team::from("green")]).next().unwrap();
+    let entry = manifest.partitions.values().next().unwrap();
     assert_eq!(entry.partition.stats, Some(stats));
-    assert_eq!(manifest.within(expected().ranges[&Team::from("pink")]).count(), 0);
+    assert_eq!((manifest.partitions.len(), entry.team.as_str()), (1, "green"));
 }
 
 #[test]

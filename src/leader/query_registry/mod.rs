@@ -190,7 +190,7 @@ impl QueryRegistry {
         let Some(query) = self.queries.get(&id).filter(|query| !query.state.has_ended()) else {
             return Err(self.unknown(id));
         };
-        self.results.open(id, &query.share.flow, schema, chunking, now).map_err(|error| store_failure(&error))
+        self.results.open(id, &query.share.flow, schema, chunking, now).map_err(store_failure)
     }
 
     /// Returns rows, of any result, that should be spilled before this query stores more; see
@@ -222,7 +222,7 @@ impl QueryRegistry {
         if let Some(query) = self.queries.get_mut(&id) {
             query.partial |= partial;
         }
-        match self.results.choose_placement(id, &portion.rows).map_err(|error| store_failure(&error))? {
+        match self.results.choose_placement(id, &portion.rows).map_err(store_failure)? {
             RowPlacement::Memory => self.append_in_memory(id, portion).map(|()| None),
             RowPlacement::Disk => Ok(Some(portion)),
         }
@@ -230,14 +230,14 @@ impl QueryRegistry {
 
     /// Appends rows in memory, for example because the disk turned out to be full.
     pub fn append_in_memory(&mut self, id: QueryId, portion: Portion) -> Result<(), Failure> {
-        self.results.append(id, portion).map_err(|error| store_failure(&error))?;
+        self.results.append(id, portion).map_err(store_failure)?;
         self.notify(id);
         Ok(())
     }
 
     /// Appends rows that were written to disk.
     pub fn append_spilled(&mut self, id: QueryId, batch: SpilledBatch) -> Result<(), Failure> {
-        self.results.append_spilled(id, batch).map_err(|error| store_failure(&error))?;
+        self.results.append_spilled(id, batch).map_err(store_failure)?;
         self.notify(id);
         Ok(())
     }
@@ -348,10 +348,8 @@ impl QueryRegistry {
     /// Returns the schema of a result once its first rows are available.
     pub fn columns(&mut self, id: QueryId, now: Moment) -> Result<SchemaRef, ChunkLookup> {
         self.chunk(id, 0, now, ResultStore::peek_chunk)?;
-        self.results
-            .get(id)
-            .map(|result| Arc::clone(result.schema()))
-            .map_err(|_| ChunkLookup::Failed(self.unknown(id)))
+        let result = self.results.get(id).map_err(|_| ChunkLookup::Failed(self.unknown(id)))?;
+        Ok(Arc::clone(result.schema()))
     }
 
     /// Returns one chunk, or the reason that it is unavailable. The last chunk is withheld until coverage has been
@@ -485,20 +483,13 @@ impl QueryRegistry {
                     self.rejected += 1;
                     rejection_failure(cause)
                 }
-                None => {
-                    let message = "query deadline exceeded while waiting in the queue";
-                    Failure::new(Reason::Deadline, message)
-                }
+                None => Failure::new(Reason::Deadline, "query deadline exceeded while waiting in the queue"),
             };
             self.end(id, Err(failure), now);
         }
         let is_overdue = |query: &Query| query.state == QueryState::Running && now >= query.deadline;
-        let overdue: Vec<(QueryId, Moment)> = self
-            .queries
-            .iter()
-            .filter(|(_, query)| is_overdue(query))
-            .map(|(id, query)| (*id, query.deadline))
-            .collect();
+        let overdue = self.queries.iter().filter(|(_, query)| is_overdue(query));
+        let overdue: Vec<(QueryId, Moment)> = overdue.map(|(id, query)| (*id, query.deadline)).collect();
         for (id, deadline) in overdue {
             if let Some(query) = self.queries.get(&id) {
                 query.cancel_token.cancel(CancelReason::Deadline);
@@ -509,12 +500,9 @@ impl QueryRegistry {
             }
         }
         for (id, expiry) in self.results.expire(now) {
-            match expiry {
-                ExpiryReason::Idle => {
-                    let message = "query abandoned: no client waited for or read it within limits.idle_s";
-                    self.end(id, Err(Failure::new(Reason::Unattended, message)), now);
-                }
-                ExpiryReason::Ttl => {}
+            if expiry == ExpiryReason::Idle {
+                let message = "query abandoned: no client waited for or read it within limits.idle_s";
+                self.end(id, Err(Failure::new(Reason::Unattended, message)), now);
             }
             self.forget(id);
         }
@@ -571,7 +559,7 @@ fn unavailable(id: QueryId, cause: GoneReason) -> Failure {
     Failure::new(cause.reason(), format!("the result of query {id} is not available: {cause}"))
 }
 
-fn store_failure(error: &StoreError) -> Failure {
+fn store_failure(error: StoreError) -> Failure {
     match error {
         StoreError::OverBudget { .. } => Failure::new(Reason::ResultBytes, error.to_string()),
         StoreError::Gone(_) => Failure::new(Reason::Cancelled, error.to_string()),
