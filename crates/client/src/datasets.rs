@@ -182,7 +182,7 @@ async fn upload_partition(
         let fragment = UploadFragment {
             partition: entry.id,
             head: (offset == 0).then(|| head.clone()),
-            offset: offset,
+            offset,
             file: file.slice(offset as usize..end as usize),
             team: team.clone(),
         };
@@ -192,10 +192,9 @@ async fn upload_partition(
             restarts += 1;
         }
         if restarts > RESTARTS_MAX {
-            return Err(Failure::new(
-                Reason::Damaged,
-                format!("cannot upload partition {}: the Leader repeatedly discarded the partial file", entry.id),
-            ));
+            let message =
+                format!("cannot upload partition {}: the Leader repeatedly discarded the partial file", entry.id);
+            return Err(Failure::new(Reason::Damaged, message));
         }
         offset = acknowledged;
     }

@@ -159,15 +159,15 @@ struct PendingRows {
 }
 
 impl PendingRows {
-    /// Returns this multiset with `others` added.
-    fn merge(self, mut others: Vec<u128>) -> PendingRows {
+    /// Returns this multiset with `added` merged in.
+    fn merge(self, mut added: Vec<u128>) -> PendingRows {
         let remaining = self.digests.into_iter().zip(self.counts);
-        others.extend(remaining.flat_map(|(digest, times)| std::iter::repeat_n(digest, times as usize)));
-        others.sort_unstable();
-        let rows = others.len() as u64;
-        let counts = others.chunk_by(|previous, next| previous == next).map(|same| to_u32(same.len())).collect();
-        others.dedup();
-        PendingRows { digests: others, counts, rows }
+        added.extend(remaining.flat_map(|(digest, times)| std::iter::repeat_n(digest, times as usize)));
+        added.sort_unstable();
+        let rows = added.len() as u64;
+        let counts = added.chunk_by(|previous, next| previous == next).map(|same| to_u32(same.len())).collect();
+        added.dedup();
+        PendingRows { digests: added, counts, rows }
     }
 
     /// Removes one occurrence of a digest. Returns whether it was present.

@@ -76,10 +76,6 @@ impl Candidates {
         Candidates { nodes: addresses.into_iter().map(node).collect(), current: AtomicUsize::new(0) }
     }
 
-    fn current(&self) -> &Candidate {
-        &self.nodes[self.index()]
-    }
-
     /// Returns the index of the current candidate.
     pub(super) fn index(&self) -> usize {
         self.current.load(Ordering::Relaxed)
@@ -100,11 +96,7 @@ impl Candidates {
     }
 
     pub(super) fn address(&self) -> &str {
-        &self.current().address
-    }
-
-    pub(super) fn node(&self) -> &NodeConnection {
-        &self.current().node
+        &self.nodes[self.index()].address
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {

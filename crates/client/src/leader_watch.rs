@@ -44,12 +44,13 @@ impl Client {
         // Use new connections, because the existing ones may be broken.
         let node =
             |address: &String| NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.key.clone());
-        let (suspect, others) = (node(&silent), addresses.iter().map(node).collect::<Vec<_>>());
-        while !others.is_empty() {
+        let (suspect, other_nodes) = (node(&silent), addresses.iter().map(node).collect::<Vec<_>>());
+        while !other_nodes.is_empty() {
             // A busy node may send no rows for a long time but still responds to probes. So does a former Leader that
             // is finishing its queries.
             if suspect.node_status(PROBE_TIMEOUT).await.is_err()
-                && let Ok((leader, _)) = select_ok(others.iter().map(|other| own_name_if_leader(other).boxed())).await
+                && let Ok((leader, _)) =
+                    select_ok(other_nodes.iter().map(|other| own_name_if_leader(other).boxed())).await
             {
                 self.candidates.advance_from(index);
                 let message = format!("Leader {silent} stopped responding; {leader} is the new Leader");

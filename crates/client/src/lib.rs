@@ -140,7 +140,7 @@ impl Client {
 
     /// Returns the connection to the current node, for making individual calls.
     pub fn node(&self) -> &NodeConnection {
-        self.candidates.node()
+        self.candidates.at(self.candidates.index())
     }
 
     /// Opens a query like [`Client::open`], and retries within its deadline if it is rejected with a retry hint or
@@ -193,10 +193,8 @@ impl Client {
         loop {
             let time_left = spec.time_left.map(|left| left.saturating_sub(search.elapsed()));
             if time_left.is_some_and(|left| left.is_zero()) {
-                return Err(Failure::new(
-                    Reason::Deadline,
-                    "no Leader was found before the query's deadline; run `overlay status`",
-                ));
+                let message = "no Leader was found before the query's deadline; run `overlay status`";
+                return Err(Failure::new(Reason::Deadline, message));
             }
             let index = self.candidates.index();
             match self.open_at(index, QuerySpec { time_left, ..spec.clone() }).await {
