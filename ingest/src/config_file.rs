@@ -83,15 +83,17 @@ impl PathBase {
             .flat_map(|dataset| [&dataset["root"], &dataset["cache"]])
             .filter_map(Value::as_str)
             .map(PathBuf::from);
-        for paths in [states.collect::<Vec<_>>(), data.collect()] {
-            let exists_in =
-                |base: &PathBase| paths.iter().any(|path| path.is_relative() && base.resolve(path).exists());
-            if is_generated || exists_in(&base) {
-                break;
-            }
-            if exists_in(&legacy) {
-                return legacy;
-            }
+        let (states, data): (Vec<_>, Vec<_>) = (states.collect(), data.collect());
+        let exists = |base: &PathBase, paths: &[PathBuf]| {
+            paths.iter().any(|path| path.is_relative() && base.resolve(path).exists())
+        };
+        // A failed start leaves a state directory without replicas, which must not decide the base.
+        let has_replicas =
+            |state: &PathBuf| base.resolve(state).join("copies").read_dir().is_ok_and(|mut dir| dir.next().is_some());
+        let is_legacy =
+            exists(&legacy, &states) && !exists(&base, &states) || exists(&legacy, &data) && !exists(&base, &data);
+        if is_legacy && !is_generated && !states.iter().any(|state| state.is_relative() && has_replicas(state)) {
+            return legacy;
         }
         base
     }

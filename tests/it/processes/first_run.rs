@@ -36,6 +36,7 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     let _stop = StopOnDrop(&sandbox);
     let check = |arguments: &[&str], code, patterns: &[&str]| check_in(&sandbox, "a/b", arguments, code, patterns);
     check(&["status"], 2, &["overlay up"]);
+    check(&["doctor"], 2, &["overlay up"]);
     let stdout = check_in(&sandbox, "", &["up", "--detach"], 0, &[]);
     assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay dataset add"), "{stdout}");
     check(&["up"], 1, &["overlay down"]);
@@ -47,6 +48,7 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     let rows = |arguments: &[&str]| check(arguments, 0, &[]).lines().count() - 1;
     let all = rows(&["query", "--table", "fire"]);
     assert!(all > 0);
+    check(&["query", "--local"], 2, &["omit --local"]);
     assert_eq!((rows(&["query"]), rows(&["get", "--prefix", ""])), (all, all));
     assert_eq!(check(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
     check(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
@@ -99,6 +101,17 @@ fn paths_relative_to_the_working_directory_keep_their_state() {
     check_in(&sandbox, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
     let checked = sandbox.run_expecting(&["config", "check", "configs/old.json"], 0, &[]);
     assert!(checked.contains("warning: paths are resolved against the working directory"), "{checked}");
+}
+
+#[test]
+fn failed_start_does_not_hide_data_relative_to_the_working_directory() {
+    let sandbox = TestSandbox::new("embedded.json");
+    fs::create_dir(sandbox.path("configs")).unwrap();
+    fs::copy(sandbox.path("overlay.json"), sandbox.path("configs/old.json")).unwrap();
+    let up = ["--config", "configs/old.json", "up", "--detach"];
+    sandbox.run_expecting(&up, 1, &["does not exist"]);
+    sandbox.generate();
+    sandbox.run_expecting(&up, 0, &[]);
 }
 
 #[test]
