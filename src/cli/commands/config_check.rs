@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use overlay_core::DateRange;
+
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
@@ -27,6 +29,7 @@ pub fn run(common: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError>
     print!("{}", table.render());
     for (team, settings) in &config.teams {
         match settings.range {
+            Some(DateRange::ALL) => println!("team {team}: all dates, weight {}", settings.weight),
             Some(range) => println!("team {team}: {} to {}, weight {}", range.from, range.to, settings.weight),
             None => println!("team {team}: no date range (accounting only), weight {}", settings.weight),
         }

@@ -72,7 +72,7 @@ fn work(snapshots: &[Metrics]) -> String {
 /// Renders the SQL plan cache and the Parquet footer cache, which serves partitions that do not fit in memory. Hits and
 /// misses are counted since startup.
 fn caches(snapshots: &[Metrics]) -> String {
-    let header = ["id", ">plans", ">hits", ">misses", ">files", ">memory", ">hits", ">misses"];
+    let header = ["id", ">plans", ">hits", ">misses", ">footers", ">memory", ">hits", ">misses"];
     let mut table = TextTable::new(&header);
     for metrics in snapshots {
         table.row(vec![

@@ -195,7 +195,11 @@ pub enum Command {
     /// Print the manual, or write its pages to a directory
     #[command(after_help = "Examples:
   overlay man ~/.local/share/man/man1 && man overlay-query")]
-    Man { folder: Option<PathBuf> },
+    Man {
+        /// The directory for the pages
+        #[arg(value_name = "DIR")]
+        folder: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

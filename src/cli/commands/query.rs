@@ -430,6 +430,10 @@ fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Foot
 
 /// Loads this host's data for `--local`.
 async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQueryEngine, CliError> {
+    if target.config.has_placeholder() {
+        let error = CliError::new(Exit::USAGE, "--local reads the datasets of a configuration file, and there is none");
+        return Err(error.hint("omit --local to query the datasets that were added to the node"));
+    }
     let config = Arc::clone(&target.config);
     let opened = tokio::select! {
         opened = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config)) => opened,

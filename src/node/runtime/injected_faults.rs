@@ -82,12 +82,12 @@ impl Lessons {
         };
     }
 
-    /// Describes the faults, such as `A-B cut, C 200 ms late`. Returns `None` if there are none.
+    /// Describes the faults, such as `A-B cut, C delayed by 200 ms`. Returns `None` if there are none.
     pub fn describe(&self) -> Option<String> {
         let cut = self.cut.iter().map(|(a, b)| format!("{a}-{b} cut"));
         let paused = self.paused.iter().map(|node| format!("{node} paused"));
         let faults: Vec<String> =
-            cut.chain(paused).chain(self.slow.iter().map(|(node, ms)| format!("{node} {ms} ms late"))).collect();
+            cut.chain(paused).chain(self.slow.iter().map(|(node, ms)| format!("{node} delayed by {ms} ms"))).collect();
         (!faults.is_empty()).then(|| faults.join(", "))
     }
 

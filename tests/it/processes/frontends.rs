@@ -4,6 +4,7 @@
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use futures::TryStreamExt;
 use rustix::process::Signal;
+use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use crate::frontend::flight_sql;
@@ -12,8 +13,11 @@ use crate::support::program::TestSandbox;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_killed_mid_result_is_an_error_for_every_client() {
-    let sandbox =
-        tokio::task::spawn_blocking(|| TestSandbox::with_data("one_host.json")).await.expect("the sandbox is created");
+    // F must not be declared down before all requests have started, however slow the machine is.
+    let slow_probes = json!({ "probe_interval_ms": 10_000, "down_after_ms": 60_000 });
+    let create =
+        move || TestSandbox::with_data_and_config("one_host.json", |config| config["membership"] = slow_probes);
+    let sandbox = tokio::task::spawn_blocking(create).await.expect("the sandbox is created");
     let up = sandbox.up(&[]);
     // Any node works: B forwards to the Leader.
     let addresses = [sandbox.address("A"), sandbox.address("B")];

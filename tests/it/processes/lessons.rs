@@ -52,7 +52,7 @@ fn injected_faults_are_reported_and_healed() {
     eventually("C is no longer ready", || (state(&sandbox, "C") != "ready").then_some(()));
     check_complete("C is paused");
     let healed = sandbox.run_expecting(&["heal"], 0, &[]);
-    assert!(healed.contains("removed faults: A-B cut, C paused, E 400 ms late"), "{healed}");
+    assert!(healed.contains("removed faults: A-B cut, C paused, E delayed by 400 ms"), "{healed}");
     sandbox.wait_until_ready();
     assert!(!sandbox.run_expecting(&["peers"], 0, &[]).contains("injected faults"));
 

@@ -139,7 +139,7 @@ fn can_bind(address: &str) -> io::Result<()> {
 /// Checks that the state and log directories are writable, and that they and the caches have free space.
 pub fn disks(config: &Config) -> Vec<Finding> {
     let logs = local_state::project().directory.join(log::LOG_DIR);
-    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("logs", logs.as_path())]
+    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("log directory", logs.as_path())]
         .into_iter()
         .map(|(label, path)| match can_write(path) {
             Ok(()) => with_space(&format!("{label} {} is writable", path.display()), path),

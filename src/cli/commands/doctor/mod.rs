@@ -25,18 +25,17 @@ use std::sync::Arc;
 use super::lessons;
 use crate::cli::arguments::{DoctorArgs, GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::spawn;
 use crate::cli::target::{self, Target};
-use crate::cli::{local_state, spawn};
 use crate::config::{Config, ConfigError};
 use finding::{DoctorReport, Finding};
 
 /// Runs all checks and prints the report.
 pub fn run(common: &GlobalArgs, arguments: &DoctorArgs) -> Result<Exit, CliError> {
     let mut report = DoctorReport::default();
-    // A cluster started without a configuration file uses a generated one.
-    let is_unconfigured = !common.has_config_file() && local_state::configuration().is_some();
     match Config::load(&common.config) {
-        Err(error) if !is_unconfigured => report.add("configuration", config_error_findings(&error)),
+        // Without a file, the checks use the configuration that a node generated, or report that there is none.
+        Err(error) if common.has_config_file() => report.add("configuration", config_error_findings(&error)),
         _ => run_checks(common, &mut report)?,
     }
     if arguments.json {

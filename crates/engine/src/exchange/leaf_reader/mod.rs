@@ -505,9 +505,9 @@ fn no_replica_gap(overview: &dyn Overview, id: &PartitionId) -> Gap {
             let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
                 && (node == snapshot.reader || snapshot.graph.reachable(&snapshot.reader).contains(&node));
             let message = if is_reachable {
-                "is reachable but no longer stores the partition"
+                "the node is reachable but no longer stores the partition"
             } else {
-                "stored the last known replica and is unreachable"
+                "the node with the last known replica is unreachable"
             };
             Gap { node: Some(node), route, code: FailureKind::Unavailable, message: message.into() }
         }
