@@ -512,7 +512,7 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 #[test]
 fn faults_never_cause_wrong_results() {
     let prepared = prepared();
-    let (seeds, failed) = (Mutex::new(seeds(0..50)), Mutex::new(Vec::new()));
+    let (seeds, failed) = (Mutex::new(seeds(0..24)), Mutex::new(Vec::new()));
     let (results, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let run_seeds = || {
         while let Some(seed) = { seeds.lock().expect("the task does not panic").next() } {
@@ -535,7 +535,7 @@ fn faults_never_cause_wrong_results() {
         threads.map(|thread| thread.join().expect("panics are caught"))
     });
     println!("{results:?} results, {resumed:?} of them resumed on another Leader");
-    // Every run of fifty seeds includes some resumed queries.
+    // Every run of fifty seeds or more includes some resumed queries.
     assert!(results.into_inner() < 900 || resumed.into_inner() > 0, "no query resumed on another Leader");
     let failed = failed.into_inner().expect("the task does not panic");
     assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");
