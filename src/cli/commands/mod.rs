@@ -91,10 +91,10 @@ pub enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Manage the key that authenticates nodes and changes
+    /// Manage the cluster key, which authorizes nodes and writes
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Start this machine's nodes, or one node without a configuration
+    /// Start the configured nodes (a single node if none are configured)
     ///
     /// Uses the nearest overlay.json or configs/one_host.json in this directory or its parents. If there is none,
     /// starts a single node that listens on loopback and stores its data in ./.overlay.
