@@ -10,17 +10,15 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, Partitioning, PlanProperties,
-};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::unary_operator::unary_operator;
+use super::unary_operator::{single_partition, unary_operator};
 use crate::aggregation::merge::{Merge, ResultColumn, Total};
 use crate::scan::zone_groups::ZoneGroups;
 
@@ -61,23 +59,9 @@ impl AggregateMergeExec {
         totals: Vec<ResultColumn>,
         schema: SchemaRef,
     ) -> AggregateMergeExec {
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(Arc::clone(&schema)),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Final,
-            Boundedness::Bounded,
-        );
+        let properties = single_partition(&schema, EmissionType::Final);
         let metrics = ExecutionPlanMetricsSet::new();
-        AggregateMergeExec {
-            input,
-            input_kind,
-            keys,
-            extra_keys,
-            totals,
-            schema,
-            properties: Arc::new(properties),
-            metrics,
-        }
+        AggregateMergeExec { input, input_kind, keys, extra_keys, totals, schema, properties, metrics }
     }
 }
 
@@ -162,9 +146,5 @@ impl ExecutionPlan for AggregateMergeExec {
             None => Precision::Absent,
         };
         Ok(Arc::new(Statistics { num_rows: rows, ..Statistics::new_unknown(&self.schema) }))
-    }
-
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
     }
 }

@@ -42,13 +42,7 @@ pub const PUSHDOWN_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::N
 /// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
 /// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let rewritten = plan.transform_down(|plan| {
-        Ok(match pushed_down(&plan)? {
-            Some(merged) => Transformed::yes(merged),
-            None => Transformed::no(plan),
-        })
-    });
-    rewritten.data()
+    plan.transform_down(|plan| Ok(pushed_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
 /// Returns the replacement for `plan` if it is an aggregate that can be pushed down.
@@ -128,10 +122,7 @@ impl<'a> Source<'a> {
     fn over_table(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let replaced = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
             let rewritten = expr.transform(|part| {
-                Ok(match part.downcast_ref::<Column>() {
-                    Some(column) => Transformed::yes(replacement(column)),
-                    None => Transformed::no(part),
-                })
+                Ok(part.downcast_ref::<Column>().map(replacement).map_or(Transformed::no(part), Transformed::yes))
             });
             rewritten.data()
         };

@@ -71,14 +71,10 @@ pub fn leaf_statistics(
     projection: &[usize],
     limit: Option<u64>,
 ) -> Statistics {
-    let unknown = || Statistics {
-        num_rows: Precision::Absent,
-        total_byte_size: Precision::Absent,
-        column_statistics: vec![ColumnStatistics::new_unknown(); projection.len()],
-    };
-    let Some(rows) = rows_expected(partitions, filter, schema) else { return unknown() };
-    let Some(stats) = partitions.iter().map(|partition| partition.stats.as_ref()).collect::<Option<Vec<_>>>() else {
-        return unknown();
+    let stats = partitions.iter().map(|partition| partition.stats.as_ref()).collect::<Option<Vec<_>>>();
+    let (Some(rows), Some(stats)) = (rows_expected(partitions, filter, schema), stats) else {
+        let column_statistics = vec![ColumnStatistics::new_unknown(); projection.len()];
+        return Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics };
     };
     let rows = limit.map_or(rows, |limit| rows.min(limit as f64)).ceil() as usize;
     let is_exact = matches!(filter, LeafFilter::Unfiltered);
@@ -163,13 +159,8 @@ fn selectivity(term: &Term, stats: &PartitionStats, schema: &Schema) -> f64 {
         }
         (Term::Text { any_of, .. }, _) => (any_of.len() as f64 * SITE_SELECTIVITY).min(1.0),
         (Term::Number { low: i64::MIN, high: i64::MAX, .. }, _) => 1.0,
-        (Term::Number { low, high, .. }, _) if field.is_nullable() => {
-            if low == high {
-                EQUALITY_SELECTIVITY
-            } else {
-                RANGE_SELECTIVITY
-            }
-        }
+        (Term::Number { low, high, .. }, _) if field.is_nullable() && low == high => EQUALITY_SELECTIVITY,
+        (Term::Number { .. }, _) if field.is_nullable() => RANGE_SELECTIVITY,
         (Term::Number { low, high, .. }, Some(ColumnStats::Floats(span))) => span_selectivity(*span, *low, *high),
         // Each hour of a day has about the same number of rows.
         (Term::Number { low, high, .. }, Some(ColumnStats::Integers(hours))) => {
@@ -196,14 +187,11 @@ fn column_statistics(schema: &Schema, column: usize, stats: &[&PartitionStats]) 
     let Some(per_partition) = stats.iter().map(|stats| stats.column(column)).collect::<Option<Vec<_>>>() else {
         return unknown;
     };
-    let texts: Option<Vec<&Arc<[String]>>> = per_partition
-        .iter()
-        .map(|column_stats| match column_stats {
-            ColumnStats::Texts(texts) => Some(texts),
-            _ => None,
-        })
-        .collect();
-    if let Some(texts) = texts.filter(|texts| !texts.is_empty()) {
+    let texts = per_partition.iter().map(|column_stats| match column_stats {
+        ColumnStats::Texts(texts) => Some(texts),
+        _ => None,
+    });
+    if let Some(texts) = texts.collect::<Option<Vec<_>>>().filter(|texts| !texts.is_empty()) {
         let distinct: BTreeSet<&String> = texts.iter().flat_map(|texts| texts.iter()).collect();
         return ColumnStatistics { distinct_count: Precision::Inexact(distinct.len()), ..unknown };
     }

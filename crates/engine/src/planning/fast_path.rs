@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ToDFSchema};
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
@@ -76,10 +76,8 @@ impl FastPathPlanner {
     pub fn new(tables: &[String], schema: &SchemaRef) -> Result<FastPathPlanner> {
         let statements = |table: &String| {
             let parse = |columns: &str| sql_policy::parse(&format!("SELECT {columns} FROM {table}"), schema).ok();
-            TableStatements {
-                all: parse("*"),
-                counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect(),
-            }
+            let counts = ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect();
+            TableStatements { all: parse("*"), counts }
         };
         Ok(FastPathPlanner {
             schema: Arc::clone(schema),
@@ -101,16 +99,11 @@ impl FastPathPlanner {
         let mut rest = statement.clone();
         let select = select_of(&mut rest)?;
         let condition = select.selection.take();
-        let matched = DatasetId::enumerate(&self.tables)
-            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &rest)?)));
-        let (dataset, selection) = matched?;
-        let condition = match condition {
-            None => None,
-            Some(expr) => {
-                let named = ast::ExprWithAlias { expr, alias: None };
-                Some(state.create_logical_expr_from_sql_expr(named, &self.df_schema).ok()?)
-            }
-        };
+        let (dataset, selection) = DatasetId::enumerate(&self.tables)
+            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &rest)?)))?;
+        let to_logical =
+            |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &self.df_schema);
+        let condition = condition.map(to_logical).transpose().ok()?;
         Some(FastPathQuery { dataset, selection, condition })
     }
 
@@ -160,11 +153,8 @@ impl FastPathPlanner {
         if columns.is_empty() {
             columns.extend(0..self.schema.fields().len());
         }
-        Some(FastPathQuery {
-            dataset,
-            selection: FastPathSelection::Columns(columns),
-            condition: filter_expr(filter, partitions, zone).ok()?,
-        })
+        let condition = filter_expr(filter, partitions, zone).ok()?;
+        Some(FastPathQuery { dataset, selection: FastPathSelection::Columns(columns), condition })
     }
 
     /// Builds the physical plan. No request is sent yet.
@@ -197,8 +187,7 @@ impl FastPathPlanner {
         if projection.len() < columns.len() {
             return None;
         }
-        let may_match =
-            |partition: &&PinnedPartition| partition.stats.as_ref().is_none_or(|stats| conjunction.may_match(stats));
+        let may_match = |partition: &&PinnedPartition| partition.may_match(&conjunction);
         let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
         let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
@@ -210,10 +199,8 @@ impl FastPathPlanner {
             stage: None,
             scan_path: context.scan_path,
         };
-        context.sink.record_unassigned_days(
-            scan.leaf,
-            table.unassigned.iter().filter(may_match).map(|day| day.id.date).collect(),
-        );
+        let unassigned_days = table.unassigned.iter().filter(may_match).map(|day| day.id.date).collect();
+        context.sink.record_unassigned_days(scan.leaf, unassigned_days);
         let partitions = remaining.into_iter().cloned().collect();
         let spec = LeafSpec { scan: Arc::new(scan), dataset: query.dataset, partitions, schema, limit };
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
@@ -240,15 +227,13 @@ impl FastPathPlanner {
     /// types.
     fn to_physical(&self, condition: &Expr, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
         // Simplification folds constants, so accept only expressions that are cheap to evaluate.
-        let mut is_plain = true;
-        let walk = condition.apply(|expr| {
-            is_plain &= matches!(
+        let is_plain = |expr: &Expr| {
+            matches!(
                 expr,
                 Expr::Column(_) | Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_)
-            );
-            Ok(if is_plain { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-        });
-        if !is_plain || walk.is_err() {
+            )
+        };
+        if condition.exists(|expr| Ok(!is_plain(expr))).ok()? {
             return None;
         }
         let context = SimplifyContext::builder()

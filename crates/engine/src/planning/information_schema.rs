@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::catalog::{MemorySchemaProvider, SchemaProvider};
 use datafusion::datasource::MemTable;
 use datafusion::error::Result;
@@ -80,14 +80,12 @@ fn table(rows: RecordBatch) -> Result<Arc<MemTable>> {
     Ok(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?))
 }
 
-fn string_array<'a>(string_array: impl Iterator<Item = &'a str>) -> ArrayRef {
-    Arc::new(StringArray::from(string_array.collect::<Vec<_>>()))
+fn string_array<'a>(strings: impl Iterator<Item = &'a str>) -> ArrayRef {
+    Arc::new(StringArray::from(strings.collect::<Vec<_>>()))
 }
 
 fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
-    let fields = columns.iter().map(|(name, column)| Field::new(*name, column.data_type().clone(), false));
-    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    Ok(RecordBatch::try_new(schema, columns.into_iter().map(|(_, column)| column).collect())?)
+    Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, false)))?)
 }
 
 fn tables_batch(tables: &[String]) -> Result<RecordBatch> {

@@ -11,12 +11,12 @@ use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use overlay_cluster::routing::assignment::{FailedPaths, Order};
@@ -27,6 +27,7 @@ use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId};
 
 use super::estimate::{LeafFilter, leaf_statistics};
+use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext, Reader};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
@@ -57,24 +58,10 @@ impl OverlayScanExec {
         predicate: Option<Arc<dyn PhysicalExpr>>,
         pruned: Vec<PartitionId>,
     ) -> OverlayScanExec {
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(Arc::clone(&spec.schema)),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Incremental,
-            Boundedness::Bounded,
-        );
+        let properties = single_partition(&spec.schema, EmissionType::Incremental);
         let metrics = ExecutionPlanMetricsSet::new();
-        let (properties, statistics) = (Arc::new(properties), OnceLock::new());
-        OverlayScanExec {
-            context,
-            spec,
-            predicate,
-            pruned,
-            properties,
-            statistics,
-            no_pushdown_reason: OnceLock::new(),
-            metrics,
-        }
+        let (statistics, no_pushdown_reason) = (OnceLock::new(), OnceLock::new());
+        OverlayScanExec { context, spec, predicate, pruned, properties, statistics, no_pushdown_reason, metrics }
     }
 
     /// Returns the rows in the encoding in which they arrived, for a plan that consists only of this leaf. With
@@ -183,10 +170,8 @@ impl OverlayScanExec {
         }
         let describe = |work: &NodeWork| {
             let NodeWork { node, cpu, rows_scanned, bytes_scanned, bytes_sent, .. } = work;
-            format!(
-                "{node}: {}, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent",
-                plural(rows_scanned, "row")
-            )
+            let rows = plural(rows_scanned, "row");
+            format!("{node}: {rows}, {bytes_scanned} bytes in {cpu:.1?}, {bytes_sent} bytes sent")
         };
         work.iter().map(describe).collect()
     }
@@ -276,10 +261,7 @@ impl ExecutionPlan for OverlayScanExec {
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        match &self.predicate {
-            Some(predicate) => f(predicate),
-            None => Ok(TreeNodeRecursion::Continue),
-        }
+        self.predicate.as_ref().map_or(Ok(TreeNodeRecursion::Continue), f)
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -317,9 +299,5 @@ impl ExecutionPlan for OverlayScanExec {
 
     fn supports_limit_pushdown(&self) -> bool {
         false
-    }
-
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.spec.schema)
     }
 }

@@ -33,6 +33,7 @@ pub mod leaf;
 pub mod output_types;
 pub mod parameter_types;
 pub mod plan_cache;
+mod plan_search;
 pub mod query_plan;
 pub mod query_tables;
 pub mod range_filter;

@@ -21,6 +21,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableSource, Volatility};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
+use super::plan_search::{any_expr, any_node};
 use super::query_tables::{QueryTable, QueryTables, reads_observations};
 use crate::storage::cache_metrics::{CacheMetrics, Lookups};
 
@@ -109,7 +110,7 @@ impl PlanCache {
         while plans.len() >= PLANS_MAX || total_bytes(&plans) + bytes > PLANS_BYTES_MAX {
             plans.pop_front();
         }
-        plans.push_back(CachedPlan { key: key, plan, bytes });
+        plans.push_back(CachedPlan { key, plan, bytes });
     }
 
     /// Returns the cache's usage metrics and approximate size in bytes.
@@ -162,12 +163,9 @@ fn bind_tables(
 
 /// Returns whether every scan reads an observation table, which can be rebound by name.
 fn reads_only_observations(plan: &LogicalPlan) -> bool {
-    let mut only = true;
-    let walk = plan.apply_with_subqueries(|node| {
-        only &= !matches!(node, LogicalPlan::TableScan(scan) if !reads_observations(scan));
-        Ok(if only { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-    });
-    walk.is_ok() && only
+    let reads_other =
+        |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::TableScan(scan) if !reads_observations(scan)));
+    !any_node(plan, reads_other).unwrap_or(true)
 }
 
 /// Returns whether the result of an unoptimized plan depends only on the data.
@@ -179,16 +177,6 @@ pub fn is_repeatable(plan: &LogicalPlan) -> bool {
 
 /// Returns whether every scalar function in `plan` is immutable.
 fn is_immutable(plan: &LogicalPlan) -> bool {
-    let mut immutable = true;
-    let walk = plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
-                if let Expr::ScalarFunction(function) = expr {
-                    immutable &= function.func.signature().volatility == Volatility::Immutable;
-                }
-                Ok(if immutable { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-            })
-        })
-    });
-    walk.is_ok() && immutable
+    let may_vary = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
+    !any_node(plan, |node| any_expr(node, may_vary)).unwrap_or(true)
 }

@@ -4,38 +4,31 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Int64Array, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{TryStreamExt, stream};
 
-use super::unary_operator::unary_operator;
+use super::unary_operator::{single_partition, unary_operator};
 
 /// Counts the rows of a single-partition input.
 #[derive(Debug)]
 pub struct RowCountExec {
     input: Arc<dyn ExecutionPlan>,
-    schema: SchemaRef,
     properties: Arc<PlanProperties>,
 }
 
 impl RowCountExec {
     pub fn new(input: Arc<dyn ExecutionPlan>) -> RowCountExec {
         let schema = Arc::new(Schema::new(vec![Field::new("count(*)", DataType::Int64, false)]));
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(Arc::clone(&schema)),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Final,
-            Boundedness::Bounded,
-        );
-        RowCountExec { input, schema, properties: Arc::new(properties) }
+        RowCountExec { input, properties: single_partition(&schema, EmissionType::Final) }
     }
 }
 
@@ -50,21 +43,17 @@ impl ExecutionPlan for RowCountExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;
-        let schema = Arc::clone(&self.schema);
+        let schema = self.schema();
         let counted = stream::once(async move {
             let rows = input.try_fold(0u64, |rows, batch| async move { Ok(rows + batch.num_rows() as u64) }).await?;
             // No table has more than 2^63 rows.
             let rows = Int64Array::from(vec![i64::try_from(rows).unwrap_or(i64::MAX)]);
             Ok(RecordBatch::try_new(schema, vec![Arc::new(rows)])?)
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), counted)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), counted)))
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        Ok(Arc::new(Statistics::new_unknown(&self.schema)))
-    }
-
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
+        Ok(Arc::new(Statistics::new_unknown(&self.schema())))
     }
 }

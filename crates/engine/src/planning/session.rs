@@ -12,7 +12,7 @@ use datafusion::catalog::{
     SchemaProvider, TableProvider,
 };
 use datafusion::common::Column;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::datasource::ViewTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
@@ -42,6 +42,7 @@ use super::fast_path::FastPathPlanner;
 use super::output_types::{in_time_zone, with_integer_fields};
 use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
+use super::plan_search::any_node;
 use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
 use super::query_tables::{QueryTable, QueryTables};
 use super::range_filter::filter_expr;
@@ -254,12 +255,8 @@ impl Engine {
         let recognized = match (query, statement) {
             (QueryKind::Range(filter), _) => {
                 let dataset = dataset_of(filter, &context.tables).ok()?;
-                self.fast_path.recognize_range(
-                    dataset,
-                    filter,
-                    &dataset.get_in(&context.tables)?.partitions,
-                    time_zone,
-                )?
+                let partitions = &dataset.get_in(&context.tables)?.partitions;
+                self.fast_path.recognize_range(dataset, filter, partitions, time_zone)?
             }
             (QueryKind::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &self.state)?,
         };
@@ -275,21 +272,15 @@ impl Engine {
         statement: Option<Statement>,
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
-        let Some(mut statement) = statement else {
-            return self.plan_catching_panics(context, query, None, StringRepresentation::Dictionary, selection).await;
+        // Runs the planner and converts a panic into an error for this query.
+        let attempt = |statement: Option<Statement>, representation: StringRepresentation| {
+            let planning = AssertUnwindSafe(self.plan_once(context, query, statement, representation, selection));
+            let panicked = || PlanError::Failed("internal error in the planner; try rewriting the statement".into());
+            planning.catch_unwind().map(move |planned| planned.unwrap_or_else(|_| Err(panicked())))
         };
-        if !sql_policy::query_of(&mut statement)
-            .is_some_and(|statement| cast_labels::groups_by_value_and_cast(statement))
-        {
-            let first = self
-                .plan_catching_panics(
-                    context,
-                    query,
-                    Some(statement.clone()),
-                    StringRepresentation::Dictionary,
-                    selection,
-                )
-                .await;
+        let Some(mut statement) = statement else { return attempt(None, StringRepresentation::Dictionary).await };
+        if !sql_policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
+            let first = attempt(Some(statement.clone()), StringRepresentation::Dictionary).await;
             if first.is_ok() || matches!(first, Err(PlanError::Rejected(_))) {
                 return first;
             }
@@ -298,21 +289,7 @@ impl Engine {
             cast_labels::label(statement);
         }
         // An error from this attempt does not mention internal dictionary types.
-        self.plan_catching_panics(context, query, Some(statement), StringRepresentation::Plain, selection).await
-    }
-
-    /// Runs the planner and converts a panic into an error for this query.
-    async fn plan_catching_panics(
-        &self,
-        context: &Arc<QueryContext>,
-        query: &QueryKind,
-        statement: Option<Statement>,
-        representation: StringRepresentation,
-        selection: RowSelection,
-    ) -> Result<PhysicalPlan, PlanError> {
-        let planning = AssertUnwindSafe(self.plan_once(context, query, statement, representation, selection));
-        let panicked = |_| Err(PlanError::Failed("internal error in the planner; try rewriting the statement".into()));
-        planning.catch_unwind().await.unwrap_or_else(panicked)
+        attempt(Some(statement), StringRepresentation::Plain).await
     }
 
     async fn plan_once(
@@ -476,10 +453,10 @@ fn plan_range(
     if !filter.columns.is_empty() {
         for (index, name) in filter.columns.iter().enumerate() {
             if schema.index_of(name).is_err() {
-                return Err(PlanError::Invalid(format!(
-                    "column {name:?} does not exist; available columns are {}",
-                    column_names(&schema)
-                )));
+                let available =
+                    schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(", ");
+                let message = format!("column {name:?} does not exist; available columns are {available}");
+                return Err(PlanError::Invalid(message));
             }
             if filter.columns[..index].contains(name) {
                 return Err(PlanError::Invalid(format!("column {name:?} specified more than once")));
@@ -534,14 +511,13 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     // name.
     options.optimizer.enable_topk_aggregation = false;
     let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
-    let rules = rules.flat_map(|rule| {
-        let custom_rules = (rule.name() == "join_selection").then(|| {
-            [
-                physical_rule("fewer_claims", plan_properties::optimize),
-                physical_rule("hash_windows", hash_window::optimize),
-            ]
-        });
-        std::iter::once(rule).chain(custom_rules.into_iter().flatten())
+    let rules = rules.flat_map(|rule| match rule.name() {
+        "join_selection" => vec![
+            rule,
+            physical_rule("fewer_claims", plan_properties::optimize),
+            physical_rule("hash_windows", hash_window::optimize),
+        ],
+        _ => vec![rule],
     });
     let mut state = SessionStateBuilder::new()
         .with_config(config)
@@ -586,12 +562,7 @@ fn with_allowed_functions(state: &SessionState) -> TaskContext {
 }
 
 fn has_window(plan: &LogicalPlan) -> bool {
-    let mut found = false;
-    let walked = plan.apply_with_subqueries(|node| {
-        found |= matches!(node, LogicalPlan::Window(_));
-        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    found || walked.is_err()
+    any_node(plan, |node| Ok(matches!(node, LogicalPlan::Window(_)))).unwrap_or(true)
 }
 
 fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
@@ -614,10 +585,6 @@ fn with_limit(logical: LogicalPlan, limit: Option<u64>) -> Result<LogicalPlan> {
         }
         _ => Ok(logical),
     }
-}
-
-fn column_names(schema: &SchemaRef) -> String {
-    schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(", ")
 }
 
 /// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.

@@ -9,7 +9,7 @@ use datafusion::error::DataFusionError;
 use datafusion::functions_window::all_default_window_functions;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::suggestion::{closest, suggestion};
 
@@ -18,6 +18,7 @@ use crate::planning::allow_list;
 use crate::planning::information_schema::DESCRIPTIONS;
 use crate::planning::sql::column_scope::untagged;
 use crate::planning::sql::table_functions;
+use crate::planning::sql_rejection::SqlRejection;
 
 /// The maximum number of characters quoted from a line. A statement may be one very long line.
 const EXCERPT_CHARS_MAX: usize = 100;
@@ -55,10 +56,9 @@ impl StatementError {
                     }
                     SchemaError::AmbiguousReference { field } if !shows_internals(&field.name) => {
                         let name = &field.name;
-                        return error_at(
-                            format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias"),
-                            name,
-                        );
+                        let message =
+                            format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias");
+                        return error_at(message, name);
                     }
                     SchemaError::DuplicateQualifiedField { qualifier, .. } => {
                         let name = qualifier.table();
@@ -85,10 +85,8 @@ impl StatementError {
             return error_at(message.to_owned(), between(text, "Function '", "'").unwrap_or_default());
         }
         if let Some(name) = between(text, "table function '", "' not found") {
-            return error_at(
-                format!("table function {name} does not exist; {}", suggestion(name, &table_functions::NAMES)),
-                name,
-            );
+            let hint = suggestion(name, &table_functions::NAMES);
+            return error_at(format!("table function {name} does not exist; {hint}"), name);
         }
         if let Some(name) = between(text, &format!("table '{CATALOG}."), "' not found") {
             let schemas = [SCHEMA, DESCRIPTIONS].into_iter();
@@ -100,10 +98,8 @@ impl StatementError {
         if let Some(name) = between(text, "Invalid function '", "'") {
             let window_functions = all_default_window_functions();
             if name == nowcast::NAME || window_functions.iter().any(|function| function.name() == name) {
-                return error_at(
-                    format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)"),
-                    name,
-                );
+                let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
+                return error_at(message, name);
             }
             if let Some((_, alternative)) = ALTERNATIVES.iter().find(|(names, _)| names.contains(&name)) {
                 return error_at(format!("function {name} does not exist; {alternative}"), name);
@@ -127,9 +123,7 @@ impl StatementError {
 
     /// Returns the message, followed by an excerpt of `sql` that marks the offending token.
     pub fn with_excerpt(&self, sql: &str) -> String {
-        let Ok(tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location() else {
-            return self.message.clone();
-        };
+        let tokens = tokenize(sql).unwrap_or_default();
         let offending = tokens.iter().find(|token| match &token.token {
             _ if self.token.is_empty() => false,
             Token::Word(word) => word.value.eq_ignore_ascii_case(&self.token),
@@ -258,11 +252,8 @@ fn shows_internals(text: &str) -> bool {
     ];
     // A typed constant such as `Int64(1)`, or one enum variant inside another.
     let is_variant = |word: &str| word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
-    let is_type = |word: &str| {
-        ["Timestamp", "Time", "Duration", "Interval", "Decimal", "Dictionary", "List"]
-            .iter()
-            .any(|name| word.starts_with(name))
-    };
+    let types = ["Timestamp", "Time", "Duration", "Interval", "Decimal", "Dictionary", "List"];
+    let is_type = |word: &str| types.iter().any(|name| word.starts_with(name));
     let mut called =
         text.match_indices('(').filter_map(|(at, _)| text[..at].rsplit(|c: char| !c.is_alphanumeric()).next());
     MARKERS.iter().any(|sign| text.contains(sign)) || called.any(|word| is_variant(word) && !is_type(word))
@@ -271,11 +262,8 @@ fn shows_internals(text: &str) -> bool {
 /// Returns the error message for a table that is not in `tables`. A dataset that was modified on both sides of a
 /// network split is listed as `name@NODE`.
 pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
-    let sides: Vec<&str> = tables
-        .iter()
-        .filter(|table| table.split_once('@').is_some_and(|(dataset, _)| dataset == name))
-        .copied()
-        .collect();
+    let is_version = |table: &&str| table.split_once('@').is_some_and(|(dataset, _)| dataset == name);
+    let sides: Vec<&str> = tables.iter().copied().filter(is_version).collect();
     if sides.is_empty() {
         return format!("table \"{name}\" does not exist; {}", suggestion(name, tables));
     }
@@ -326,6 +314,12 @@ fn marked_excerpt(sql: &str, line: u64, column: u64, width: u64) -> String {
         line.chars().skip(skipped).take(EXCERPT_CHARS_MAX).map(|c| if c == '\t' { ' ' } else { c }).collect();
     let width = usize::try_from(width).unwrap_or(1).clamp(1, EXCERPT_CHARS_MAX - EXCERPT_CHARS_BEFORE);
     format!("\n  {excerpt}\n  {}{}", " ".repeat(before - skipped), "^".repeat(width))
+}
+
+/// Splits a statement into tokens with their positions.
+pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlRejection> {
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
+    tokens.map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))
 }
 
 #[cfg(test)]

@@ -10,12 +10,11 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 use overlay_columnar::text::values::as_intervals;
 
-use super::sql_error::mark_position;
+use super::sql_error::tokenize;
 use super::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 
 /// The highest parameter number. Each parameter counts as an operator, so this equals the operator limit.
@@ -83,9 +82,7 @@ fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    let tokens = Tokenizer::new(&GenericDialect {}, sql)
-        .tokenize_with_location()
-        .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
+    let tokens = tokenize(sql)?;
     let (mut uses, mut unnumbered) = (Vec::new(), 0);
     let mut spans = Spans::new(sql);
     let mut before: Option<&TokenWithSpan> = None;
@@ -168,8 +165,9 @@ impl Spans<'_> {
 /// Formats the first value of a column as a SQL literal.
 fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
     let unsupported = || SqlRejection::ParameterType(values.data_type().to_string());
+    let cast_to = |data_type: &DataType| cast(values, data_type).map_err(|_| unsupported());
     if let DataType::Dictionary(_, value_type) = values.data_type() {
-        return literal(&cast(values, value_type).map_err(|_| unsupported())?);
+        return literal(&cast_to(value_type)?);
     }
     if values.data_type().is_nested() {
         return Err(SqlRejection::ParameterList(values.data_type().to_string()));
@@ -190,7 +188,7 @@ fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
         data_type if data_type.is_integer() => number(display(values)?),
         DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..) => number(display(values)?),
         data_type if data_type.is_floating() => {
-            let values = cast(values, &DataType::Float64).map_err(|_| unsupported())?;
+            let values = cast_to(&DataType::Float64)?;
             match values.as_primitive::<Float64Type>().value(0) {
                 // Debug formatting keeps the decimal point, so the literal stays a float.
                 finite if finite.is_finite() => number(format!("{finite:?}")),
@@ -198,18 +196,18 @@ fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
             }
         }
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
-            let text = cast(values, &DataType::Utf8).map_err(|_| unsupported())?;
+            let text = cast_to(&DataType::Utf8)?;
             format!("'{}'", text.as_string::<i32>().value(0).replace('\'', "''"))
         }
         DataType::Date32 => format!("DATE '{}'", display(values)?),
         DataType::Date64 => {
-            format!("DATE '{}'", display(&cast(values, &DataType::Date32).map_err(|_| unsupported())?)?)
+            format!("DATE '{}'", display(&cast_to(&DataType::Date32)?)?)
         }
         DataType::Time32(_) | DataType::Time64(_) => format!("TIME '{}'", display(values)?),
         DataType::Timestamp(_, None) => format!("TIMESTAMP '{}'", display(values)?),
         // Dropping the time zone yields the time in UTC.
         DataType::Timestamp(unit, Some(_)) => {
-            let values = cast(values, &DataType::Timestamp(*unit, None)).map_err(|_| unsupported())?;
+            let values = cast_to(&DataType::Timestamp(*unit, None))?;
             format!("TIMESTAMPTZ '{}+00:00'", display(&values)?)
         }
         DataType::Interval(_) | DataType::Duration(_) => {

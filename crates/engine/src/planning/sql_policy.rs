@@ -19,11 +19,12 @@ use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::Token;
 
 use crate::planning::sql::aggregate_order::COLLECTING;
+use crate::planning::sql::session_time::literal_str;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
-use crate::planning::sql_error::{mark_position, syntax_error_message};
+use crate::planning::sql_error::{syntax_error_message, tokenize};
 use crate::planning::sql_rejection::{
     COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection,
 };
@@ -36,52 +37,9 @@ const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
 const STACK_BYTES: usize = 512 << 10;
 
 /// Keywords that do not count as operators, because they cannot nest without a counted keyword or a parenthesis.
-const PLAIN_KEYWORDS: [Keyword; 44] = [
-    Keyword::SELECT,
-    Keyword::FROM,
-    Keyword::WHERE,
-    Keyword::AS,
-    Keyword::ON,
-    Keyword::USING,
-    Keyword::GROUP,
-    Keyword::ORDER,
-    Keyword::BY,
-    Keyword::HAVING,
-    Keyword::LIMIT,
-    Keyword::OFFSET,
-    Keyword::ASC,
-    Keyword::DESC,
-    Keyword::NULLS,
-    Keyword::FIRST,
-    Keyword::LAST,
-    Keyword::THEN,
-    Keyword::ELSE,
-    Keyword::END,
-    Keyword::NULL,
-    Keyword::TRUE,
-    Keyword::FALSE,
-    Keyword::OVER,
-    Keyword::PARTITION,
-    Keyword::ROWS,
-    Keyword::RANGE,
-    Keyword::PRECEDING,
-    Keyword::FOLLOWING,
-    Keyword::UNBOUNDED,
-    Keyword::CURRENT,
-    Keyword::ROW,
-    Keyword::INNER,
-    Keyword::LEFT,
-    Keyword::RIGHT,
-    Keyword::FULL,
-    Keyword::OUTER,
-    Keyword::COUNT,
-    Keyword::SUM,
-    Keyword::AVG,
-    Keyword::MIN,
-    Keyword::MAX,
-    Keyword::PARAMETER,
-    Keyword::CATEGORY,
-];
+const PLAIN_KEYWORDS: &str = "SELECT FROM WHERE AS ON USING GROUP ORDER BY HAVING LIMIT OFFSET ASC DESC NULLS \
+    FIRST LAST THEN ELSE END NULL TRUE FALSE OVER PARTITION ROWS RANGE PRECEDING FOLLOWING UNBOUNDED CURRENT ROW \
+    INNER LEFT RIGHT FULL OUTER COUNT SUM AVG MIN MAX PARAMETER CATEGORY";
 
 /// Parses the single query in `sql` and rewrites the syntax that the parser or planner would misinterpret.
 ///
@@ -98,9 +56,7 @@ pub fn parse(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
 fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
     let dialect = GenericDialect {};
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
-        let mut tokens = Tokenizer::new(&dialect, sql)
-            .tokenize_with_location()
-            .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
+        let mut tokens = tokenize(sql)?;
         unsupported::check_tokens(&tokens)?;
         pivot_tokens::rewrite(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
@@ -143,13 +99,9 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
 
 /// Enforces the nesting and operator limits. Returns an upper bound on the parser's recursion depth.
 fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
-    let dialect = GenericDialect {};
-    let tokens = Tokenizer::new(&dialect, sql)
-        .tokenize()
-        .map_err(|error| SqlRejection::Syntax(mark_position(&error.to_string(), sql)))?;
     let (mut operators, mut depth) = (0usize, 0usize);
-    for token in &tokens {
-        match token {
+    for token in tokenize(sql)? {
+        match token.token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 depth += 1;
                 if depth > SQL_NESTING_MAX {
@@ -161,7 +113,7 @@ fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
             Token::Word(word)
                 if word.keyword != Keyword::NoKeyword
                     && word.quote_style.is_none()
-                    && !PLAIN_KEYWORDS.contains(&word.keyword) =>
+                    && !PLAIN_KEYWORDS.split(' ').any(|plain| word.value.eq_ignore_ascii_case(plain)) =>
             {
                 operators += 1;
             }
@@ -181,12 +133,10 @@ fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
 fn check_statement(statement: &Statement) -> Result<(), SqlRejection> {
     match statement {
         Statement::Statement(statement) => match statement.as_ref() {
-            ast::Statement::Query(query) => {
-                if query.with.as_ref().is_some_and(|with| with.recursive) {
-                    return Err(SqlRejection::Recursive);
-                }
-                Ok(())
+            ast::Statement::Query(query) if query.with.as_ref().is_some_and(|with| with.recursive) => {
+                Err(SqlRejection::Recursive)
             }
+            ast::Statement::Query(_) => Ok(()),
             other => Err(SqlRejection::NotAQuery(first_word(&other.to_string()))),
         },
         Statement::Explain(explain) => check_statement(&explain.statement),
@@ -277,13 +227,6 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
                 _ => None,
             }
         }
-        _ => None,
-    }
-}
-
-fn literal_str(expr: &Expr) -> Option<&str> {
-    match expr {
-        Expr::Literal(value, _) => value.try_as_str().flatten(),
         _ => None,
     }
 }

@@ -52,13 +52,7 @@ pub fn with_views(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// Casts the output columns of the final plan back to dictionaries where `expected` has them.
 pub fn with_dictionaries(plan: Arc<dyn ExecutionPlan>, expected: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
     let actual = plan.schema();
-    let types = || {
-        actual
-            .fields()
-            .iter()
-            .zip(expected.fields())
-            .map(|(actual, expected)| (actual.data_type(), expected.data_type()))
-    };
+    let types = || data_types(&actual).zip(data_types(expected));
     let is_decoded = |(actual, expected): (&DataType, &DataType)| actual != expected && is_string_dictionary(expected);
     if !types().any(is_decoded) {
         return Ok(plan);
@@ -143,11 +137,11 @@ fn unaliased(mut expr: &Expr) -> &Expr {
 }
 
 fn has_types(plan: &LogicalPlan, expected: &Schema) -> bool {
-    plan.schema()
-        .fields()
-        .iter()
-        .map(|field| field.data_type())
-        .eq(expected.fields().iter().map(|field| field.data_type()))
+    data_types(plan.schema().as_arrow()).eq(data_types(expected))
+}
+
+fn data_types(schema: &Schema) -> impl Iterator<Item = &DataType> {
+    schema.fields().iter().map(|field| field.data_type())
 }
 
 /// Casts the columns to the types in `expected`. Returns `None` if their names are ambiguous.

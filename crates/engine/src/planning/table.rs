@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ToDFSchema};
 use datafusion::error::Result;
 use datafusion::execution::context::ExecutionProps;
@@ -51,14 +51,8 @@ impl OverlayTable {
     ) -> Result<OverlayTable> {
         let schema = Arc::clone(&context.relay.schema);
         let df_schema = Arc::clone(&schema).to_dfschema()?;
-        Ok(OverlayTable {
-            context: Arc::clone(context),
-            dataset,
-            pinned: pinned.clone(),
-            schema,
-            df_schema,
-            leaves: Arc::clone(leaves),
-        })
+        let (context, leaves) = (Arc::clone(context), Arc::clone(leaves));
+        Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, leaves })
     }
 
     /// Returns the partitions that the query has pinned.
@@ -68,9 +62,8 @@ impl OverlayTable {
 
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     fn is_pushable(&self, filter: &Expr) -> bool {
-        let mut row_wise = !filter.is_volatile();
-        let walk = filter.apply(|expr| {
-            row_wise &= !matches!(
+        let needs_more_than_row = |expr: &Expr| {
+            matches!(
                 expr,
                 Expr::ScalarSubquery(_)
                     | Expr::InSubquery(_)
@@ -81,10 +74,10 @@ impl OverlayTable {
                     | Expr::ScalarVariable(..)
                     | Expr::AggregateFunction(_)
                     | Expr::WindowFunction(_)
-            );
-            Ok(if row_wise { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-        });
-        row_wise && walk.is_ok() && self.is_serializable(filter)
+            )
+        };
+        let is_row_wise = !filter.is_volatile() && !filter.exists(|expr| Ok(needs_more_than_row(expr))).unwrap_or(true);
+        is_row_wise && self.is_serializable(filter)
     }
 
     fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
@@ -98,9 +91,7 @@ impl OverlayTable {
     }
 
     fn is_serializable(&self, filter: &Expr) -> bool {
-        let Ok(physical) = self.to_physical(filter) else {
-            return false;
-        };
+        let Ok(physical) = self.to_physical(filter) else { return false };
         wire_predicate::encode(&physical)
             .and_then(|bytes| wire_predicate::decode(&bytes, &self.context.relay.functions, &self.schema))
             .is_ok()
@@ -129,9 +120,7 @@ impl OverlayTable {
         let Some(predicate) = predicate else { return (all.cloned().collect(), Vec::new()) };
         let ranges = RangePredicate::from_expr(predicate, &self.schema);
         if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
-            return all
-                .cloned()
-                .partition(|partition| partition.stats.as_ref().is_none_or(|stats| ranges.may_match(stats)));
+            return all.cloned().partition(|partition| partition.may_match(&ranges));
         }
         let partitions = all.clone().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &self.schema, partitions };
@@ -155,13 +144,8 @@ impl TableProvider for OverlayTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(filters
-            .iter()
-            .map(|filter| match self.is_pushable(filter) {
-                true => TableProviderFilterPushDown::Exact,
-                false => TableProviderFilterPushDown::Unsupported,
-            })
-            .collect())
+        use TableProviderFilterPushDown::{Exact, Unsupported};
+        Ok(filters.iter().map(|filter| if self.is_pushable(filter) { Exact } else { Unsupported }).collect())
     }
 
     async fn scan(
@@ -190,13 +174,8 @@ impl TableProvider for OverlayTable {
             scan_path: self.context.scan_path,
         };
         let leaf = scan.leaf;
-        let spec = LeafSpec {
-            scan: Arc::new(scan),
-            dataset: self.dataset,
-            partitions,
-            schema,
-            limit: limit.map(|limit| limit as u64),
-        };
+        let limit = limit.map(|limit| limit as u64);
+        let spec = LeafSpec { scan: Arc::new(scan), dataset: self.dataset, partitions, schema, limit };
         if !self.pinned.unassigned.is_empty() {
             let (missing, _) = self.prune(&self.pinned.unassigned, conjunction_opt(filters).as_ref());
             self.context.sink.record_unassigned_days(leaf, missing.iter().map(|partition| partition.id.date).collect());

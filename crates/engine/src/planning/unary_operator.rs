@@ -1,5 +1,18 @@
 //! Methods that all physical operators with one input share.
 
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::{Partitioning, PlanProperties};
+
+/// Returns the properties of an operator with one finite, unordered output partition.
+pub(super) fn single_partition(schema: &SchemaRef, emission: EmissionType) -> Arc<PlanProperties> {
+    let equivalences = EquivalenceProperties::new(Arc::clone(schema));
+    Arc::new(PlanProperties::new(equivalences, Partitioning::UnknownPartitioning(1), emission, Boundedness::Bounded))
+}
+
 /// Implements the structural methods of `ExecutionPlan` for a struct with the fields `input` and `properties`.
 ///
 /// `$rebuild` returns a copy of `$this` with another input. The operator exposes no expressions to the optimizer.

@@ -21,6 +21,7 @@ use crate::exchange::coverage::{CoverageSink, Gap};
 use crate::exchange::scan_relay::ScanRelay;
 use crate::exchange::zone_deduplication::Violation;
 use crate::message::{NodeInstance, ScanPath, ZoneScan};
+use crate::range_predicate::RangePredicate;
 
 /// A partition of the manifest that a query is pinned to.
 #[derive(Debug, Clone)]
@@ -28,6 +29,13 @@ pub struct PinnedPartition {
     pub id: PartitionId,
     /// The statistics, or `None` if they have not been computed yet.
     pub stats: Option<PartitionStats>,
+}
+
+impl PinnedPartition {
+    /// Returns `false` if the statistics prove that no row satisfies `predicate`.
+    pub fn may_match(&self, predicate: &RangePredicate) -> bool {
+        self.stats.as_ref().is_none_or(|stats| predicate.may_match(stats))
+    }
 }
 
 /// The snapshot of a table that a query is pinned to. Cheap to clone.

@@ -61,11 +61,8 @@ pub fn match_distinct_key(expr: Expr, columns: &DFSchema) -> Result<Transformed<
     let Some(value) = params.args.first().filter(|_| applies) else {
         return Ok(Transformed::no(Expr::AggregateFunction(call)));
     };
-    if params
-        .order_by
-        .iter()
-        .any(|key| without_string_casts(&key.expr, columns) != without_string_casts(value, columns))
-    {
+    let uncast = without_string_casts(value, columns);
+    if params.order_by.iter().any(|key| without_string_casts(&key.expr, columns) != uncast) {
         return plan_err!("in an aggregate with DISTINCT, ORDER BY expressions must appear in the argument list");
     }
     params.order_by.truncate(1);

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field};
+use arrow::datatypes::Field;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, Result, ScalarValue, plan_err};
 use datafusion::functions_aggregate::first_last::last_value_udaf;
@@ -25,6 +25,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::column_scope::ASOF_MARKER;
 use super::{join_using, subqueries};
+use crate::functions::datetime::signatures::is_string;
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Turns `ASOF` into the keyword `GLOBAL`, and `GLOBAL` into an ordinary word. Spellings and positions do not change.
@@ -207,13 +208,6 @@ impl AsofCondition {
                      others to WHERE"
             ),
         }
-    }
-}
-
-fn is_string(data_type: &DataType) -> bool {
-    match data_type {
-        DataType::Dictionary(_, values) => values.is_string(),
-        other => other.is_string(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::Schema;
-use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins};
 use overlay_core::api::request::SCHEMA;
 
 /// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
@@ -56,11 +56,7 @@ impl<'a> NamedQueries<'a> {
 
     /// Returns the columns of all tables that `select` reads, or `None` if the syntax does not determine them.
     pub fn columns_of_tables(&self, select: &Select) -> Option<Vec<Ident>> {
-        let tables = select
-            .from
-            .iter()
-            .flat_map(|from| std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)));
-        let columns: Option<Vec<_>> = tables.map(|table| self.columns(table)).collect();
+        let columns: Option<Vec<_>> = select.from.iter().flat_map(tables_of).map(|table| self.columns(table)).collect();
         columns.map(|columns| columns.concat())
     }
 
@@ -95,22 +91,23 @@ impl<'a> NamedQueries<'a> {
             }
             _ => return None,
         };
-        let columns: Option<Vec<_>> = select
-            .projection
-            .iter()
-            .map(|item| match item {
-                SelectItem::ExprWithAlias { alias, .. } => {
-                    Some(vec![Ident { value: untagged(&alias.value).to_owned(), ..alias.clone() }])
-                }
-                SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some(vec![name.clone()]),
-                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => {
-                    Some(names.last().cloned().into_iter().collect())
-                }
-                SelectItem::UnnamedExpr(_) => Some(Vec::new()),
-                SelectItem::Wildcard(options) if options.opt_rename.is_none() => self.columns_of_tables(select),
-                _ => None,
-            })
-            .collect();
-        columns.map(|columns| columns.concat())
+        let columns = select.projection.iter().map(|item| match item {
+            SelectItem::ExprWithAlias { alias, .. } => {
+                Some(vec![Ident { value: untagged(&alias.value).to_owned(), ..alias.clone() }])
+            }
+            SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some(vec![name.clone()]),
+            SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => {
+                Some(names.last().cloned().into_iter().collect())
+            }
+            SelectItem::UnnamedExpr(_) => Some(Vec::new()),
+            SelectItem::Wildcard(options) if options.opt_rename.is_none() => self.columns_of_tables(select),
+            _ => None,
+        });
+        Some(columns.collect::<Option<Vec<_>>>()?.concat())
     }
+}
+
+/// Returns the first table of a `FROM` item, followed by the tables joined to it.
+pub fn tables_of(from: &TableWithJoins) -> impl Iterator<Item = &TableFactor> {
+    std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation))
 }

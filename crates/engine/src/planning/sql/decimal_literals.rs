@@ -42,21 +42,14 @@ pub fn rewrite(expr: &mut Expr) {
         return;
     }
     let scale = left.scale.max(right.scale);
-    let computed = match op {
-        BinaryOperator::Plus => {
-            left.units_at(scale).checked_add(right.units_at(scale)).map(|units| Decimal { units, scale })
-        }
-        BinaryOperator::Minus => {
-            left.units_at(scale).checked_sub(right.units_at(scale)).map(|units| Decimal { units, scale })
-        }
-        BinaryOperator::Multiply => {
-            let units = left.units.checked_mul(right.units);
-            units.map(|units| Decimal { units, scale: left.scale + right.scale })
-        }
-        _ => None,
+    let (units, scale) = match op {
+        BinaryOperator::Plus => (left.units_at(scale).checked_add(right.units_at(scale)), scale),
+        BinaryOperator::Minus => (left.units_at(scale).checked_sub(right.units_at(scale)), scale),
+        BinaryOperator::Multiply => (left.units.checked_mul(right.units), left.scale + right.scale),
+        _ => return,
     };
-    if let Some(computed) = computed.filter(|computed| computed.scale <= SCALE_MAX) {
-        *expr = computed.literal();
+    if let Some(units) = units.filter(|_| scale <= SCALE_MAX) {
+        *expr = Decimal { units, scale }.literal();
     }
 }
 

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{Distinct, DistinctOn, Expr, LogicalPlan, LogicalP
 use datafusion::sql::sqlparser::ast;
 
 use super::output_names::first_select;
+use super::session_time::literal_str;
 
 /// The prefix of a string that encodes a position in the select list. A plain number would be ambiguous, because an
 /// alias can resolve to one.
@@ -72,7 +73,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Distinct(Distinct::On(distinct)) = plan else { return Ok(Transformed::no(plan)) };
     let DistinctOn { mut on_expr, select_expr, input, schema, .. } = distinct;
     let directions = on_expr.pop();
-    let directions = directions.as_ref().and_then(string);
+    let directions = directions.as_ref().and_then(literal_str);
     let Some((directions, key_count)) = directions.and_then(|all| Some((all, on_expr.len().checked_sub(all.len())?)))
     else {
         return plan_err!("DISTINCT ON is not supported with unnest or generate_series; call them in a subquery");
@@ -83,7 +84,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let selected = values.len();
     let mut indices = Vec::new();
     for expr in on_expr {
-        let expr = match string(&expr).and_then(|text| text.strip_prefix(POSITION)) {
+        let expr = match literal_str(&expr).and_then(|text| text.strip_prefix(POSITION)) {
             Some(position) => (position.parse::<usize>().ok())
                 .and_then(|position| values[..selected].get(position.checked_sub(1)?).cloned())
                 .ok_or_else(|| plan_datafusion_err!("position {position} is not in the select list"))?,
@@ -129,8 +130,4 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         Expr::Column(Column::from_name(name)).alias_qualified(table.cloned(), field.name())
     });
     Ok(Transformed::yes(plan.project(outputs)?.build()?))
-}
-
-fn string(expr: &Expr) -> Option<&str> {
-    expr.as_literal()?.try_as_str()?
 }

@@ -17,10 +17,7 @@ const COPIES_MAX: u64 = 20_000;
 
 /// Rejects a statement whose expansion exceeds a limit.
 pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    match statement.visit(&mut ExpansionCounter::default()) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(rejection) => Err(rejection),
-    }
+    statement.visit(&mut ExpansionCounter::default()).break_value().map_or(Ok(()), Err)
 }
 
 #[derive(Default)]

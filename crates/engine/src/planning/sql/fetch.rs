@@ -11,10 +11,8 @@ pub fn rewrite(query: &mut Query) -> Result<(), SqlRejection> {
         return Err(SqlRejection::unsupported("FETCH ... WITH TIES", "use QUALIFY rank() OVER (ORDER BY ...) <= n"));
     }
     if percent {
-        return Err(SqlRejection::unsupported(
-            "FETCH ... PERCENT",
-            "use QUALIFY cume_dist() OVER (ORDER BY ...) <= 0.1",
-        ));
+        let alternative = "use QUALIFY cume_dist() OVER (ORDER BY ...) <= 0.1";
+        return Err(SqlRejection::unsupported("FETCH ... PERCENT", alternative));
     }
     let no_limit = LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() };
     let LimitClause::LimitOffset { limit: limit @ None, .. } = query.limit_clause.get_or_insert(no_limit) else {

@@ -19,10 +19,7 @@ use crate::planning::sql_rejection::SqlRejection;
 
 /// Rejects a statement that contains an ignored clause.
 pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    match statement.visit(&mut IgnoredClauseFinder) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(clause) => Err(SqlRejection::IgnoredClause(clause)),
-    }
+    statement.visit(&mut IgnoredClauseFinder).break_value().map(SqlRejection::IgnoredClause).map_or(Ok(()), Err)
 }
 
 struct IgnoredClauseFinder;
@@ -185,9 +182,7 @@ impl Visitor for IgnoredClauseFinder {
             || over.is_some()
             || !within_group.is_empty();
         // The planner honors these clauses only for aggregate and window functions.
-        first_present(&[(
-            has_aggregate_clause && is_scalar_function(name),
-            "DISTINCT, ORDER BY, FILTER or OVER on a scalar function",
-        )])
+        let is_ignored = has_aggregate_clause && is_scalar_function(name);
+        first_present(&[(is_ignored, "DISTINCT, ORDER BY, FILTER or OVER on a scalar function")])
     }
 }

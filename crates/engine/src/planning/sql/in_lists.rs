@@ -15,17 +15,14 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     if list.iter().all(is_non_null_constant) {
         return Ok(Transformed::no(Expr::InList(InList { expr, list, negated })));
     }
-    let (values, others): (Vec<Expr>, Vec<Expr>) = list.into_iter().partition(is_non_null_constant);
+    let (values, non_constants): (Vec<Expr>, Vec<Expr>) = list.into_iter().partition(is_non_null_constant);
     let in_values = (!values.is_empty()).then(|| Expr::InList(InList { expr: expr.clone(), list: values, negated }));
-    let compared = others.into_iter().map(|other| match (is_null(&other), negated) {
+    let compared = non_constants.into_iter().map(|other| match (is_null(&other), negated) {
         (true, _) => lit(ScalarValue::Boolean(None)),
         (false, true) => expr.as_ref().clone().not_eq(other),
         (false, false) => expr.as_ref().clone().eq(other),
     });
-    let all = in_values
-        .into_iter()
-        .chain(compared)
-        .reduce(|combined, next| if negated { combined.and(next) } else { combined.or(next) });
+    let all = in_values.into_iter().chain(compared).reduce(if negated { Expr::and } else { Expr::or });
     // The parser rejects empty lists.
     Ok(Transformed::yes(all.unwrap_or_else(|| lit(negated))))
 }

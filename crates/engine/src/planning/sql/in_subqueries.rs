@@ -57,14 +57,10 @@ pub fn alias_cast_output(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> 
 
 /// Rewrites `NOT (x IN (…))` as `x NOT IN (…)`.
 fn push_down_not(condition: Expr) -> Expr {
-    match condition {
-        Expr::Not(inner) => match *inner {
-            Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-                Expr::InSubquery(InSubquery { expr, subquery, negated: !negated })
-            }
-            other => Expr::Not(Box::new(other)),
-        },
-        other => other,
+    let Expr::Not(inner) = condition else { return condition };
+    match *inner {
+        Expr::InSubquery(test) => Expr::InSubquery(InSubquery { negated: !test.negated, ..test }),
+        other => Expr::Not(Box::new(other)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::expr::{AggregateFunctionParams, Sort, WindowFunctionParams};
+use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, cast, lit};
 
@@ -21,55 +21,36 @@ const COMPARING: [&str; 3] = ["nullif", "greatest", "least"];
 const COMPARING_AGGREGATES: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
 /// Normalizes the intervals that `expr` compares.
-pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let mut normalizer = IntervalNormalizer { columns, is_changed: false };
-    let expr = match expr {
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if op.supports_propagation() => Expr::BinaryExpr(BinaryExpr {
-            left: normalizer.normalize_boxed(*left),
-            op,
-            right: normalizer.normalize_boxed(*right),
-        }),
-        Expr::Between(mut between) => {
-            between.expr = normalizer.normalize_boxed(*between.expr);
-            between.low = normalizer.normalize_boxed(*between.low);
-            between.high = normalizer.normalize_boxed(*between.high);
-            Expr::Between(between)
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    let mut compared: Vec<&mut Expr> = Vec::new();
+    match &mut expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if op.supports_propagation() => {
+            compared.extend([left.as_mut(), right.as_mut()])
         }
-        Expr::InList(mut list) => {
-            list.expr = normalizer.normalize_boxed(*list.expr);
-            list.list = normalizer.normalize_all(list.list);
-            Expr::InList(list)
+        Expr::Between(between) => compared.extend([&mut *between.expr, &mut *between.low, &mut *between.high]),
+        Expr::InList(list) => compared.extend(std::iter::once(&mut *list.expr).chain(&mut list.list)),
+        Expr::Case(case) if case.expr.is_some() => {
+            compared.extend(case.expr.as_deref_mut());
+            compared.extend(case.when_then_expr.iter_mut().map(|(when, _)| when.as_mut()));
         }
-        Expr::Case(mut case) if case.expr.is_some() => {
-            case.expr = case.expr.map(|expr| normalizer.normalize_boxed(*expr));
-            case.when_then_expr =
-                case.when_then_expr.into_iter().map(|(when, then)| (normalizer.normalize_boxed(*when), then)).collect();
-            Expr::Case(case)
-        }
-        Expr::ScalarFunction(mut call) if COMPARING.contains(&call.name()) => {
-            call.args = normalizer.normalize_all(call.args);
-            Expr::ScalarFunction(call)
-        }
-        Expr::AggregateFunction(mut call) => {
-            let AggregateFunctionParams { args, distinct, order_by, .. } = &mut call.params;
-            if *distinct || COMPARING_AGGREGATES.contains(&call.func.name()) {
-                *args = normalizer.normalize_all(std::mem::take(args));
+        Expr::ScalarFunction(call) if COMPARING.contains(&call.name()) => compared.extend(&mut call.args),
+        Expr::AggregateFunction(call) => {
+            if call.params.distinct || COMPARING_AGGREGATES.contains(&call.func.name()) {
+                compared.extend(&mut call.params.args);
             }
-            *order_by = normalizer.normalize_sort_keys(std::mem::take(order_by));
-            Expr::AggregateFunction(call)
+            compared.extend(call.params.order_by.iter_mut().map(|key| &mut key.expr));
         }
-        Expr::WindowFunction(mut call) => {
+        Expr::WindowFunction(call) => {
             let WindowFunctionParams { args, partition_by, order_by, distinct, .. } = &mut call.params;
             if *distinct || COMPARING_AGGREGATES.contains(&call.fun.name()) {
-                *args = normalizer.normalize_all(std::mem::take(args));
+                compared.extend(args);
             }
-            *partition_by = normalizer.normalize_all(std::mem::take(partition_by));
-            *order_by = normalizer.normalize_sort_keys(std::mem::take(order_by));
-            Expr::WindowFunction(call)
+            compared.extend(partition_by.iter_mut().chain(order_by.iter_mut().map(|key| &mut key.expr)));
         }
-        other => return Ok(Transformed::no(other)),
-    };
-    Ok(Transformed::new_transformed(expr, normalizer.is_changed))
+        _ => {}
+    }
+    let is_changed = normalize(compared, columns);
+    Ok(Transformed::new_transformed(expr, is_changed))
 }
 
 /// Converts window sort keys to 64-bit integers. DataFusion does not support RANGE frames over intervals, and computes
@@ -90,85 +71,51 @@ pub fn rewrite_windows(expr: Expr, columns: &DFSchema) -> Result<Transformed<Exp
 }
 
 /// Normalizes intervals in the keys of ORDER BY, GROUP BY, DISTINCT and joins.
-pub fn rewrite_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    match plan {
-        LogicalPlan::Sort(mut sort) => {
-            let mut normalizer = IntervalNormalizer { columns: sort.input.schema(), is_changed: false };
-            sort.expr = normalizer.normalize_sort_keys(sort.expr);
-            let is_changed = normalizer.is_changed;
-            Ok(Transformed::new_transformed(LogicalPlan::Sort(sort), is_changed))
-        }
-        LogicalPlan::Aggregate(mut aggregate) => {
-            let mut normalizer = IntervalNormalizer { columns: aggregate.input.schema(), is_changed: false };
-            aggregate.group_expr = normalizer.normalize_outputs(aggregate.group_expr);
-            match normalizer.is_changed {
-                true => LogicalPlan::Aggregate(aggregate).recompute_schema().map(Transformed::yes),
-                false => Ok(Transformed::no(LogicalPlan::Aggregate(aggregate))),
+pub fn rewrite_keys(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let is_changed = match &mut plan {
+        LogicalPlan::Sort(sort) => normalize(sort.expr.iter_mut().map(|key| &mut key.expr), sort.input.schema()),
+        LogicalPlan::Aggregate(aggregate) => {
+            if normalize_outputs(&mut aggregate.group_expr, aggregate.input.schema()) {
+                return plan.recompute_schema().map(Transformed::yes);
             }
+            false
         }
         LogicalPlan::Distinct(Distinct::All(input)) => {
-            let mut normalizer = IntervalNormalizer { columns: input.schema(), is_changed: false };
-            let columns =
-                normalizer.normalize_outputs(input.schema().columns().into_iter().map(Expr::Column).collect());
-            if !normalizer.is_changed {
-                return Ok(Transformed::no(LogicalPlan::Distinct(Distinct::All(input))));
+            let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let is_changed = normalize_outputs(&mut columns, input.schema());
+            if is_changed {
+                *input = Arc::new(LogicalPlanBuilder::from(Arc::clone(input)).project(columns)?.build()?);
             }
-            let input = LogicalPlanBuilder::from(input).project(columns)?.build()?;
-            Ok(Transformed::yes(LogicalPlan::Distinct(Distinct::All(Arc::new(input)))))
+            is_changed
         }
-        LogicalPlan::Join(mut join) => {
-            let mut is_changed = false;
-            let mut normalize_key = |key: Expr, side: &LogicalPlan| {
-                let mut normalizer = IntervalNormalizer { columns: side.schema(), is_changed: false };
-                let key = normalizer.normalize(key);
-                is_changed |= normalizer.is_changed;
-                key
-            };
-            let keys = std::mem::take(&mut join.on).into_iter();
-            join.on = keys
-                .map(|(left, right)| (normalize_key(left, &join.left), normalize_key(right, &join.right)))
-                .collect();
-            Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
+        LogicalPlan::Join(join) => {
+            let (left, right): (Vec<_>, Vec<_>) = join.on.iter_mut().map(|(left, right)| (left, right)).unzip();
+            normalize(left, join.left.schema()) | normalize(right, join.right.schema())
         }
-        other => Ok(Transformed::no(other)),
-    }
+        _ => false,
+    };
+    Ok(Transformed::new_transformed(plan, is_changed))
 }
 
-/// Normalizes interval expressions and records whether any changed.
-struct IntervalNormalizer<'a> {
-    columns: &'a DFSchema,
-    is_changed: bool,
+/// Converts each interval among `exprs` to its canonical form, and returns whether any changed.
+fn normalize<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchema) -> bool {
+    let mut is_changed = false;
+    for expr in exprs {
+        if matches!(expr.get_type(columns), Ok(DataType::Interval(_))) && !Canonical::Days.is_applied_to(expr) {
+            *expr = Canonical::Days.wrap(std::mem::take(expr));
+            is_changed = true;
+        }
+    }
+    is_changed
 }
 
-impl IntervalNormalizer<'_> {
-    fn normalize(&mut self, expr: Expr) -> Expr {
-        let is_interval = expr.get_type(self.columns).is_ok_and(|data_type| matches!(data_type, DataType::Interval(_)));
-        if !is_interval || Canonical::Days.is_applied_to(&expr) {
-            return expr;
-        }
-        self.is_changed = true;
-        Canonical::Days.wrap(expr)
+/// Like [`normalize`], but preserves the names of the expressions, which are output columns.
+fn normalize_outputs(exprs: &mut [Expr], columns: &DFSchema) -> bool {
+    let mut is_changed = false;
+    for expr in exprs {
+        let name = NamePreserver::new_for_projection().save(expr);
+        is_changed |= normalize([&mut *expr], columns);
+        *expr = name.restore(std::mem::take(expr));
     }
-
-    fn normalize_boxed(&mut self, expr: Expr) -> Box<Expr> {
-        Box::new(self.normalize(expr))
-    }
-
-    fn normalize_all(&mut self, exprs: Vec<Expr>) -> Vec<Expr> {
-        exprs.into_iter().map(|expr| self.normalize(expr)).collect()
-    }
-
-    fn normalize_sort_keys(&mut self, normalize_sort_keys: Vec<Sort>) -> Vec<Sort> {
-        normalize_sort_keys.into_iter().map(|key| Sort { expr: self.normalize(key.expr), ..key }).collect()
-    }
-
-    /// Normalizes output expressions, preserving their names.
-    fn normalize_outputs(&mut self, exprs: Vec<Expr>) -> Vec<Expr> {
-        let preserver = NamePreserver::new_for_projection();
-        let name = |expr: Expr| {
-            let name = preserver.save(&expr);
-            name.restore(self.normalize(expr))
-        };
-        exprs.into_iter().map(name).collect()
-    }
+    is_changed
 }

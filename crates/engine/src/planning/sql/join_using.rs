@@ -22,8 +22,9 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
-use super::column_scope::{ASOF_MARKER, NamedQueries, normalized, table_name};
+use super::column_scope::{ASOF_MARKER, NamedQueries, normalized, table_name, tables_of};
 use super::function_call::call;
+use super::subqueries::binary;
 use crate::functions::datetime::signatures::common_type;
 use crate::planning::sql_rejection::SqlRejection;
 
@@ -76,10 +77,8 @@ fn rewrite_selects(body: &mut SetExpr, ctes: &NamedQueries<'_>) -> Result<(), Sq
 /// Rewrites one SELECT and returns its merged columns.
 fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRejection> {
     if select.from.iter().any(prefers_right_side) && expand_wildcard(select).is_none() {
-        return Err(SqlRejection::unsupported(
-            "SELECT * with this LEFT JOIN ... USING or NATURAL LEFT JOIN",
-            "list the columns",
-        ));
+        let feature = "SELECT * with this LEFT JOIN ... USING or NATURAL LEFT JOIN";
+        return Err(SqlRejection::unsupported(feature, "list the columns"));
     }
     let has_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
     let mut shared = Vec::new();
@@ -100,10 +99,10 @@ fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<Us
 fn prefers_right_side(from: &TableWithJoins) -> bool {
     use JoinConstraint::{Natural, Using};
     use JoinOperator::{Left, LeftOuter};
-    let tables = std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation));
+
     let mut operators = from.joins.iter().map(|join| &join.join_operator);
     operators.any(|join| matches!(join, Left(Using(_) | Natural) | LeftOuter(Using(_) | Natural)))
-        && !tables.filter_map(table_name).map(|name| normalized(&name)).is_sorted()
+        && !tables_of(from).filter_map(table_name).map(|name| normalized(&name)).is_sorted()
 }
 
 /// Rewrites `*` to `a.*, b.* EXCLUDE (columns of USING)`, which has the left side's columns. Returns `None` and changes
@@ -129,15 +128,10 @@ pub fn expand_wildcard(select: &mut Select) -> Option<()> {
         for join in
             from.joins.iter().filter(|join| table_name(&join.relation).is_none_or(|name| name.value != ASOF_MARKER))
         {
-            let (Join(constraint)
-            | Inner(constraint)
-            | Left(constraint)
-            | LeftOuter(constraint)
-            | CrossJoin(constraint)) = &join.join_operator
-            else {
+            let (Join(on) | Inner(on) | Left(on) | LeftOuter(on) | CrossJoin(on)) = &join.join_operator else {
                 return None;
             };
-            wildcards.push(match constraint {
+            wildcards.push(match on {
                 JoinConstraint::Using(shared) => wildcard(&join.relation, shared)?,
                 JoinConstraint::On(_) | JoinConstraint::None => wildcard(&join.relation, &[])?,
                 JoinConstraint::Natural => return None,
@@ -236,8 +230,7 @@ fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
                 _ if is_right || is_full || reused.is_some() => return Err(rejection()),
                 _ => continue,
             };
-            let (left_operand, right_operand) = (Box::new(left.clone()), Box::new(right.clone()));
-            conditions.push(Expr::BinaryOp { left: left_operand, op: BinaryOperator::Eq, right: right_operand });
+            conditions.push(binary(left.clone(), BinaryOperator::Eq, right.clone()));
             let value = match (is_right, is_full) {
                 (true, _) => in_common_type(right, left),
                 (_, true) => call("coalesce", vec![left, right]),
@@ -249,8 +242,7 @@ fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
         if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
             *op = BinaryOperator::GtEq;
         }
-        let both =
-            |left, right| Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) };
+        let both = |left, right| binary(left, BinaryOperator::And, right);
         if let (Some(_), false, Some(condition)) = (reused, keeps_using, conditions.into_iter().reduce(both)) {
             *constraint = JoinConstraint::On(condition);
         }
@@ -262,8 +254,7 @@ fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
 const SHARED_WITH: &str = "shared with";
 
 fn in_common_type(value: Expr, partner: Expr) -> Expr {
-    let op = BinaryOperator::Custom(SHARED_WITH.to_owned());
-    Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(value), op, right: Box::new(partner) }))
+    Expr::Nested(Box::new(binary(value, BinaryOperator::Custom(SHARED_WITH.to_owned()), partner)))
 }
 
 /// Plans a merged column. A date that is joined with a timestamp, or either of them with an instant, is promoted to
@@ -285,14 +276,9 @@ impl ExprPlanner for SharedColumns {
 }
 
 fn constraint(join: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+    use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
     match join {
-        JoinOperator::Join(constraint)
-        | JoinOperator::Inner(constraint)
-        | JoinOperator::Left(constraint)
-        | JoinOperator::LeftOuter(constraint)
-        | JoinOperator::Right(constraint)
-        | JoinOperator::RightOuter(constraint)
-        | JoinOperator::FullOuter(constraint) => Some(constraint),
+        Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on) | FullOuter(on) => Some(on),
         _ => None,
     }
 }

@@ -83,10 +83,7 @@ impl Windows {
     }
 
     fn inline(&self, node: &mut impl VisitMut) -> Result<(), SqlRejection> {
-        match node.visit(&mut WindowInliner(self)) {
-            ControlFlow::Continue(()) => Ok(()),
-            ControlFlow::Break(rejection) => Err(rejection),
-        }
+        node.visit(&mut WindowInliner(self)).break_value().map_or(Ok(()), Err)
     }
 }
 

@@ -105,10 +105,8 @@ impl AggregateUDFImpl for ExactPercentile {
             let values = (0..lists.len()).map(|group| percentile_of(&lists.value(group), fraction));
             Ok(cast(&values.collect::<Result<Float64Array>>()?, &data_type)?)
         };
-        Ok(Box::new(FinalizedGroupsAccumulator {
-            inner: self.0.create_groups_accumulator(args)?,
-            finalize: Arc::new(finalize),
-        }))
+        let inner = self.0.create_groups_accumulator(args)?;
+        Ok(Box::new(FinalizedGroupsAccumulator { inner, finalize: Arc::new(finalize) }))
     }
 
     /// Requires no sorted input, so that one query can have percentiles of several columns.

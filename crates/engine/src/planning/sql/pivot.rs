@@ -14,6 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::column_scope::normalized;
 use super::output_names::default_name;
+use super::subqueries::binary;
 use super::{pivot_tokens, subqueries};
 use crate::planning::allow_list;
 use crate::planning::sql_rejection::{PIVOT_BYTES_MAX, SqlRejection};
@@ -100,10 +101,8 @@ impl PivotExpansion {
             return Err(SqlRejection::PivotTooLarge);
         }
         if !has_aggregate {
-            return Err(SqlRejection::unsupported(
-                "PIVOT without an aggregate",
-                "use an aggregate such as max(x) or count(*)",
-            ));
+            let alternative = "use an aggregate such as max(x) or count(*)";
+            return Err(SqlRejection::unsupported("PIVOT without an aggregate", alternative));
         }
         Ok(expr)
     }
@@ -154,10 +153,6 @@ fn value_name(value: &Expr) -> String {
         _ => None,
     };
     string.unwrap_or_else(|| value.to_string())
-}
-
-fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Collects column names, and stops at a subquery.

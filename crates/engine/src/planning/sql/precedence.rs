@@ -15,6 +15,7 @@ use std::vec::IntoIter;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 
 use super::function_call::call;
+use super::subqueries::binary;
 
 type OperatorChain = Peekable<IntoIter<(BinaryOperator, Expr)>>;
 
@@ -65,8 +66,10 @@ fn climb(mut left: Expr, rest: &mut OperatorChain, min_precedence: u8) -> Expr {
         }
         left = match op {
             // Compute in floating point, because a power of integers may be a fraction.
-            BinaryOperator::BitwiseXor => call("power", vec![product(float_one(), left), right]),
-            op => Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) },
+            BinaryOperator::BitwiseXor => {
+                call("power", vec![binary(float_one(), BinaryOperator::Multiply, left), right])
+            }
+            op => binary(left, op, right),
         };
     }
     left
@@ -74,10 +77,6 @@ fn climb(mut left: Expr, rest: &mut OperatorChain, min_precedence: u8) -> Expr {
 
 fn float_one() -> Expr {
     Expr::value(Value::Number("1e0".to_owned(), false))
-}
-
-fn product(left: Expr, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::Multiply, right: Box::new(right) }
 }
 
 fn is_connective(operator: &BinaryOperator) -> bool {
@@ -118,11 +117,9 @@ fn flatten_conditions(expr: Expr, chain: &mut Chain) {
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => {
             flatten_around(*expr, chain, |expr| Expr::UnaryOp { op: UnaryOperator::Not, expr });
         }
-        Expr::IsDistinctFrom(left, right) => {
-            flatten_around(*right, chain, |right| Expr::IsDistinctFrom(left, right));
-        }
+        Expr::IsDistinctFrom(left, right) => flatten_around(*right, chain, |right| Expr::IsDistinctFrom(left, right)),
         Expr::IsNotDistinctFrom(left, right) => {
-            flatten_around(*right, chain, |right| Expr::IsNotDistinctFrom(left, right));
+            flatten_around(*right, chain, |right| Expr::IsNotDistinctFrom(left, right))
         }
         operand => chain.operands.push(operand),
     }
@@ -144,22 +141,15 @@ fn take(expr: &mut Expr) -> Expr {
 
 /// Returns whether the chain contains `^`, or mixes `||` with arithmetic.
 fn has_misparsed_terms(expr: &Expr) -> bool {
-    fn visit(expr: &Expr, has_concat: &mut bool, has_arithmetic: &mut bool, has_power: &mut bool) {
-        if let Expr::BinaryOp { left, op, right } = expr
-            && is_term(op)
-        {
-            match op {
-                BinaryOperator::StringConcat => *has_concat = true,
-                BinaryOperator::BitwiseXor => *has_power = true,
-                _ => *has_arithmetic = true,
-            }
-            visit(left, has_concat, has_arithmetic, has_power);
-            visit(right, has_concat, has_arithmetic, has_power);
-        }
-    }
-    let (mut has_concat, mut has_arithmetic, mut has_power) = (false, false, false);
-    visit(expr, &mut has_concat, &mut has_arithmetic, &mut has_power);
-    has_power || (has_concat && has_arithmetic)
+    let has_concat = has_term(expr, |op| *op == BinaryOperator::StringConcat);
+    has_term(expr, |op| *op == BinaryOperator::BitwiseXor)
+        || (has_concat && has_term(expr, |op| *op != BinaryOperator::StringConcat))
+}
+
+/// Returns whether `test` holds for any operator in a chain of terms.
+fn has_term(expr: &Expr, test: fn(&BinaryOperator) -> bool) -> bool {
+    let Expr::BinaryOp { left, op, right } = expr else { return false };
+    is_term(op) && (test(op) || has_term(left, test) || has_term(right, test))
 }
 
 fn flatten_terms(expr: Expr, chain: &mut Chain) {

@@ -58,12 +58,8 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
         }
         return Ok(());
     }
-    let list = elements(right).ok_or_else(|| {
-        SqlRejection::unsupported(
-            "this operand of ANY or ALL",
-            "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension",
-        )
-    })?;
+    let alternative = "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension";
+    let list = elements(right).ok_or_else(|| SqlRejection::unsupported("this operand of ANY or ALL", alternative))?;
     if is_membership && !list.is_empty() {
         *expr = ast::Expr::InList { expr: left, list, negated };
         return Ok(());

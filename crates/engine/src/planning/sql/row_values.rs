@@ -5,6 +5,8 @@
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator};
 
+use crate::planning::sql::subqueries::binary;
+
 /// Expands a row comparison. Other expressions are left unchanged.
 pub fn rewrite(expr: &mut Expr) {
     let expanded = match expr {
@@ -36,21 +38,13 @@ fn row_equality(columns: &[Expr], values: &Expr) -> Option<Expr> {
     if values.len() != columns.len() {
         return None;
     }
-    let equal = |(column, value): (&Expr, &Expr)| Expr::BinaryOp {
-        left: Box::new(column.clone()),
-        op: BinaryOperator::Eq,
-        right: Box::new(value.clone()),
-    };
+    let equal = |(column, value): (&Expr, &Expr)| binary(column.clone(), BinaryOperator::Eq, value.clone());
     join(columns.iter().zip(values).map(equal).collect(), BinaryOperator::And)
 }
 
 /// Combines the conditions with `op`, in parentheses.
 fn join(conditions: Vec<Expr>, op: BinaryOperator) -> Option<Expr> {
-    let joined = conditions.into_iter().reduce(|left, right| Expr::BinaryOp {
-        left: Box::new(left),
-        op: op.clone(),
-        right: Box::new(right),
-    });
+    let joined = conditions.into_iter().reduce(|left, right| binary(left, op.clone(), right));
     joined.map(|joined| Expr::Nested(Box::new(joined)))
 }
 

@@ -26,8 +26,9 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Sort(mut sort) => {
             let mut is_changed = false;
-            for key in &mut sort.expr {
-                is_changed |= hide(&mut key.expr, &sort.input);
+            for key in sort.expr.iter_mut().filter(|key| is_running(&key.expr, &sort.input)) {
+                key.expr = opaque(std::mem::take(&mut key.expr), []);
+                is_changed = true;
             }
             Ok(Transformed::new_transformed(LogicalPlan::Sort(sort), is_changed))
         }
@@ -79,15 +80,6 @@ fn function(expr: &mut Expr) -> Option<&mut WindowFunction> {
 fn keys(function: &mut WindowFunction) -> impl Iterator<Item = &mut Expr> {
     let params = &mut function.params;
     params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr))
-}
-
-/// Makes a key opaque if it derives from a window function. Returns whether it did.
-fn hide(key: &mut Expr, input: &Arc<LogicalPlan>) -> bool {
-    let is_running = is_running(key, input);
-    if is_running {
-        *key = opaque(std::mem::take(key), []);
-    }
-    is_running
 }
 
 fn is_running(key: &Expr, input: &Arc<LogicalPlan>) -> bool {

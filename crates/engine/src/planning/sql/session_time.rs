@@ -47,10 +47,7 @@ pub fn rewrite(expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transfo
 
 /// Returns the value of a string literal.
 pub fn literal_str(expr: &Expr) -> Option<&str> {
-    match expr {
-        Expr::Literal(value, _) => value.try_as_str().flatten(),
-        _ => None,
-    }
+    expr.as_literal()?.try_as_str()?
 }
 
 struct SessionTime<'a> {

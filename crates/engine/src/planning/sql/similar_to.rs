@@ -13,13 +13,8 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
     let Expr::Value(value) = pattern.as_ref() else { return Err(SqlRejection::PatternNotConstant) };
     let escape = match escape_char.as_ref().map(|escape| &escape.value) {
         None => Some('\\'),
-        Some(Value::SingleQuotedString(escape)) => {
-            let mut characters = escape.chars();
-            match (characters.next(), characters.next()) {
-                (escape, None) => escape,
-                _ => return Err(SqlRejection::Escape(escape.clone())),
-            }
-        }
+        Some(Value::SingleQuotedString(escape)) if escape.chars().count() <= 1 => escape.chars().next(),
+        Some(Value::SingleQuotedString(escape)) => return Err(SqlRejection::Escape(escape.clone())),
         Some(other) => return Err(SqlRejection::Escape(other.to_string())),
     };
     let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };

@@ -15,44 +15,28 @@ use crate::wire_predicate::is_regex;
 const DICTIONARY_AGGREGATES: [&str; 3] = ["count", "min", "max"];
 
 /// Casts dictionary arguments to plain types where the function requires it.
-pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let mut changed = false;
-    let mut decode = |expr: Expr| match expr.get_type(columns) {
-        Ok(DataType::Dictionary(_, values)) if values.is_string() => {
-            changed = true;
-            cast(expr, DataType::Utf8View)
+pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    // For scalar functions, only dictionaries of other types are decoded.
+    let decodes_strings = !matches!(expr, Expr::ScalarFunction(_));
+    let operands: Vec<&mut Expr> = match &mut expr {
+        Expr::AggregateFunction(call) if !DICTIONARY_AGGREGATES.contains(&call.func.name()) => {
+            call.params.args.iter_mut().chain(call.params.order_by.iter_mut().map(|key| &mut key.expr)).collect()
         }
-        _ => expr,
+        Expr::Like(like) if !matches!(*like.pattern, Expr::Literal(..)) => vec![&mut *like.expr, &mut *like.pattern],
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_regex(*op) && !matches!(**right, Expr::Literal(..)) => {
+            vec![left.as_mut(), right.as_mut()]
+        }
+        Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
+        _ => Vec::new(),
     };
-    let expr = match expr {
-        Expr::AggregateFunction(mut call) if !DICTIONARY_AGGREGATES.contains(&call.func.name()) => {
-            call.params.args = call.params.args.into_iter().map(&mut decode).collect();
-            for key in &mut call.params.order_by {
-                key.expr = decode(key.expr.clone());
-            }
-            Expr::AggregateFunction(call)
+    let mut is_changed = false;
+    for operand in operands {
+        if let Ok(DataType::Dictionary(_, values)) = operand.get_type(columns)
+            && values.is_string() == decodes_strings
+        {
+            *operand = cast(std::mem::take(operand), if decodes_strings { DataType::Utf8View } else { *values });
+            is_changed = true;
         }
-        Expr::Like(mut like) if !matches!(*like.pattern, Expr::Literal(..)) => {
-            like.expr = Box::new(decode(*like.expr));
-            like.pattern = Box::new(decode(*like.pattern));
-            Expr::Like(like)
-        }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_regex(op) && !matches!(*right, Expr::Literal(..)) => {
-            let (left, right) = (Box::new(decode(*left)), Box::new(decode(*right)));
-            Expr::BinaryExpr(BinaryExpr { left, op, right })
-        }
-        Expr::ScalarFunction(mut call) => {
-            for argument in &mut call.args {
-                if let Ok(DataType::Dictionary(_, values)) = argument.get_type(columns)
-                    && !values.is_string()
-                {
-                    changed = true;
-                    *argument = cast(std::mem::take(argument), *values);
-                }
-            }
-            Expr::ScalarFunction(call)
-        }
-        other => other,
-    };
-    Ok(Transformed::new_transformed(expr, changed))
+    }
+    Ok(Transformed::new_transformed(expr, is_changed))
 }

@@ -68,7 +68,11 @@ pub fn balanced(mut conditions: Vec<Expr>, op: &BinaryOperator) -> Option<Expr> 
     if conditions.len() < 2 {
         return conditions.pop().map(|condition| Expr::Nested(Box::new(condition)));
     }
-    let right = Box::new(balanced(conditions.split_off(conditions.len() / 2), op)?);
-    let left = Box::new(balanced(conditions, op)?);
-    Some(Expr::Nested(Box::new(Expr::BinaryOp { left, op: op.clone(), right })))
+    let right = balanced(conditions.split_off(conditions.len() / 2), op)?;
+    Some(Expr::Nested(Box::new(binary(balanced(conditions, op)?, op.clone(), right))))
+}
+
+/// Builds `left op right`, without parentheses.
+pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{Column, JoinType, Result, plan_err};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, li
 use datafusion::optimizer::AnalyzerRule;
 
 use crate::functions::opaque::opaque;
+use crate::planning::plan_search::{any_expr, any_node};
 
 /// An analyzer rule that extracts volatile calls into columns. It must be the first analyzer rule.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ impl AnalyzerRule for VolatileCalls {
     }
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        if !is_volatile_plan(&plan)? {
+        if !any_node(&plan, is_volatile_node)? {
             return Ok(plan);
         }
         let mut calls = ExtractedCalls::default();
@@ -38,16 +39,7 @@ impl AnalyzerRule for VolatileCalls {
 }
 
 fn is_volatile_node(node: &LogicalPlan) -> Result<bool> {
-    let stop_at =
-        |expr: &Expr| Ok(if expr.is_volatile() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(node.apply_expressions(stop_at)? == TreeNodeRecursion::Stop)
-}
-
-fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool> {
-    let stop_at = |node: &LogicalPlan| {
-        Ok(if is_volatile_node(node)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    };
-    Ok(plan.apply_with_subqueries(stop_at)? == TreeNodeRecursion::Stop)
+    any_expr(node, Expr::is_volatile_node)
 }
 
 fn unsupported<T>(context: &str) -> Result<T> {
@@ -69,7 +61,7 @@ impl ExtractedCalls {
         // A correlated subquery becomes a join, which would evaluate the call once instead of once per outer row.
         if let LogicalPlan::Subquery(subquery) = &node
             && !subquery.outer_ref_columns.is_empty()
-            && is_volatile_plan(&subquery.subquery)?
+            && any_node(&subquery.subquery, is_volatile_node)?
         {
             return unsupported("a subquery that refers to the outer query");
         }
