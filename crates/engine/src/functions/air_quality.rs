@@ -27,12 +27,17 @@ enum Function {
 /// Returns the functions, for registration in a session.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
-        [Function::Aqi, Function::Category, Function::CategoryName, Function::Color, Function::IsMobile].map(
-            |function| {
-                let signature = Signature::user_defined(Volatility::Immutable);
-                Arc::new(ScalarUDF::new_from_impl(AirQuality { function, signature }))
-            },
-        )
+        [
+            (Function::Aqi, "aqi", DataType::Int32),
+            (Function::Category, "aqi_category", DataType::Int8),
+            (Function::CategoryName, "aqi_category_name", DataType::Utf8),
+            (Function::Color, "aqi_color", DataType::Utf8),
+            (Function::IsMobile, "is_mobile", DataType::Boolean),
+        ]
+        .map(|(function, name, return_type)| {
+            let signature = Signature::user_defined(Volatility::Immutable);
+            Arc::new(ScalarUDF::new_from_impl(AirQuality { function, name, return_type, signature }))
+        })
     });
     FUNCTIONS.iter().cloned()
 }
@@ -40,6 +45,8 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct AirQuality {
     function: Function,
+    name: &'static str,
+    return_type: DataType,
     signature: Signature,
 }
 
@@ -92,13 +99,7 @@ fn as_standard(data_type: &DataType) -> Option<DataType> {
 
 impl ScalarUDFImpl for AirQuality {
     fn name(&self) -> &str {
-        match self.function {
-            Function::Aqi => "aqi",
-            Function::Category => "aqi_category",
-            Function::CategoryName => "aqi_category_name",
-            Function::Color => "aqi_color",
-            Function::IsMobile => "is_mobile",
-        }
+        self.name
     }
 
     fn signature(&self) -> &Signature {
@@ -121,12 +122,7 @@ impl ScalarUDFImpl for AirQuality {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(match self.function {
-            Function::Aqi => DataType::Int32,
-            Function::Category => DataType::Int8,
-            Function::CategoryName | Function::Color => DataType::Utf8,
-            Function::IsMobile => DataType::Boolean,
-        })
+        Ok(self.return_type.clone())
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -25,19 +25,20 @@ pub enum CheckedOperator {
     ShiftLeft,
 }
 
-const ALL: [CheckedOperator; 6] = [
-    CheckedOperator::Add,
-    CheckedOperator::Subtract,
-    CheckedOperator::Multiply,
-    CheckedOperator::Divide,
-    CheckedOperator::Modulo,
-    CheckedOperator::ShiftLeft,
+/// Each operator with its SQL form and the name of its function, in the order of the variants.
+const ALL: [(CheckedOperator, Operator, &str); 6] = [
+    (CheckedOperator::Add, Operator::Plus, "exact_add"),
+    (CheckedOperator::Subtract, Operator::Minus, "exact_subtract"),
+    (CheckedOperator::Multiply, Operator::Multiply, "exact_multiply"),
+    (CheckedOperator::Divide, Operator::Divide, "exact_divide"),
+    (CheckedOperator::Modulo, Operator::Modulo, "exact_modulo"),
+    (CheckedOperator::ShiftLeft, Operator::BitwiseShiftLeft, "exact_shift_left"),
 ];
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
-    ALL.map(|checked| {
-        let (notation, arg_types) = (Notation::Infix(checked.operator()), Some([DataType::Int64, DataType::Int64]));
-        strict::function(checked.name(), notation, arg_types, |_| DataType::Int64, move |args| checked.apply(args))
+    ALL.map(|(checked, operator, name)| {
+        let (notation, arg_types) = (Notation::Infix(operator), Some([DataType::Int64, DataType::Int64]));
+        strict::function(name, notation, arg_types, |_| DataType::Int64, move |args| checked.apply(args))
     })
 });
 
@@ -49,33 +50,15 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
 impl CheckedOperator {
     /// Returns the checked version of `operator`, or `None` if it cannot overflow.
     pub fn from_operator(operator: Operator) -> Option<CheckedOperator> {
-        ALL.into_iter().find(|checked| checked.operator() == operator)
+        ALL.into_iter().find_map(|(checked, unchecked, _)| (unchecked == operator).then_some(checked))
     }
 
     pub fn operator(self) -> Operator {
-        match self {
-            CheckedOperator::Add => Operator::Plus,
-            CheckedOperator::Subtract => Operator::Minus,
-            CheckedOperator::Multiply => Operator::Multiply,
-            CheckedOperator::Divide => Operator::Divide,
-            CheckedOperator::Modulo => Operator::Modulo,
-            CheckedOperator::ShiftLeft => Operator::BitwiseShiftLeft,
-        }
+        ALL[self as usize].1
     }
 
     pub fn function(self) -> Arc<ScalarUDF> {
         Arc::clone(&FUNCTIONS[self as usize])
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            CheckedOperator::Add => "exact_add",
-            CheckedOperator::Subtract => "exact_subtract",
-            CheckedOperator::Multiply => "exact_multiply",
-            CheckedOperator::Divide => "exact_divide",
-            CheckedOperator::Modulo => "exact_modulo",
-            CheckedOperator::ShiftLeft => "exact_shift_left",
-        }
     }
 
     fn apply(self, args: [&ArrayRef; 2]) -> Result<ArrayRef> {

@@ -6,8 +6,6 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef};
-use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_aggregate::sum::sum_udaf;
@@ -17,6 +15,7 @@ use datafusion::logical_expr::{
 };
 
 use super::finalized_accumulator::{FinalizedAccumulator, FinalizedGroupsAccumulator};
+use crate::aggregation::exact_cast;
 
 /// The SQL name of the function.
 pub const NAME: &str = "exact_sum";
@@ -52,15 +51,9 @@ fn widened_args(args: AccumulatorArgs<'_>) -> AccumulatorArgs<'_> {
     AccumulatorArgs { return_field: accumulator_field(&args.return_field), ..args }
 }
 
-/// Casts the sums to the result type; fails if one does not fit.
-fn narrowed(sums: &dyn Array, result: &DataType) -> Result<ArrayRef> {
-    let options = CastOptions { safe: false, ..CastOptions::default() };
-    Ok(cast_with_options(sums, result, &options)?)
-}
-
 fn with_narrowing(result: DataType, inner: Box<dyn Accumulator>) -> Box<dyn Accumulator> {
     let finalize = move |sum: &mut dyn Accumulator| {
-        ScalarValue::try_from_array(&narrowed(&sum.evaluate()?.to_array()?, &result)?, 0)
+        ScalarValue::try_from_array(&exact_cast(&sum.evaluate()?.to_array()?, &result)?, 0)
     };
     Box::new(FinalizedAccumulator { inner, finalize: Arc::new(finalize) })
 }
@@ -101,10 +94,9 @@ impl AggregateUDFImpl for ExactSum {
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let result = args.return_type().clone();
         let inner = sum_udaf().create_groups_accumulator(widened_args(args))?;
-        Ok(Box::new(FinalizedGroupsAccumulator {
-            inner,
-            finalize: Arc::new(move |sums, emit_to| narrowed(&sums.evaluate(emit_to)?, &result)),
-        }))
+        let finalize =
+            move |sums: &mut dyn GroupsAccumulator, emit_to| Ok(exact_cast(&sums.evaluate(emit_to)?, &result)?);
+        Ok(Box::new(FinalizedGroupsAccumulator { inner, finalize: Arc::new(finalize) }))
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {

@@ -14,13 +14,8 @@ use super::strict::{self, Notation};
 const EARTH_RADIUS_KM: f64 = 6371.0088;
 
 static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    strict::function(
-        "distance_km",
-        Notation::Call,
-        Some([const { DataType::Float64 }; 4]),
-        |_| DataType::Float64,
-        distances,
-    )
+    let arg_types = Some([const { DataType::Float64 }; 4]);
+    strict::function("distance_km", Notation::Call, arg_types, |_| DataType::Float64, distances)
 });
 
 /// Returns the function, for registration in a session.
@@ -41,10 +36,8 @@ fn distance_km([lat, lon, other_lat, other_lon]: [f64; 4]) -> f64 {
 fn distances(args: [&ArrayRef; 4]) -> Result<ArrayRef> {
     let coordinates = args.map(|values| values.as_primitive::<Float64Type>());
     let distances = (0..coordinates[0].len()).map(|row| {
-        coordinates
-            .iter()
-            .all(|values| values.is_valid(row))
-            .then(|| distance_km(coordinates.map(|values| values.value(row))))
+        let is_valid = coordinates.iter().all(|values| values.is_valid(row));
+        is_valid.then(|| distance_km(coordinates.map(|values| values.value(row))))
     });
     Ok(Arc::new(distances.collect::<Float64Array>()))
 }

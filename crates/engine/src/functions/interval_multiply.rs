@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::try_binary;
-use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit};
+use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType};
 use arrow::error::ArrowError;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -17,8 +17,8 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::canonical::Canonical;
 use super::strict::{self, Notation};
+use crate::functions::datetime::signatures::INTERVAL;
 
-const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const DAY_SECONDS: f64 = 86_400.0;
 
 /// Returns the function, for registration in a session.

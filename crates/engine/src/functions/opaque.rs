@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::{Result, internal_err};
+use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
@@ -40,10 +40,7 @@ impl ScalarUDFImpl for Opaque {
     }
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        match args.first() {
-            Some(value) => Ok(value.schema_name().to_string()),
-            None => internal_err!("opaque requires at least one argument"),
-        }
+        Ok(first(args)?.schema_name().to_string())
     }
 
     fn signature(&self) -> &Signature {
@@ -51,10 +48,7 @@ impl ScalarUDFImpl for Opaque {
     }
 
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
-        match arg_types.first() {
-            Some(value) => Ok(value.clone()),
-            None => internal_err!("opaque requires at least one argument"),
-        }
+        first(arg_types).cloned()
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
@@ -62,9 +56,10 @@ impl ScalarUDFImpl for Opaque {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        match args.args.into_iter().next() {
-            Some(value) => Ok(value),
-            None => internal_err!("opaque requires at least one argument"),
-        }
+        first(args.args)
     }
+}
+
+fn first<T>(args: impl IntoIterator<Item = T>) -> Result<T> {
+    args.into_iter().next().ok_or_else(|| internal_datafusion_err!("opaque requires at least one argument"))
 }

@@ -8,11 +8,11 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Int32Array, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::concat_elements::concat_elements_dyn;
 use arrow::compute::kernels::length::length;
-use arrow::datatypes::{DataType, Int32Type, Int64Type};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -78,6 +78,11 @@ fn invoke_bounded(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<Colu
     if let Some(growth) = growth(function.name()) {
         check(function.name(), growth, &args)?;
     }
+    invoke_reserved(function, args)
+}
+
+/// Calls the function and charges an array result to the query's memory.
+fn invoke_reserved(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let options = Arc::clone(&args.config_options);
     Ok(match function.inner().invoke_with_args(args)? {
         ColumnarValue::Array(result) => ColumnarValue::Array(reserve_array(result, &options)?),
@@ -169,13 +174,8 @@ impl StringLengths {
 
 /// Returns the byte length of each string, or 0 for NULL.
 fn byte_lengths(strings: &ArrayRef) -> Result<Vec<u64>> {
-    let lengths = length(strings)?;
-    let from_i32 = |lengths: &Int32Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
-    let from_i64 = |lengths: &Int64Array| lengths.iter().map(|length| length.unwrap_or(0) as u64).collect();
-    Ok(match lengths.data_type() {
-        DataType::Int32 => from_i32(lengths.as_primitive::<Int32Type>()),
-        _ => from_i64(lengths.as_primitive::<Int64Type>()),
-    })
+    let lengths = cast(&length(strings)?, &DataType::Int64)?;
+    Ok(lengths.as_primitive::<Int64Type>().iter().map(|length| length.unwrap_or(0) as u64).collect())
 }
 
 /// Replaces `a || b` with the bounded function, and adds the size check to functions with special SQL syntax, such as
@@ -221,9 +221,5 @@ fn concat([left, right]: [&ArrayRef; 2]) -> Result<ArrayRef> {
 /// Checks the size of the result in advance, and counts it as memory of the query.
 fn bounded_concat(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     check("||", Growth::Sum(1), &args)?;
-    let options = Arc::clone(&args.config_options);
-    match function.inner().invoke_with_args(args)? {
-        ColumnarValue::Array(joined) => Ok(ColumnarValue::Array(reserve_array(joined, &options)?)),
-        scalar => Ok(scalar),
-    }
+    invoke_reserved(function, args)
 }
