@@ -61,10 +61,8 @@ impl RangePredicate {
                 return self.add(binary.right(), schema);
             }
             if *binary.op() == Operator::Or {
-                let (left, right) = (
-                    RangePredicate::from_expr(binary.left(), schema)?,
-                    RangePredicate::from_expr(binary.right(), schema)?,
-                );
+                let left = RangePredicate::from_expr(binary.left(), schema)?;
+                let right = RangePredicate::from_expr(binary.right(), schema)?;
                 let ([Term::Text { column, any_of }], [Term::Text { column: same, any_of: more }]) =
                     (left.terms.as_slice(), right.terms.as_slice())
                 else {
@@ -179,7 +177,7 @@ fn bounds_of(stats: &ColumnStats) -> Option<(i64, i64)> {
 /// Returns the index of the string column that `operand` refers to, looking through a cast from dictionary to string.
 fn text_column(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize> {
     let column = match operand.downcast_ref::<CastExpr>() {
-        Some(cast) if is_text(cast.cast_type()) => cast.expr().downcast_ref::<Column>()?,
+        Some(cast) if cast.cast_type().is_string() => cast.expr().downcast_ref::<Column>()?,
         Some(_) => return None,
         None => operand.downcast_ref::<Column>()?,
     };
@@ -187,10 +185,6 @@ fn text_column(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize
         DataType::Dictionary(_, values) if **values == DataType::Utf8 => Some(column.index()),
         _ => None,
     }
-}
-
-fn is_text(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
 fn text_of(value: &ScalarValue) -> Option<String> {

@@ -148,11 +148,8 @@ impl PartialAggregate {
             return Err(invalid_aggregate(format!("its size of {bytes} bytes exceeds the limit of {WIRE_BYTES_MAX}")));
         }
         if self.extra_keys > self.keys.len() {
-            return Err(invalid_aggregate(format!(
-                "it declares {} extra keys but has only {} keys",
-                self.extra_keys,
-                self.keys.len()
-            )));
+            let (extra_keys, keys) = (self.extra_keys, self.keys.len());
+            return Err(invalid_aggregate(format!("it declares {extra_keys} extra keys but has only {keys} keys")));
         }
         let read = |expr: &WireExpression| decode(&expr.0, functions, table);
         let keys = self.keys.iter().map(read).collect::<Result<Vec<_>>>()?;

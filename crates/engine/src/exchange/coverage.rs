@@ -42,12 +42,8 @@ pub struct Gap {
 impl Gap {
     /// Creates the gap caused by a failed branch.
     pub fn from_failure(failure: &BranchFailure) -> Gap {
-        Gap {
-            node: Some(failure.node.clone()),
-            route: failure.route.clone(),
-            code: failure.code,
-            message: failure.message.clone(),
-        }
+        let BranchFailure { node, route, code, message, .. } = failure;
+        Gap { node: Some(node.clone()), route: route.clone(), code: *code, message: message.clone() }
     }
 }
 
@@ -138,10 +134,8 @@ impl CoverageSink {
 
     /// Returns whether any leaf continued despite a missing partition.
     pub fn has_gaps(&self) -> bool {
-        let leaves = self.leaves.lock();
-        leaves
-            .values()
-            .any(|leaf| leaf.outcomes.values().any(|outcome| matches!(outcome, PartitionOutcome::Missing(_))))
+        let is_missing = |outcome: &PartitionOutcome| matches!(outcome, PartitionOutcome::Missing(_));
+        self.leaves.lock().values().any(|leaf| leaf.outcomes.values().any(is_missing))
     }
 
     /// Returns the datasets that the leaves of the final plan read.

@@ -107,7 +107,7 @@ impl ScanRelay {
         let messages = stream::iter(sources)
             .map(move |source| match source {
                 BranchSource::Local(partitions) => run.scan_local(partitions),
-                BranchSource::Branch(branch) => run.branch(branch),
+                BranchSource::Branch(branch) => Arc::clone(&run).forward(branch).flatten_stream().boxed(),
                 BranchSource::Rejection(failure) => single_message(*failure),
             })
             .flatten_unordered(Some(width))
@@ -150,14 +150,8 @@ impl ScanRun {
     ) -> ScanMessage {
         let mut route = self.request.hops.clone();
         route.extend(next.cloned());
-        ScanMessage::Failed(BranchFailure {
-            node: next.unwrap_or(&self.relay.me).clone(),
-            route,
-            code,
-            message: message.into(),
-            partitions,
-            load: None,
-        })
+        let node = next.unwrap_or(&self.relay.me).clone();
+        ScanMessage::Failed(BranchFailure { node, route, code, message: message.into(), partitions, load: None })
     }
 
     fn filter(&self) -> datafusion::error::Result<ZoneFilter> {
@@ -227,8 +221,7 @@ impl ScanRun {
         let (filter, stage) = match self.filter().and_then(|filter| Ok((filter, self.stage()?))) {
             Ok((filter, stage)) => (Arc::new(filter), stage),
             Err(error) => {
-                let failure = self.failure(FailureKind::Internal, error.to_string(), partitions, None);
-                return stream::iter([failure]).boxed();
+                return single_message(self.failure(FailureKind::Internal, error.to_string(), partitions, None));
             }
         };
         let mut stored = Vec::with_capacity(partitions.len());
@@ -304,12 +297,6 @@ impl ScanRun {
                 }
             });
         stream::iter(missing).chain(scanned).boxed()
-    }
-
-    /// Returns the results for the partitions that are routed through one neighbor.
-    fn branch(self: &Arc<Self>, branch: Branch) -> ScanStream {
-        let run = Arc::clone(self);
-        async move { run.forward(branch).await }.flatten_stream().boxed()
     }
 
     async fn forward(self: Arc<Self>, branch: Branch) -> ScanStream {

@@ -102,18 +102,18 @@ pub(super) fn merged(config: StateMerge, messages: ScanStream) -> ScanStream {
 impl MergeBuffer {
     /// Buffers the results that can be merged, and queues the others for forwarding.
     fn buffer(&mut self, results: Vec<ZoneResult>) {
-        let mut others = Vec::new();
+        let mut unmerged = Vec::new();
         let mut results = results.into_iter();
         while let Some(first) = results.next() {
             let more = first.payload.result_count().saturating_sub(1) as usize;
             let block_results: ZoneStates = std::iter::once(first).chain(results.by_ref().take(more)).collect();
             match self.accepts(&block_results) {
                 true => self.buffered.push(block_results),
-                false => others.extend(block_results),
+                false => unmerged.extend(block_results),
             }
         }
-        if !others.is_empty() {
-            self.ready.push_back(ScanMessage::Zones(others));
+        if !unmerged.is_empty() {
+            self.ready.push_back(ScanMessage::Zones(unmerged));
         }
     }
 

@@ -34,10 +34,10 @@ const ZONES_MAX: u64 = DAY_BYTES_MAX.div_ceil(ZONE_ROWS as u64);
 /// An inconsistent response. The query must fail, whatever the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    #[error("node {node} returned partition {answered}, which this leaf did not request")]
-    WrongPartition { node: String, answered: PartitionId },
-    #[error("node {node} scanned partition {answered} instead of the requested partition {asked}")]
-    Swapped { node: String, asked: PartitionId, answered: PartitionId },
+    #[error("node {node} returned partition {returned}, which this leaf did not request")]
+    WrongPartition { node: String, returned: PartitionId },
+    #[error("node {node} scanned partition {returned} instead of the requested partition {requested}")]
+    Swapped { node: String, requested: PartitionId, returned: PartitionId },
     #[error(
         "node {node} sent zone {zone} of partition {partition} but reported that it has only {}",
         plural(zones, "zone")
@@ -45,9 +45,9 @@ pub enum Violation {
     NoSuchZone { node: String, partition: PartitionId, zone: u32, zones: u32 },
     #[error(
         "node {node} reported {} for partition {partition}, but an earlier response reported {known}",
-        plural(said, "zone")
+        plural(reported, "zone")
     )]
-    ZoneCount { node: String, partition: PartitionId, said: u32, known: u32 },
+    ZoneCount { node: String, partition: PartitionId, reported: u32, known: u32 },
     #[error("node {node} reported {} for partition {partition}, which can have at most {max}", plural(zones, "zone"))]
     TooManyZones { node: String, partition: PartitionId, zones: u32, max: u64 },
     #[error(
@@ -117,6 +117,11 @@ struct Progress {
 }
 
 impl Progress {
+    /// Returns whether every zone has been accepted.
+    fn is_complete(&self) -> bool {
+        !self.zones.is_empty() && self.outstanding == 0
+    }
+
     /// Returns the manifest's row count or, if it is unknown, the upper bound for any partition.
     fn rows_max(&self) -> u64 {
         self.manifest_rows.unwrap_or(DAY_BYTES_MAX)
@@ -221,10 +226,10 @@ impl ZoneTracker {
         let node = || result.node.to_string();
         let partition = result.partition;
         let Some(progress) = self.partitions.get(&partition) else {
-            return Err(Violation::WrongPartition { node: node(), answered: partition });
+            return Err(Violation::WrongPartition { node: node(), returned: partition });
         };
         if result.requested != partition {
-            return Err(Violation::Swapped { node: node(), asked: result.requested, answered: partition });
+            return Err(Violation::Swapped { node: node(), requested: result.requested, returned: partition });
         }
         let (zone, zones) = (result.zone, result.zone_count);
         if zone >= zones {
@@ -237,7 +242,7 @@ impl ZoneTracker {
         progress.check_rows(result, result.rows)?;
         if !progress.zones.is_empty() && progress.zones.len() != zones as usize {
             let known = to_u32(progress.zones.len());
-            return Err(Violation::ZoneCount { node: node(), partition, said: zones, known });
+            return Err(Violation::ZoneCount { node: node(), partition, reported: zones, known });
         }
         match progress.zones.get(zone as usize).and_then(Option::as_ref) {
             None => Ok(Interest::Needed),
@@ -268,8 +273,7 @@ impl ZoneTracker {
     /// Fails if one of their partitions is incomplete. It could be reported as missing although it contributed to the
     /// result.
     pub fn check_complete(&self, results: &[(NodeId, PartitionId)]) -> Result<(), Violation> {
-        let is_incomplete =
-            |id| self.partitions.get(id).is_none_or(|progress| progress.zones.is_empty() || progress.outstanding > 0);
+        let is_incomplete = |id| !self.partitions.get(id).is_some_and(Progress::is_complete);
         match results.iter().find(|(_, partition)| is_incomplete(partition)) {
             Some((node, partition)) => {
                 Err(Violation::PartOfPartition { node: node.to_string(), partition: *partition })
@@ -316,27 +320,19 @@ impl ZoneTracker {
 
     /// Returns the outstanding zones of each incomplete partition. An empty list means the whole partition.
     pub fn missing(&self) -> BTreeMap<PartitionId, Vec<u32>> {
-        let outstanding_zones = |progress: &Progress| {
-            let zones = progress.zones.iter().enumerate().filter(|(_, zone)| zone.is_none());
-            zones.map(|(index, _)| to_u32(index)).collect::<Vec<_>>()
+        let outstanding_zones = |progress: &Progress| match progress.outstanding == progress.zones.len() {
+            true => Vec::new(),
+            false => (0..progress.zones.len()).filter(|zone| progress.zones[*zone].is_none()).map(to_u32).collect(),
         };
-        self.partitions
-            .iter()
-            .filter(|(_, progress)| progress.zones.is_empty() || progress.outstanding > 0)
-            .map(|(id, progress)| {
-                (
-                    *id,
-                    if progress.outstanding == progress.zones.len() { Vec::new() } else { outstanding_zones(progress) },
-                )
-            })
-            .collect()
+        let incomplete = self.partitions.iter().filter(|(_, progress)| !progress.is_complete());
+        incomplete.map(|(id, progress)| (*id, outstanding_zones(progress))).collect()
     }
 
     /// Returns the complete partitions, each with its number of scanned rows and its access method.
     pub fn answered(&self) -> impl Iterator<Item = (PartitionId, u64, ZoneAccess)> + '_ {
         self.partitions
             .iter()
-            .filter(|(_, progress)| !progress.zones.is_empty() && progress.outstanding == 0)
+            .filter(|(_, progress)| progress.is_complete())
             .map(|(id, progress)| (*id, progress.rows_scanned, progress.access.unwrap_or(ZoneAccess::ZoneMap)))
     }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arrow::datatypes::{DataType, SchemaRef};
 use overlay_scheduler::share::Flow;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The estimated size of a dictionary key plus its share of the dictionary values.
@@ -66,7 +66,7 @@ impl ResultReservations {
 
     /// Returns the number of bytes currently reserved.
     pub fn reserved_bytes(&self) -> u64 {
-        self.0.state().reserved.values().sum()
+        self.0.state.lock().reserved.values().sum()
     }
 
     /// Reserves space for `rows` rows, waiting for at most half of `time_left`. Returns `None` on timeout or if the row
@@ -81,7 +81,7 @@ impl ResultReservations {
         let row_bytes: u64 = schema.fields().iter().map(|field| value_bytes(field.data_type())).sum();
         let bytes = rows?.saturating_mul(row_bytes).min(self.0.bytes_max);
         let (sender, receiver) = oneshot::channel();
-        self.0.state().waiting.push_back(Waiter { flow: flow.clone(), bytes, sender });
+        self.0.state.lock().waiting.push_back(Waiter { flow: flow.clone(), bytes, sender });
         // If this query stops waiting, the queries that it was blocking may be able to proceed.
         let _serve_on_exit = ServeOnDrop(Arc::clone(&self.0));
         self.0.serve();
@@ -91,14 +91,10 @@ impl ResultReservations {
 }
 
 impl ReservationPool {
-    fn state(&self) -> MutexGuard<'_, ReservationState> {
-        self.state.lock()
-    }
-
     /// Grants reservations to all waiters that can proceed.
     fn serve(self: &Arc<Self>) {
         loop {
-            let Some(Waiter { flow, bytes, sender }) = self.state().take_next(self.bytes_max) else { return };
+            let Some(Waiter { flow, bytes, sender }) = self.state.lock().take_next(self.bytes_max) else { return };
             // If the receiver was just dropped, the reservation is dropped too, which releases it.
             let _ = sender.send(Reservation { pool: Arc::clone(self), flow, bytes });
         }
@@ -142,14 +138,13 @@ impl Drop for ServeOnDrop {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut state = self.pool.state();
+        let mut state = self.pool.state.lock();
         state.free += self.bytes;
-        let held = state.reserved.get_mut(&self.flow).map(|held| {
-            *held -= self.bytes;
-            *held
-        });
-        if held == Some(0) {
-            state.reserved.remove(&self.flow);
+        if let Some(reserved) = state.reserved.get_mut(&self.flow) {
+            *reserved -= self.bytes;
+            if *reserved == 0 {
+                state.reserved.remove(&self.flow);
+            }
         }
         drop(state);
         self.pool.serve();
@@ -228,7 +223,7 @@ mod tests {
             }
         }
         drop(requests);
-        let state = pool.0.state();
+        let state = pool.0.state.lock();
         assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "{script}");
     }
 
@@ -265,7 +260,7 @@ mod tests {
             pool.reserve(None, &schema(), &flow, HOUR).await.is_none(),
             "a query without an estimate does not wait"
         );
-        assert_eq!(pool.0.state().waiting.len(), 0);
+        assert_eq!(pool.0.state.lock().waiting.len(), 0);
     }
 
     /// Reservations never exceed the capacity, and all of it is free at the end.
@@ -293,10 +288,10 @@ mod tests {
                 }
                 let reserved_bytes: u64 =
                     requests.iter().flat_map(|(_, granted)| granted).map(|reserved| reserved.bytes).sum();
-                assert_eq!(reserved_bytes + pool.0.state().free, 800, "seed {seed}");
+                assert_eq!(reserved_bytes + pool.0.state.lock().free, 800, "seed {seed}");
             }
             drop(requests);
-            let state = pool.0.state();
+            let state = pool.0.state.lock();
             assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "seed {seed}");
         }
     }

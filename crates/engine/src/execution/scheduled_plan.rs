@@ -95,7 +95,7 @@ impl PlanScheduling {
     /// Returns immediately if the thread holds no slice. Tokio moves its other tasks to another thread while this one
     /// is blocked, so the call also does nothing on a single-threaded runtime.
     pub fn pause(&self) {
-        let started = ACTIVE_SLICE.with_borrow(|computing| computing.as_ref().map(|computing| computing.started));
+        let started = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|active| active.started));
         if !started.is_some_and(|since| self.is_slice_expired(since)) {
             return;
         }
@@ -104,8 +104,8 @@ impl PlanScheduling {
             return;
         }
         let Some(permit) = self.end_slice() else { return };
-        let turn = tokio::task::block_in_place(|| runtime.block_on(self.pool.long_time_slice(&self.share)));
-        self.begin_slice(turn, permit);
+        let slice = tokio::task::block_in_place(|| runtime.block_on(self.pool.long_time_slice(&self.share)));
+        self.begin_slice(slice, permit);
     }
 
     fn is_slice_expired(&self, started: Moment) -> bool {
@@ -114,15 +114,15 @@ impl PlanScheduling {
     }
 
     /// Starts a time slice on this thread.
-    fn begin_slice(&self, turn: TimeSlice, permit: OwnedSemaphorePermit) {
+    fn begin_slice(&self, slice: TimeSlice, permit: OwnedSemaphorePermit) {
         let started = (self.work_clock)();
-        ACTIVE_SLICE.set(Some(ActiveSlice { started, turn, permit }));
+        ACTIVE_SLICE.set(Some(ActiveSlice { started, slice, permit }));
     }
 
     /// Releases this thread's time slice and charges the CPU time used.
     fn end_slice(&self) -> Option<OwnedSemaphorePermit> {
-        let ActiveSlice { started, turn, permit } = ACTIVE_SLICE.take()?;
-        drop(turn);
+        let ActiveSlice { started, slice, permit } = ACTIVE_SLICE.take()?;
+        drop(slice);
         let cpu = (self.work_clock)().since(started);
         self.cpu_nanos.fetch_add(u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         self.meter.add(Usage { cpu, ..Usage::default() });
@@ -183,7 +183,7 @@ thread_local! {
 struct ActiveSlice {
     /// The start of the slice on the work clock.
     started: Moment,
-    turn: TimeSlice,
+    slice: TimeSlice,
     permit: OwnedSemaphorePermit,
 }
 
@@ -264,9 +264,7 @@ impl Stream for ScheduledStream {
     type Item = Result<RecordBatch>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(started) =
-            ACTIVE_SLICE.with_borrow(|computing| computing.as_ref().map(|computing| computing.started))
-        {
+        if let Some(started) = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|active| active.started)) {
             // The stream is now polled within a slice, so drop any request from an earlier poll outside of one.
             self.pending_slice = None;
             if self.scheduling.is_slice_expired(started) {
@@ -281,9 +279,9 @@ impl Stream for ScheduledStream {
             self.pending_slice = Some(pending_slice);
             return Poll::Pending;
         };
-        let (turn, permit) = granted.expect("the semaphore of a plan is never closed");
+        let (slice, permit) = granted.expect("the semaphore of a plan is never closed");
         let ScheduledStream { rows, scheduling, .. } = &mut *self;
-        scheduling.begin_slice(turn, permit);
+        scheduling.begin_slice(slice, permit);
         let _guard = EndSliceOnDrop(scheduling);
         rows.poll_next_unpin(context)
     }

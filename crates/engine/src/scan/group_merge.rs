@@ -196,7 +196,7 @@ impl ScanJobs {
                 }
             }
         }
-        Ok(PackedStates { messages: messages, is_ineffective })
+        Ok(PackedStates { messages, is_ineffective })
     }
 
     /// Merges all states into one block. Returns `None` if that saves too little, or if the block does not fit in a

@@ -190,12 +190,7 @@ impl ScanJobs {
                     return Either::Left(std::future::ready(requested.into_iter().map(ZoneOutcome::Skipped).collect()));
                 }
                 let is_tiny = task.is_tiny();
-                let lost = move || -> Vec<ZoneOutcome> {
-                    let failed = |partition: &PartitionId| {
-                        ZoneOutcome::Failed(*partition, "a scan job was dropped before it finished".to_owned())
-                    };
-                    requested.iter().map(failed).collect()
-                };
+                let lost = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
                 let (sender, receiver) = oneshot::channel();
                 let job = ScanJob { jobs: Arc::clone(&jobs), task, sender };
                 match is_tiny {
@@ -208,7 +203,7 @@ impl ScanJobs {
                         Ok(None) => {
                             vec![ZoneOutcome::QueryFailed(FailureKind::Unknown, "a scan job panicked".to_owned())]
                         }
-                        Err(_) => lost(),
+                        Err(_) => requested.into_iter().map(lost).collect(),
                     }
                 })
             })
@@ -452,12 +447,9 @@ impl ScanJobs {
 /// Returns the size in bytes of the columns' values in the table's types. Excludes dictionaries, which many zones
 /// share.
 fn column_bytes(rows: &ZoneRows, columns: impl Iterator<Item = usize>) -> u64 {
-    let width = |column: usize| {
-        let data_type = rows.schema().field(column).data_type();
-        match data_type {
-            arrow::datatypes::DataType::Dictionary(key, _) => key.primitive_width().unwrap_or(0),
-            other => other.primitive_width().unwrap_or(0),
-        }
+    let width = |column: usize| match rows.schema().field(column).data_type() {
+        arrow::datatypes::DataType::Dictionary(key, _) => key.primitive_width().unwrap_or(0),
+        other => other.primitive_width().unwrap_or(0),
     };
     columns.map(|column| (width(column) * rows.len()) as u64).sum()
 }

@@ -88,10 +88,9 @@ impl ZoneFilter {
         path: ScanPath,
     ) -> Result<ZoneFilter> {
         if let Some(column) = projection.iter().find(|column| **column >= schema.fields().len()) {
-            return Err(DataFusionError::Plan(format!(
-                "column index {column} is out of range for a table with {} columns",
-                schema.fields().len()
-            )));
+            let count = schema.fields().len();
+            let message = format!("column index {column} is out of range for a table with {count} columns");
+            return Err(DataFusionError::Plan(message));
         }
         let conjunction = match (&predicate, path) {
             (_, ScanPath::Reference) => None,
@@ -101,17 +100,8 @@ impl ZoneFilter {
         let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
         let evaluated = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
         let by_run = evaluated.and_then(|predicate| RunPredicate::split(predicate, schema));
-        let pruning = OnceLock::new();
-        Ok(ZoneFilter {
-            predicate,
-            projected_predicate,
-            conjunction,
-            by_run,
-            pruning,
-            schema: Arc::clone(schema),
-            projection,
-            path,
-        })
+        let (pruning, schema) = (OnceLock::new(), Arc::clone(schema));
+        Ok(ZoneFilter { predicate, projected_predicate, conjunction, by_run, pruning, schema, projection, path })
     }
 
     /// Returns whether each container may contain a matching row.
@@ -191,10 +181,7 @@ impl ZoneFilter {
 
     /// Returns the indices of the columns that the predicate or the projection references.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
-        let mut columns = self.projection.clone();
-        if let Some(predicate) = &self.predicate {
-            columns.extend(collect_columns(predicate).iter().map(|column| column.index()));
-        }
+        let mut columns = [self.projection(), self.predicate_columns()].concat();
         columns.sort_unstable();
         columns.dedup();
         columns.into_iter()

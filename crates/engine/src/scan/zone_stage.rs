@@ -35,11 +35,8 @@ impl ZoneStage {
                 let columns = table.fields().len();
                 let is_in_range = top.order.iter().all(|order| order.column < columns);
                 if !is_in_range || top.order.is_empty() || top.order.len() > columns {
-                    return plan_err!(
-                        "invalid top-k sort keys {:?} for a table with {}",
-                        top.order,
-                        plural(columns, "column")
-                    );
+                    let columns = plural(columns, "column");
+                    return plan_err!("invalid top-k sort keys {:?} for a table with {columns}", top.order);
                 }
                 Ok(ZoneStage::Top(top.clone()))
             }
@@ -55,13 +52,8 @@ fn candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
     let (codes, values) = (coded.codes(rows), coded.value_count());
     // The rank of a code in sort order. Nulls rank before or after all values.
     let rank = |code: u16| match usize::from(code) {
-        null_code if null_code == values => {
-            if order.nulls_first {
-                0
-            } else {
-                values + 1
-            }
-        }
+        null_code if null_code == values && order.nulls_first => 0,
+        null_code if null_code == values => values + 1,
         code if order.descending => values - code,
         code => code + 1,
     };

@@ -34,10 +34,8 @@ impl PreAggregates {
     /// Returns the named columns, if all of them are cached.
     pub fn get(&self, names: &[StateColumn]) -> Option<Vec<ArrayRef>> {
         let cached = self.0.lock();
-        names
-            .iter()
-            .map(|name| cached.iter().find(|(existing, _)| existing == name).map(|(_, values)| values.clone()))
-            .collect()
+        let find = |name: &StateColumn| cached.iter().find(|(existing, _)| existing == name);
+        names.iter().map(|name| find(name).map(|(_, values)| values.clone())).collect()
     }
 
     /// Caches the columns that are not yet present.

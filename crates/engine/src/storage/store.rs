@@ -12,7 +12,7 @@ use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::PartitionStats;
 use overlay_ingest::Partition;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::RwLock;
 
 use super::disk_partition::{Footers, PartitionOnDisk};
 use super::statistics::ZoneMap;
@@ -95,17 +95,13 @@ pub struct Store {
 }
 
 impl Store {
-    fn partitions(&self) -> RwLockReadGuard<'_, BTreeMap<PartitionId, PartitionStorage>> {
-        self.partitions.read()
-    }
-
     fn put(&self, id: PartitionId, stored: PartitionStorage) {
         self.partitions.write().insert(id, stored);
     }
 
     /// Returns the partition with this ID, whether it is in memory or on disk.
     pub fn find(&self, id: &PartitionId) -> Option<PartitionStorage> {
-        self.partitions().get(id).cloned()
+        self.partitions.read().get(id).cloned()
     }
 
     /// Returns the partition with this ID, if it is in memory.
@@ -144,31 +140,25 @@ impl Store {
 
     /// Returns the IDs of all partitions, ascending.
     pub fn ids(&self) -> Vec<PartitionId> {
-        self.partitions().keys().copied().collect()
+        self.partitions.read().keys().copied().collect()
     }
 
     /// Returns the IDs of the partitions on disk.
     pub fn ids_on_disk(&self) -> Vec<PartitionId> {
-        let partitions = self.partitions();
-        partitions
-            .iter()
-            .filter(|(_, stored)| matches!(stored, PartitionStorage::OnDisk(_)))
-            .map(|(id, _)| *id)
-            .collect()
+        let is_on_disk = |stored: &PartitionStorage| matches!(stored, PartitionStorage::OnDisk(_));
+        self.partitions.read().iter().filter(|(_, stored)| is_on_disk(stored)).map(|(id, _)| *id).collect()
     }
 
     /// Returns the IDs of the partitions whose file a scan found corrupt or missing.
     pub fn corrupt_ids(&self) -> Vec<PartitionId> {
-        let is_corrupt = |stored: &PartitionStorage| match stored {
-            PartitionStorage::InMemory(_) => false,
-            PartitionStorage::OnDisk(on_disk) => on_disk.is_corrupt(),
-        };
-        self.partitions().iter().filter(|(_, stored)| is_corrupt(stored)).map(|(id, _)| *id).collect()
+        let is_corrupt =
+            |stored: &PartitionStorage| matches!(stored, PartitionStorage::OnDisk(file) if file.is_corrupt());
+        self.partitions.read().iter().filter(|(_, stored)| is_corrupt(stored)).map(|(id, _)| *id).collect()
     }
 
     /// Returns the total number of rows in all partitions.
     pub fn rows(&self) -> u64 {
-        self.partitions().values().map(PartitionStorage::rows).sum()
+        self.partitions.read().values().map(PartitionStorage::rows).sum()
     }
 
     /// Returns the bytes used by the partitions in memory.
@@ -177,6 +167,6 @@ impl Store {
             PartitionStorage::InMemory(partition) => partition.memory_bytes,
             PartitionStorage::OnDisk(_) => 0,
         };
-        self.partitions().values().map(bytes).sum()
+        self.partitions.read().values().map(bytes).sum()
     }
 }

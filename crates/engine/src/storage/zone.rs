@@ -18,9 +18,4 @@ impl Zone {
     pub fn new(partition: PartitionId, index: u32, batch: &RecordBatch) -> Zone {
         Zone { partition, index, rows: ZoneRows::plain(batch) }
     }
-
-    /// Returns the rows decoded to the table's types.
-    pub fn batch(&self) -> RecordBatch {
-        self.rows.to_batch().expect("stored rows decode to their original types")
-    }
 }

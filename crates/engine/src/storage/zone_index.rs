@@ -154,16 +154,6 @@ impl ZoneIndex {
     pub fn memory_bytes(&self) -> usize {
         self.counts.iter().flatten().map(CountIndex::memory_bytes).sum()
     }
-
-    /// Returns the number of zones.
-    pub fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    /// Returns whether there are no zones.
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
 }
 
 impl ResolvedTerms<'_> {
@@ -358,9 +348,9 @@ impl BoundTerm {
     }
 }
 
-fn key_mask(column: &ArrayRef, wanted: &[i64]) -> Option<BooleanBuffer> {
+fn key_mask(column: &ArrayRef, matching: &[i64]) -> Option<BooleanBuffer> {
     downcast_dictionary_array!(
-        column => Some(key_bits(column.keys().values(), wanted)),
+        column => Some(key_bits(column.keys().values(), matching)),
         _ => None
     )
 }

@@ -338,10 +338,10 @@ impl Column {
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Result<Int64Array, _>>()?)
             }
-            Column::Extremes { extremes, .. } => from_numbers(
-                &(Arc::new(extremes[groups].iter().copied().collect::<Int64Array>()) as ArrayRef),
-                data_type,
-            )?,
+            Column::Extremes { extremes, .. } => {
+                let numbers: ArrayRef = Arc::new(extremes[groups].iter().copied().collect::<Int64Array>());
+                from_numbers(&numbers, data_type)?
+            }
             Column::Strings(found) => {
                 exact_cast(&found[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
             }

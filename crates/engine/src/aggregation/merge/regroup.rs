@@ -57,12 +57,8 @@ impl Merge {
                     match total {
                         // With a single extra key, each value occurs only once per group.
                         ValuesTotal::Count => Column::Counts(count_distinct(pairs, count, values.len() > 1)),
-                        ValuesTotal::Min => {
-                            Column::Strings(extreme_strings(pairs, count, key, |text, best| text < best))
-                        }
-                        ValuesTotal::Max => {
-                            Column::Strings(extreme_strings(pairs, count, key, |text, best| text > best))
-                        }
+                        ValuesTotal::Min => Column::Strings(extreme_strings(pairs, count, key, str::lt)),
+                        ValuesTotal::Max => Column::Strings(extreme_strings(pairs, count, key, str::gt)),
                     }
                 }
             };

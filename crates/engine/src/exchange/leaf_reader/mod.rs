@@ -142,16 +142,11 @@ impl Reader {
             message = running.next() => message,
         };
         match message {
-            Some(ScanMessage::Zones(answers)) => {
-                let mut answers = answers.into_iter();
-                while let Some(answer) = answers.next() {
-                    let more = match answer.payload {
-                        ZonePayload::Packed { result_count, .. } | ZonePayload::Block { result_count, .. } => {
-                            result_count.saturating_sub(1) as usize
-                        }
-                        _ => 0,
-                    };
-                    self.accept(std::iter::once(answer).chain(answers.by_ref().take(more)).collect())?;
+            Some(ScanMessage::Zones(results)) => {
+                let mut results = results.into_iter();
+                while let Some(result) = results.next() {
+                    let more = result.payload.result_count().saturating_sub(1) as usize;
+                    self.accept(std::iter::once(result).chain(results.by_ref().take(more)).collect())?;
                 }
             }
             Some(ScanMessage::Failed(failure)) => {
@@ -335,7 +330,7 @@ impl Reader {
     /// Returns the rows of results that share one payload, after verifying the checksum and the row counts in their
     /// headers. Encoded rows stay encoded.
     fn read_payload(&self, results: &[ZoneResult]) -> Result<Option<RowSlice>, String> {
-        let [first, others @ ..] = results else { return Ok(None) };
+        let [first, rest @ ..] = results else { return Ok(None) };
         let zone_error = |error: String| format!("zone {}: {error}", first.zone);
         let rows = results.iter().try_fold(0_u64, |rows, result| rows.checked_add(result.rows));
         let mismatch = || zone_error("rows do not match the zone header".into());
@@ -343,11 +338,9 @@ impl Reader {
             ZonePayload::Batch(batch) => batch.clone(),
             ZonePayload::Packed { result_count: expected, .. } | ZonePayload::Block { result_count: expected, .. } => {
                 let has_no_payload = |result: &ZoneResult| matches!(result.payload, ZonePayload::None);
-                if results.len() != *expected as usize || !others.iter().all(has_no_payload) {
-                    return Err(zone_error(format!(
-                        "payload is shared by {}, expected {expected}",
-                        plural(results.len(), "zone result")
-                    )));
+                if results.len() != *expected as usize || !rest.iter().all(has_no_payload) {
+                    let actual = plural(results.len(), "zone result");
+                    return Err(zone_error(format!("payload is shared by {actual}, expected {expected}")));
                 }
                 let block = self.block(&first.payload).map_err(zone_error)?;
                 if Some(block.rows() as u64) != rows {
@@ -369,13 +362,10 @@ impl Reader {
             return Err(mismatch());
         }
         // Schema metadata may change in transit, so restore the schema that the plan declares.
-        RecordBatch::try_new_with_options(
-            Arc::clone(&self.spec.schema),
-            batch.columns().to_vec(),
-            &RecordBatchOptions::new().with_row_count(Some(batch.num_rows())),
-        )
-        .map(|batch| Some(batch.into()))
-        .map_err(|error| error.to_string())
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        RecordBatch::try_new_with_options(Arc::clone(&self.spec.schema), batch.columns().to_vec(), &options)
+            .map(|batch| Some(batch.into()))
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the block in a payload. Verifies the checksum and structure of a block from another node.
@@ -422,9 +412,9 @@ impl Reader {
         // If the attempt made no progress and nothing failed, treat all as failed. Otherwise they could be skipped and
         // requested forever.
         let stuck = self.acceptance.accepted_zones() == self.zones_before && missing.iter().all(was_only_skipped);
-        let unanswered = missing.iter().filter(|id| stuck || !was_only_skipped(id));
-        let unanswered: Vec<Order> = unanswered.filter_map(|id| self.requested.get(id).cloned()).collect();
-        self.tried.record(&unanswered);
+        let failed = missing.iter().filter(|id| stuck || !was_only_skipped(id));
+        let failed_orders: Vec<Order> = failed.filter_map(|id| self.requested.get(id).cloned()).collect();
+        self.tried.record(&failed_orders);
         self.zones_before = self.acceptance.accepted_zones();
         self.skipped.clear();
         self.corrupt.clear();
@@ -497,25 +487,17 @@ impl Drop for Reader {
 }
 
 fn no_replica_gap(overview: &dyn Overview, id: &PartitionId) -> Gap {
-    match overview.last_replica_node(id) {
-        Some((node, route)) => {
-            // A reachable node failed to load the partition and has logged the reason. A node that is still marked
-            // alive may already be down, so check the link graph too.
-            let snapshot = overview.snapshot();
-            let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
-                && (node == snapshot.reader || snapshot.graph.reachable(&snapshot.reader).contains(&node));
-            let message = if is_reachable {
-                "is reachable but no longer stores the partition"
-            } else {
-                "stored the last known replica and is unreachable"
-            };
-            Gap { node: Some(node), route, code: FailureKind::Unavailable, message: message.into() }
-        }
-        None => Gap {
-            node: None,
-            route: Vec::new(),
-            code: FailureKind::Unavailable,
-            message: "no reachable node stores the partition".into(),
-        },
+    let gap = |node, route, message: &str| Gap { node, route, code: FailureKind::Unavailable, message: message.into() };
+    let Some((node, route)) = overview.last_replica_node(id) else {
+        return gap(None, Vec::new(), "no reachable node stores the partition");
+    };
+    // A reachable node failed to load the partition and has logged the reason. A node that is still marked
+    // alive may already be down, so check the link graph too.
+    let snapshot = overview.snapshot();
+    let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
+        && (node == snapshot.reader || snapshot.graph.reachable(&snapshot.reader).contains(&node));
+    match is_reachable {
+        true => gap(Some(node), route, "is reachable but no longer stores the partition"),
+        false => gap(Some(node), route, "stored the last known replica and is unreachable"),
     }
 }

@@ -190,10 +190,8 @@ impl Iterator for Tasks {
         }
         if !self.zones.is_empty() {
             let rest = self.zones.pending.split_off(self.zones.fitting_count());
-            return Some(Task::Zones(std::mem::replace(
-                &mut self.zones,
-                Zones { resolved: Vec::new(), pending: rest },
-            )));
+            let next = Zones { resolved: Vec::new(), pending: rest };
+            return Some(Task::Zones(std::mem::replace(&mut self.zones, next)));
         }
         let mut file = self.file.take()?;
         let rest = file.zones.split_off(ZONES_PER_READ.min(file.zones.len()));
@@ -230,10 +228,8 @@ impl ScanJobs {
             };
             let rows = entry.rows.len() as u64;
             let mut resolve = |access: ZoneAccess, matched: u64| {
-                resolved.push(ZoneResult {
-                    rows: matched,
-                    ..self.empty_result(requested, entry, partition.zones.len(), access)
-                });
+                let result = self.empty_result(requested, entry, partition.zones.len(), access);
+                resolved.push(ZoneResult { rows: matched, ..result });
             };
             let selection = match &terms {
                 None if may_match.get(zone as usize).copied().unwrap_or(true) => {

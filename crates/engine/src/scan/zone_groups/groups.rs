@@ -92,7 +92,7 @@ impl Groups {
         let mask: Option<Vec<u64>> = matches.mask().map(|mask| mask.bit_chunks().iter_padded().collect());
         let span = |rows: Range<usize>| RowSpan {
             group: 0,
-            matching: mask.as_ref().map_or(rows.len(), |kept| count_set(kept, &rows)),
+            matching: mask.as_ref().map_or(rows.len(), |mask| count_set(mask, &rows)),
             rows,
         };
         let mut runs: Vec<(usize, RowSpan)> = match keys {

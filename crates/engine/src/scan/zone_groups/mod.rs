@@ -34,7 +34,7 @@ const TABLE_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub struct ZoneGroups {
     keys: Vec<Operand>,
-    further_keys: usize,
+    extra_keys: usize,
     states: Vec<(BoundState, Option<Operand>)>,
     table: SchemaRef,
     /// The schema of the emitted states.
@@ -77,12 +77,12 @@ struct KeyCodes<'a> {
 
 impl ZoneGroups {
     /// Prepares the aggregate for zones with the schema `table`.
-    pub fn new(open: BoundAggregate, table: &SchemaRef) -> Result<ZoneGroups> {
+    pub fn new(aggregate: BoundAggregate, table: &SchemaRef) -> Result<ZoneGroups> {
         let operand = |expr: &Arc<dyn PhysicalExpr>| {
             let (expr, columns) = project_expr(expr, table)?;
             Ok(Operand { expr, schema: Arc::new(table.project(&columns)?), columns })
         };
-        let BoundAggregate { keys, extra_keys, states, schema } = open;
+        let BoundAggregate { keys, extra_keys, states, schema } = aggregate;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
         let states = states.into_iter().map(|state| {
             // The planner casts small integers to floats or 64-bit integers; sum them without the cast.
@@ -94,7 +94,7 @@ impl ZoneGroups {
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let pre_aggregated = pre_aggregated(&keys, &states, table);
-        Ok(ZoneGroups { keys, further_keys: extra_keys, states, table: Arc::clone(table), schema, pre_aggregated })
+        Ok(ZoneGroups { keys, extra_keys, states, table: Arc::clone(table), schema, pre_aggregated })
     }
 
     /// Returns the schema of the states.
@@ -104,7 +104,7 @@ impl ZoneGroups {
 
     /// Returns whether a key is the date or a finer time unit, so that partitions are unlikely to share groups.
     pub fn has_per_partition_groups(&self) -> bool {
-        self.keys[..self.keys.len() - self.further_keys].iter().any(|key| is_day_or_finer(&key.expr, &key.schema))
+        self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| is_day_or_finer(&key.expr, &key.schema))
     }
 
     /// Creates a merger for the states of several zones.
@@ -193,9 +193,9 @@ impl ZoneGroups {
             let groups = Groups::build(zone, matches, keys.iter().map(|key| &values[*key]))?;
             Ok(GroupingSet { keys, groups })
         };
-        let further = values.len() - self.further_keys..values.len();
-        if further.len() > 1 && values[further.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs)) {
-            let sets = further.clone().map(|key| by((0..further.start).chain([key]).collect()));
+        let extra = values.len() - self.extra_keys..values.len();
+        if extra.len() > 1 && values[extra.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs)) {
+            let sets = extra.clone().map(|key| by((0..extra.start).chain([key]).collect()));
             let sets = sets.collect::<Result<Vec<_>>>()?;
             // Receivers reject a zone that has more groups than rows.
             if sets.iter().map(|set| set.groups.rows.len()).sum::<usize>() <= matches.rows {
