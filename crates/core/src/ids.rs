@@ -84,11 +84,8 @@ pub enum Role {
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Role::Leader => "leader",
-            Role::TeamLeader => "team_leader",
-            Role::Worker => "worker",
-        })
+        // A formatter is a serializer that writes the serde name of a unit variant.
+        self.serialize(f)
     }
 }
 

@@ -3,7 +3,6 @@
 //! A [`Failure`] is created on the node where the error occurs, transmitted as a gRPC status with details, and
 //! displayed by the client.
 
-use std::fmt;
 use std::time::Duration;
 
 use super::reason::{FailureKind, Reason};
@@ -11,6 +10,7 @@ use crate::NodeId;
 
 /// An error with its reason, its message and the location at which it occurred.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     /// The error category. Derived from `reason` if that is set.
     pub kind: FailureKind,
@@ -64,12 +64,6 @@ impl Failure {
     pub fn with_route(mut self, route: &[NodeId]) -> Failure {
         self.route = route.to_vec();
         self
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

@@ -141,34 +141,7 @@ impl QuerySpec {
 
     /// Returns a copy without the statement or filter, which may be large. This copy is retained after a query ends.
     pub fn options_only(&self) -> QuerySpec {
-        let QuerySpec {
-            kind: _,
-            time_zone,
-            team,
-            encoding,
-            time_left,
-            allow_partial,
-            limit,
-            fixed_order,
-            cancel_on_disconnect,
-            wait,
-            in_parts,
-            parameters_only,
-        } = self;
-        QuerySpec {
-            kind: QueryKind::Sql(String::new()),
-            time_zone: *time_zone,
-            team: team.clone(),
-            encoding,
-            time_left: *time_left,
-            allow_partial: *allow_partial,
-            limit: *limit,
-            fixed_order: *fixed_order,
-            cancel_on_disconnect: *cancel_on_disconnect,
-            wait: *wait,
-            in_parts: *in_parts,
-            parameters_only: *parameters_only,
-        }
+        QuerySpec { kind: QueryKind::Sql(String::new()), team: self.team.clone(), ..*self }
     }
 }
 

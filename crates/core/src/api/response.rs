@@ -47,17 +47,8 @@ impl QueryState {
 
     /// Returns the state with this wire name.
     pub fn by_name(name: &str) -> Option<QueryState> {
-        [
-            QueryState::Accepted,
-            QueryState::Running,
-            QueryState::Ready,
-            QueryState::Partial,
-            QueryState::Cancelled,
-            QueryState::Expired,
-            QueryState::Failed,
-        ]
-        .into_iter()
-        .find(|state| state.name() == name)
+        use QueryState::{Accepted, Cancelled, Expired, Failed, Partial, Ready, Running};
+        [Accepted, Running, Ready, Partial, Cancelled, Expired, Failed].into_iter().find(|state| state.name() == name)
     }
 }
 
