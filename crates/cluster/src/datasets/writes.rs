@@ -220,11 +220,11 @@ impl DatasetCatalog {
 
     /// Checks that the catalog would stay within its limits if `entry` replaced the dataset's entries.
     fn check_limits(&self, name: &str, entry: &DatasetEntry) -> Result<(), DatasetError> {
-        let others = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
-        let entries = || others().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
+        let other_datasets = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
+        let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
         let retained = || entries().flat_map(DatasetEntry::partitions);
         let limits = [
-            (others().count() + 1, DATASETS_MAX, "datasets"),
+            (other_datasets().count() + 1, DATASETS_MAX, "datasets"),
             (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
             (retained().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
             (retained().map(DatasetPartition::encoded_bytes).sum(), METADATA_BYTES_MAX, "bytes of metadata"),

@@ -189,8 +189,8 @@ impl FailureDetector {
 
     /// Returns the verdict for every other tracked member.
     pub fn verdicts(&self) -> impl Iterator<Item = (&NodeId, ProbeVerdict)> {
-        let others = self.swim.iter_membership_state().filter(|member| member.id().id != self.swim.identity().id);
-        others.map(|member| {
+        let peers = self.swim.iter_membership_state().filter(|member| member.id().id != self.swim.identity().id);
+        peers.map(|member| {
             let verdict = match member.state() {
                 State::Alive => ProbeVerdict::Alive,
                 State::Suspect => ProbeVerdict::Suspect,

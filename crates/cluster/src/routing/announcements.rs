@@ -211,6 +211,12 @@ struct StoredAnnouncement {
     reachability: Reachability,
 }
 
+impl StoredAnnouncement {
+    fn unless_expired(&self) -> Option<&Announcement> {
+        (self.reachability != Reachability::Expired).then_some(&self.announcement)
+    }
+}
+
 /// Whether a path of links leads to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reachability {
@@ -267,11 +273,8 @@ impl Announcements {
                 announcement.incarnation < mine.incarnation
                     || (announcement.nonce == mine.nonce && announcement.number() <= mine.number())
             });
-            return if is_mine {
-                ReceiveOutcome::Stale
-            } else {
-                ReceiveOutcome::Impostor { incarnation: announcement.incarnation }
-            };
+            let incarnation = announcement.incarnation;
+            return if is_mine { ReceiveOutcome::Stale } else { ReceiveOutcome::Impostor { incarnation } };
         }
         let before = self.latest.get_mut(&announcement.origin).map(|entry| &mut entry.announcement);
         if newest.is_some_and(|newest| announcement.number() <= newest) {
@@ -293,13 +296,9 @@ impl Announcements {
         {
             announcement.known = before.known.take();
         }
-        let outcome = if announcement.lacks_partition_list() {
-            ReceiveOutcome::NeedsPartitionList
-        } else {
-            ReceiveOutcome::Fresh
-        };
+        let lacks_list = announcement.lacks_partition_list();
         self.store(announcement, now);
-        outcome
+        if lacks_list { ReceiveOutcome::NeedsPartitionList } else { ReceiveOutcome::Fresh }
     }
 
     /// Recomputes reachability after announcements were received. Returns the expired nodes that are reachable again.
@@ -340,10 +339,7 @@ impl Announcements {
 
     /// Returns the announcement of `node` unless it has expired. It includes the partition list if that was received.
     pub fn get(&self, node: &NodeId) -> Option<&Announcement> {
-        self.latest
-            .get(node)
-            .filter(|entry| entry.reachability != Reachability::Expired)
-            .map(|entry| &entry.announcement)
+        self.latest.get(node)?.unless_expired()
     }
 
     /// Returns the latest announcement of `node`, even if it has expired.
@@ -353,10 +349,7 @@ impl Announcements {
 
     /// Iterates over all valid announcements in id order, including this node's.
     pub fn iter(&self) -> impl Iterator<Item = &Announcement> {
-        self.latest
-            .values()
-            .filter(|entry| entry.reachability != Reachability::Expired)
-            .map(|entry| &entry.announcement)
+        self.latest.values().filter_map(StoredAnnouncement::unless_expired)
     }
 
     /// Returns a digest of all valid announcements. Two nodes with equal digests have no updates to exchange.
@@ -364,25 +357,14 @@ impl Announcements {
         let mut digest = Xxh3::new();
         for announcement in self.iter() {
             let id = announcement.origin.as_str();
-            for number in [
-                id.len() as u64,
-                announcement.incarnation,
-                announcement.sequence,
-                announcement.nonce,
-                announcement.lacks_partition_list().into(),
-            ] {
+            let (incarnation, sequence) = announcement.number();
+            let lacks_list = announcement.lacks_partition_list().into();
+            for number in [id.len() as u64, incarnation, sequence, announcement.nonce, lacks_list] {
                 digest.update(&number.to_le_bytes());
             }
             digest.update(id.as_bytes());
         }
         digest.digest()
-    }
-
-    /// Returns the announcement of `origin` with its partition list, for a neighbor that requested it. Returns `None`
-    /// if the announcement has expired or the list is missing here too.
-    #[cfg(test)]
-    pub fn get_full(&self, origin: &NodeId) -> Option<Announcement> {
-        self.get(origin).filter(|announcement| !announcement.lacks_partition_list()).cloned()
     }
 
     /// Returns the highest (incarnation, sequence) ever accepted from `node`, even if it is down. A node that returns

@@ -44,6 +44,11 @@ fn new_database(me: &str) -> Announcements {
     Announcements::new(me.into(), ["A", "B", "C"].map(NodeId::from).into(), 5 * SECOND)
 }
 
+/// Returns a node's announcement, unless its partition list is missing.
+fn get_full(database: &Announcements, origin: &NodeId) -> Option<Announcement> {
+    database.get(origin).filter(|announcement| !announcement.lacks_partition_list()).cloned()
+}
+
 #[test]
 fn accepts_only_higher_numbers() {
     let mut database = new_database("A");
@@ -101,7 +106,7 @@ fn retains_partition_list_only_while_digest_matches() {
         database.receive(without_list(full("C", 1, 0, list(1))), Moment::after(SECOND)),
         ReceiveOutcome::NeedsPartitionList
     );
-    assert_eq!(database.get_full(&c), None, "the list has not been received");
+    assert_eq!(get_full(&database, &c), None, "the list has not been received");
     assert_eq!(
         database.receive(full("C", 1, 0, list(2)), Moment::after(SECOND)),
         ReceiveOutcome::Stale,
@@ -114,7 +119,7 @@ fn retains_partition_list_only_while_digest_matches() {
     );
     assert_eq!(database.receive(full("C", 1, 0, list(1)), Moment::after(SECOND)), ReceiveOutcome::Stale);
     assert_eq!(database.receive(without_list(full("C", 1, 1, list(1))), Moment::after(SECOND)), ReceiveOutcome::Fresh);
-    assert_eq!(database.get_full(&c), Some(full("C", 1, 1, list(1))));
+    assert_eq!(get_full(&database, &c), Some(full("C", 1, 1, list(1))));
     assert_eq!(
         database.receive(without_list(full("C", 1, 2, list(2))), Moment::after(SECOND)),
         ReceiveOutcome::NeedsPartitionList
@@ -126,7 +131,7 @@ fn retains_partition_list_only_while_digest_matches() {
         ReceiveOutcome::Fresh,
         "there is no list to request"
     );
-    assert_eq!(database.get_full(&c), Some(unlisted));
+    assert_eq!(get_full(&database, &c), Some(unlisted));
 }
 
 #[test]
@@ -245,7 +250,7 @@ impl LossyCluster {
             }
             match body {
                 Body::RequestFull(origin) => {
-                    if let Some(announcement) = self.nodes[&to].get_full(&origin) {
+                    if let Some(announcement) = get_full(&self.nodes[&to], &origin) {
                         self.in_flight.push(Message { from: to, to: from, body: Body::Announce(announcement) });
                     }
                 }

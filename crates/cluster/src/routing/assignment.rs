@@ -49,12 +49,11 @@ impl Snapshot {
     pub fn new(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
         let nodes = topology.members.iter().map(|(node, member)| {
             let announcement = announcements.get(node);
+            let holds = announcement.map_or(&[][..], |announcement| &announcement.holds);
             let view = NodeView {
                 team: Some(member.team.clone()),
                 role: member.role,
-                holds: announcement
-                    .map(|announcement| Arc::new(announcement.holds.iter().copied().collect()))
-                    .unwrap_or_default(),
+                holds: Arc::new(holds.iter().copied().collect()),
                 load: announcement.map(|announcement| announcement.load).unwrap_or_default(),
                 alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
             };
@@ -116,11 +115,6 @@ impl FailedPaths {
     /// Records that `node` reported not having the partition, so that it is not retried over another path.
     pub fn mark_rejected(&mut self, partition: PartitionId, node: NodeId) {
         self.rejected.insert((partition, node));
-    }
-
-    /// Returns the links that were marked as broken.
-    pub fn broken(&self) -> &BTreeSet<Link> {
-        &self.broken
     }
 }
 

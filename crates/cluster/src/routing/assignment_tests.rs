@@ -125,7 +125,7 @@ fn split_reports_misrouted_orders() {
 /// Builds a random cluster in which some links and nodes are down and each partition has one to three replicas.
 fn random_snapshot(random: &mut fastrand::Rng) -> Snapshot {
     let (count, extra) = (random.usize(1..9), random.usize(0..9));
-    let mut graph = random_connected(random, count, extra);
+    let graph = random_connected(random, count, extra);
     let ids: Vec<NodeId> =
         if count == 1 { vec!["a".into()] } else { graph.reachable(&"a".into()).into_iter().collect() };
     let mut holds: BTreeMap<NodeId, HashSet<PartitionId>> = BTreeMap::new();
@@ -146,11 +146,7 @@ fn random_snapshot(random: &mut fastrand::Rng) -> Snapshot {
         (id.clone(), view)
     });
     let nodes = nodes.collect();
-    for link in graph.links().collect::<Vec<_>>() {
-        if random.u8(..) < 40 {
-            graph.remove(&link);
-        }
-    }
+    let graph = graph.links().filter(|_| random.u8(..) >= 40).collect();
     Snapshot { reader: ids[random.usize(..ids.len())].clone(), graph, nodes }
 }
 
@@ -181,7 +177,7 @@ fn scans_every_reachable_partition_once_on_random_graphs() {
             let in_orders: Vec<PartitionId> = assignment.orders.iter().flat_map(|o| o.partitions.clone()).collect();
             assert_eq!(scans.iter().map(|(_, p)| *p).collect::<Vec<_>>(), in_orders, "seed {seed}: dispatch order");
             for order in &assignment.orders {
-                assert_eq!(*order.path.reader(), snapshot.reader);
+                assert_eq!(order.path.nodes()[0], snapshot.reader);
                 assert!(order.path.links().all(|link| live.contains(&link)), "seed {seed}: {}", order.path);
                 assert!(Path::try_from(order.path.nodes().to_vec()).is_ok(), "seed {seed}: {}", order.path);
             }

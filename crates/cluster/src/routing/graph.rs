@@ -23,13 +23,13 @@ impl Graph {
     /// Returns whether the graph contains `link`.
     pub fn contains(&self, link: &Link) -> bool {
         let (low, high) = link.ends();
-        self.neighbors.get(low).is_some_and(|others| others.contains(high))
+        self.neighbors.get(low).is_some_and(|neighbors| neighbors.contains(high))
     }
 
     /// Returns every link once, in sorted order.
     pub fn links(&self) -> impl Iterator<Item = Link> {
-        self.neighbors.iter().flat_map(|(low, others)| {
-            others.iter().filter(move |high| low < high).map(move |high| Link::between(low, high))
+        self.neighbors.iter().flat_map(|(low, neighbors)| {
+            neighbors.iter().filter(move |high| low < high).map(move |high| Link::between(low, high))
         })
     }
 
@@ -41,21 +41,6 @@ impl Graph {
         }
         self.neighbors.entry(high.clone()).or_default().insert(low.clone());
         self.neighbors.entry(low.clone()).or_default().insert(high.clone())
-    }
-
-    /// Removes a link. Returns false if the link was not present.
-    pub fn remove(&mut self, link: &Link) -> bool {
-        let was_present = self.contains(link);
-        let (low, high) = link.ends();
-        for (end, other) in [(low, high), (high, low)] {
-            if let Some(others) = self.neighbors.get_mut(end) {
-                others.remove(other);
-                if others.is_empty() {
-                    self.neighbors.remove(end);
-                }
-            }
-        }
-        was_present
     }
 
     /// Returns a copy of the graph without the `broken` links.
@@ -145,9 +130,7 @@ pub(crate) mod tests {
         assert!(!graph.insert(link("B-A")));
         assert!(!graph.insert(link("A-A")), "a node is not its own neighbor");
         assert!(graph.contains(&link("B-A")));
-        assert!(graph.remove(&link("B-A")));
-        assert!(!graph.remove(&link("A-B")));
-        assert_eq!(graph, Graph::default());
+        assert_eq!(graph.without(&BTreeSet::from([link("B-A")])), Graph::default());
     }
 
     #[test]

@@ -87,11 +87,11 @@ impl Cores {
         loads.into_iter().filter(|load| load.capacity > 0).map(cores).reduce(Cores::merge)
     }
 
-    fn merge(self, others: Cores) -> Cores {
+    fn merge(self, other: Cores) -> Cores {
         Cores {
-            per_node_max: self.per_node_max.max(others.per_node_max),
-            count: self.count + others.count,
-            busy: self.busy + others.busy,
+            per_node_max: self.per_node_max.max(other.per_node_max),
+            count: self.count + other.count,
+            busy: self.busy + other.busy,
         }
     }
 
@@ -106,13 +106,8 @@ impl Cores {
 fn interpolate(from: Load, to: Load, fraction: f32) -> Load {
     let mix = |from: f32, to: f32| from + (to - from) * fraction;
     let count = |from: u32, to: u32| mix(from as f32, to as f32).round() as u32;
-    Load {
-        active: count(from.active, to.active),
-        queued: count(from.queued, to.queued),
-        // The core count and the service time are properties of the node and do not decay.
-        capacity: from.capacity,
-        service_ms: from.service_ms,
-    }
+    // The core count and the service time are properties of the node and do not decay.
+    Load { active: count(from.active, to.active), queued: count(from.queued, to.queued), ..from }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use overlay_core::ids::names;
 use overlay_core::{Link, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -42,12 +43,6 @@ impl Path {
     /// Returns the nodes in order.
     pub fn nodes(&self) -> &[NodeId] {
         &self.0
-    }
-
-    /// Returns the first node.
-    #[cfg(test)]
-    pub fn reader(&self) -> &NodeId {
-        self.0.first().expect("a path is never empty")
     }
 
     /// Returns the last node.
@@ -100,10 +95,7 @@ impl From<Path> for Vec<NodeId> {
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, node) in self.0.iter().enumerate() {
-            write!(f, "{}{node}", if i == 0 { "" } else { " → " })?;
-        }
-        Ok(())
+        f.write_str(&names(&self.0, " → "))
     }
 }
 
@@ -133,9 +125,8 @@ pub fn shortest(
                 }
                 let preferred = best.preferred + usize::from(prefer(neighbor));
                 let candidate = BestPath { preferred, path: best.path.extended(neighbor) };
-                match next.get(neighbor) {
-                    Some(found) if !candidate.is_better_than(found) => {}
-                    _ => drop(next.insert(neighbor.clone(), candidate)),
+                if next.get(neighbor).is_none_or(|found| candidate.is_better_than(found)) {
+                    next.insert(neighbor.clone(), candidate);
                 }
             }
         }
@@ -192,7 +183,7 @@ mod tests {
         assert_eq!(path(""), Err(BadPath::Empty));
         assert_eq!(path("A B A").unwrap_err().to_string(), "the path A → B → A contains A twice");
         let good = path("A E F").unwrap();
-        assert_eq!((good.hops(), good.reader().as_str(), good.destination().as_str()), (2, "A", "F"));
+        assert_eq!((good.hops(), good.nodes()[0].as_str(), good.destination().as_str()), (2, "A", "F"));
         assert_eq!(good.next_after(&"E".into()), Some(&"F".into()));
         assert_eq!((good.next_after(&"F".into()), good.next_after(&"X".into())), (None, None));
         assert!(serde_json::from_str::<Path>("[]").is_err());

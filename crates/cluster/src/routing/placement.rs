@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use overlay_core::{NodeId, PartitionId, Team};
+use overlay_core::{Date, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -146,7 +146,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     }
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
     // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
-    partitions.sort_by_cached_key(|partition| hash(&[partition.id.date.days()], ""));
+    partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
     let basis = basis(input);
     let previous = input.previous.as_deref().filter(|previous| previous.basis == basis);
     let previous_nodes =
@@ -154,7 +154,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     // Place new partitions last, when the load from the existing ones is known.
     partitions.sort_by_cached_key(|partition| previous_nodes(partition).is_none());
     let mut bytes_placed: BTreeMap<&NodeId, u64> = BTreeMap::new();
-    let mut holders = BTreeMap::new();
+    let mut replica_nodes = BTreeMap::new();
     let mut homeless = Vec::new();
     for partition in partitions {
         let eligible = eligible(input, partition);
@@ -189,17 +189,9 @@ pub fn place(input: &PlacementInput) -> Placement {
                 // Prefer the least loaded member if all exceed their fair share, which can happen when only some
                 // members have the files.
                 let excess = if placed < fair_share { 0 } else { placed };
-                let score = hash(&[partition.id.date.days()], member.as_str());
-                let is_first = chosen.is_empty();
-                (
-                    is_avoided(member),
-                    shares_fate,
-                    shares_host,
-                    is_first && must_fetch,
-                    excess,
-                    u64::MAX - score,
-                    **member,
-                )
+                let score = hash(partition.id.date, member.as_str());
+                let first_must_fetch = chosen.is_empty() && must_fetch;
+                (is_avoided(member), shares_fate, shares_host, first_must_fetch, excess, u64::MAX - score, **member)
             });
             let best = *best.expect("an eligible member remains because the replica count is capped");
             shared = Some(match shared {
@@ -209,15 +201,15 @@ pub fn place(input: &PlacementInput) -> Placement {
             *bytes_placed.entry(best).or_default() += partition.csv_bytes;
             chosen.push(best.clone());
         }
-        holders.insert(partition.id, chosen);
+        replica_nodes.insert(partition.id, chosen);
     }
     homeless.sort();
     let added = input.partitions.iter().filter(|partition| partition.is_added).map(|partition| partition.id).collect();
     Placement {
         leader: input.leader.clone(),
         incarnation: input.incarnation,
-        version: version(&holders, &homeless, &added),
-        holders,
+        version: version(&replica_nodes, &homeless, &added),
+        holders: replica_nodes,
         homeless,
         added,
         basis,
@@ -275,10 +267,8 @@ fn cut_nodes(input: &PlacementInput) -> BTreeMap<&NodeId, BTreeSet<NodeId>> {
     cut
 }
 
-fn hash(numbers: &[i32], text: &str) -> u64 {
-    let mut bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-    bytes.extend_from_slice(text.as_bytes());
-    xxh3_64(&bytes)
+fn hash(date: Date, text: &str) -> u64 {
+    xxh3_64(&[&date.days().to_le_bytes(), text.as_bytes()].concat())
 }
 
 fn version(

@@ -71,17 +71,13 @@ pub fn leader(
     is_starting: bool,
 ) -> Option<(NodeId, u64)> {
     topology.succession().into_iter().find_map(|node| {
+        let latest = announcements.get_including_expired(node);
         let incarnation = match announcements.get(node) {
             _ if node == me => own_incarnation,
             Some(_) if gone.contains(node) => None,
-            _ if announcements
-                .get_including_expired(node)
-                .is_some_and(|latest| latest.state == NodeState::Draining) =>
-            {
-                None
-            }
+            _ if latest.is_some_and(|latest| latest.state == NodeState::Draining) => None,
             Some(announcement) => Some(announcement.incarnation),
-            None => is_starting.then(|| announcements.newest(node).map_or(0, |(incarnation, _)| incarnation)),
+            None => is_starting.then(|| latest.map_or(0, |latest| latest.incarnation)),
         };
         incarnation.map(|incarnation| (node.clone(), incarnation))
     })

@@ -35,10 +35,6 @@ impl Forwarding for Capacity {
     fn order(&self, query_number: u64, next_hops: &mut Vec<HopCandidate>) {
         sort_by_load(query_number, next_hops);
     }
-
-    fn in_flight(&self, asynchronous: bool) -> usize {
-        if asynchronous { usize::MAX } else { 1 }
-    }
 }
 
 /// Sorts by expected wait. The list is rotated by the query number before the stable sort to break ties.

@@ -44,7 +44,9 @@ pub trait Forwarding: Send + Sync {
     ///
     /// `asynchronous` is the configuration flag. If it is false, a strategy may contact the hops sequentially. This
     /// bounds the work in flight, but the latency becomes the sum of the hops' latencies instead of their maximum.
-    fn in_flight(&self, asynchronous: bool) -> usize;
+    fn in_flight(&self, asynchronous: bool) -> usize {
+        if asynchronous { usize::MAX } else { 1 }
+    }
 }
 
 /// The registration of a strategy, used by the configuration, `--help`, tests and benchmarks.

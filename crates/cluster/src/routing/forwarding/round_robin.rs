@@ -20,10 +20,6 @@ impl Forwarding for RoundRobin {
             next_hops.rotate_left(start);
         }
     }
-
-    fn in_flight(&self, asynchronous: bool) -> usize {
-        if asynchronous { usize::MAX } else { 1 }
-    }
 }
 
 fn start(query_number: u64, count: usize) -> usize {
