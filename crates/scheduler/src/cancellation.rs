@@ -24,14 +24,8 @@ impl fmt::Display for CancelReason {
 }
 
 /// A cancellation flag shared by all its clones. Only the first reason is recorded.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CancelToken(Arc<watch::Sender<Option<CancelReason>>>);
-
-impl Default for CancelToken {
-    fn default() -> CancelToken {
-        CancelToken(Arc::new(watch::Sender::new(None)))
-    }
-}
 
 impl CancelToken {
     /// Cancels the work. Has no effect if the token is already cancelled.

@@ -93,6 +93,7 @@ struct Pool {
     idle: Notify,
 }
 
+#[derive(Default)]
 struct PoolState {
     scheduler: CpuScheduler<Work>,
     /// The number of active time slices, excluding the express slice. At most the number of threads plus `extra_slots`.
@@ -151,18 +152,7 @@ impl CpuPool {
 
     /// Creates a pool with a custom executor and job runner.
     pub fn with_workers(workers: Workers, runner: JobRunner, clock: Clock) -> CpuPool {
-        let state = PoolState {
-            scheduler: CpuScheduler::default(),
-            active: 0,
-            extra_slots: 0,
-            long_slices: Vec::new(),
-            is_express_active: false,
-            last_long_id: 0,
-            average: None,
-            notify_when_idle: false,
-        };
-        let state = GuardedState::new(state);
-        CpuPool(Arc::new(Pool { workers, clock, runner, state, idle: Notify::new() }))
+        CpuPool(Arc::new(Pool { workers, clock, runner, state: GuardedState::default(), idle: Notify::new() }))
     }
 
     /// Waits for a time slice for work on the caller's thread that is shorter than a scan job.

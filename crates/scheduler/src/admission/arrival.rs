@@ -76,7 +76,8 @@ impl Admission {
         let (client, victim_queued) = self.flows.get(flow)?.busiest_client()?;
         let client_queued = own.and_then(|own| own.queued_by_client.get(&share.client)).copied().unwrap_or(0);
         let should_evict = victim_flow.is_some() || self.strategy.displaces_client(client_queued, victim_queued);
-        should_evict.then(|| self.queue.newest_of(flow, client)).flatten()
+        let newest = || self.queue.iter().rposition(|query| query.share.client == client && query.share.flow == *flow);
+        should_evict.then(newest).flatten()
     }
 
     /// Returns an optimistic estimate of a query's service time: the 25th percentile of its flow's recent queries.

@@ -46,7 +46,7 @@ use crate::fairness::{Account, Bill, Cost, CpuOrder, Fairness, FairnessLimits, F
 use arrival::Decision;
 pub use counters::{AdmissionCounters, FlowCounters, WaitStats};
 use flow::FlowState;
-use queue::{Queue, QueuedQuery};
+use queue::QueuedQuery;
 use recent_durations::RecentDurations;
 pub use rejection::AdmissionRejection;
 use rejection::RetryHints;
@@ -102,7 +102,8 @@ struct RunningQuery {
 pub struct Admission {
     limits: AdmissionLimits,
     strategy: Box<dyn Fairness>,
-    queue: Queue,
+    /// The waiting queries, in arrival order.
+    queue: VecDeque<QueuedQuery>,
     running: BTreeMap<QueryId, RunningQuery>,
     account: Account,
     /// Running queries that `start_next` has not returned yet.
@@ -122,7 +123,7 @@ impl Admission {
         Admission {
             limits,
             strategy,
-            queue: Queue::default(),
+            queue: VecDeque::new(),
             running: BTreeMap::new(),
             account: Account::default(),
             started: VecDeque::new(),
@@ -173,13 +174,10 @@ impl Admission {
         // Earlier arrivals that are allowed to start go first.
         self.start_eligible(now);
         let decision = self.decide(&share, deadline, now);
-        let Ok(decision) = decision.inspect_err(|_| self.flow_state(&share.flow).counters.rejected += 1) else {
-            return decision.map(|_| None);
-        };
+        let decision = decision.inspect_err(|_| self.flow_state(&share.flow).counters.rejected += 1)?;
         let mut displaced = None;
         if let Decision::Displace { position, rejection } = decision {
-            displaced = self.leave_queue(position).map(|evicted| {
-                self.account.on_departure(&evicted.share);
+            displaced = self.discard(position).map(|evicted| {
                 self.flow_state(&evicted.share.flow).counters.displaced += 1;
                 DisplacedQuery { id: evicted.id, rejection }
             });
@@ -190,7 +188,7 @@ impl Admission {
             self.start(query, now);
         } else {
             self.flow_state(&query.share.flow).on_enqueue(&query.share);
-            self.queue.push(query);
+            self.queue.push_back(query);
             self.queued_peak = self.queued_peak.max(self.queue.len());
         }
         self.check_invariants();
@@ -253,7 +251,7 @@ impl Admission {
     /// Removes a query that is queued, or that has started but was not yet returned by [`Self::start_next`]. Returns
     /// false and does nothing otherwise. Use [`Self::finish`] for a query that was already returned.
     pub fn withdraw(&mut self, id: QueryId) -> bool {
-        if let Some(position) = self.queue.position(id) {
+        if let Some(position) = self.queue.iter().position(|query| query.id == id) {
             self.discard(position);
         } else if self.started.contains(&id) {
             self.stop(id);
@@ -275,7 +273,7 @@ impl Admission {
             }
         }
         let mut expired = Vec::new();
-        while let Some(position) = self.queue.find_position(|query| !self.can_meet_deadline(query, now)) {
+        while let Some(position) = self.queue.iter().position(|query| !self.can_meet_deadline(query, now)) {
             let Some(query) = self.discard(position) else { break };
             let left = query.deadline.since(now);
             let rejection = (!left.is_zero()).then(|| {
@@ -295,7 +293,7 @@ impl Admission {
         if self.running.contains_key(&id) {
             return Some(QueuePosition::Running);
         }
-        self.queue.position(id).map(QueuePosition::Queued)
+        self.queue.iter().position(|query| query.id == id).map(QueuePosition::Queued)
     }
 
     /// Returns the numbers of running and queued queries.
@@ -349,12 +347,10 @@ impl Admission {
         // usually none may start.
         let limits = self.fairness_limits();
         let has_eligible_client = |(flow, state): (&Flow, &FlowState)| {
+            let may_start = |client: &u64| self.strategy.may_start(flow, *client, &self.account, &limits);
             !state.queued_by_client.is_empty()
                 && self.strategy.may_any_start(flow, &self.account, &limits)
-                && state
-                    .queued_by_client
-                    .keys()
-                    .any(|client| self.strategy.may_start(flow, *client, &self.account, &limits))
+                && state.queued_by_client.keys().any(may_start)
         };
         if !self.flows.iter().any(has_eligible_client) {
             return None;
@@ -362,7 +358,9 @@ impl Admission {
         // Under overload, every query has waited for most of its timeout, and one that starts too late takes cores from
         // those that could finish. So prefer queries that are likely to finish in time over those that only might.
         let pick_among = |predicate: &dyn Fn(&QueuedQuery) -> bool| {
-            self.strategy.pick(&mut self.queue.waiting(predicate), &self.account, &limits)
+            let selected = self.queue.iter().enumerate().filter(|(_, query)| predicate(query));
+            let mut waiting = selected.map(|(position, query)| query.waiting_at(position));
+            self.strategy.pick(&mut waiting, &self.account, &limits)
         };
         pick_among(&|query| self.has_time_left(query, self.pessimistic_service(&query.share, query.timeout()), now))
             .or_else(|| pick_among(&|query| self.can_meet_deadline(query, now)))
@@ -420,24 +418,14 @@ impl Admission {
     }
 
     fn flow_state(&mut self, flow: &Flow) -> &mut FlowState {
-        if !self.flows.contains_key(flow) {
-            self.flows.insert(flow.clone(), FlowState::default());
-        }
-        self.flows.get_mut(flow).expect("the flow was just inserted")
+        self.flows.entry(flow.clone()).or_default()
     }
 
     fn check_invariants(&self) {
-        assert!(
-            self.running.len() <= self.limits.concurrent_max,
-            "{} running queries exceed concurrent_max",
-            self.running.len()
-        );
-        assert!(
-            self.queue.len() <= self.limits.queue_capacity,
-            "{} queued queries exceed queue_capacity",
-            self.queue.len()
-        );
-        assert_eq!(self.running.len(), self.account.total_running(), "the account must track every running query");
+        let (running, queued) = self.load();
+        assert!(running <= self.limits.concurrent_max, "{running} running queries exceed concurrent_max");
+        assert!(queued <= self.limits.queue_capacity, "{queued} queued queries exceed queue_capacity");
+        assert_eq!(running, self.account.total_running(), "the account must track every running query");
     }
 }
 

@@ -122,11 +122,6 @@ impl Account {
         self.flows.get(flow).and_then(|account| account.short_by_client.get(&client)).copied().unwrap_or(0)
     }
 
-    /// Returns the flow's weight, which is at least 1.
-    pub fn weight(&self, flow: &Flow) -> u32 {
-        self.flows.get(flow).map_or(1, |account| account.weight)
-    }
-
     /// Returns the total CPU time charged to the flow.
     pub fn charged(&self, flow: &Flow) -> Duration {
         self.flows.get(flow).map_or(Duration::ZERO, |account| account.charged)

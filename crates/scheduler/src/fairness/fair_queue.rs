@@ -151,9 +151,8 @@ impl Fairness for FairQueue {
         let own = occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow).map_or(0, |(_, _, count)| *count);
         let others = occupancy.flows.iter().filter(|(flow, _, _)| **flow != arriving.flow);
         let weight = arriving.weight.max(1) as usize;
-        own + others
-            .map(|(_, theirs, count)| (*count).min(((own + 1) * *theirs as usize).div_ceil(weight)))
-            .sum::<usize>()
+        let ahead = others.map(|(_, theirs, count)| (*count).min(((own + 1) * *theirs as usize).div_ceil(weight)));
+        own + ahead.sum::<usize>()
     }
 
     fn cpu_order(&self) -> CpuOrder {
