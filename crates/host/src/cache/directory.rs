@@ -60,15 +60,8 @@ impl Listing {
         let MemoryAddress { pid, descriptor, token } = self.address;
         let location = u64::from(pid) << 32 | u64::from(descriptor);
         let created_and_kind = (self.created.as_millis() as u64) << 1 | self.kind as u64;
-        let check = checksum([
-            self.tag,
-            location,
-            token,
-            created_and_kind,
-            self.bytes,
-            slot.writer.into(),
-            slot.generation.into(),
-        ]);
+        let (writer, generation) = (slot.writer.into(), slot.generation.into());
+        let check = checksum([self.tag, location, token, created_and_kind, self.bytes, writer, generation]);
         [self.tag, location, token, created_and_kind, check]
     }
 

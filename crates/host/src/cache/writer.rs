@@ -116,13 +116,8 @@ impl CacheWriter {
         let mut own = self.own.lock();
         own.remove(&claimed.index);
         let (entry, memory) = written?;
-        let listing = Listing {
-            tag: key.tag(),
-            kind: key.kind,
-            bytes: Entry::bytes_for(content),
-            created,
-            address: memory.address,
-        };
+        let bytes = Entry::bytes_for(content);
+        let listing = Listing { tag: key.tag(), kind: key.kind, bytes, created, address: memory.address };
         let Some(slot) = self.reader.directory.slots().publish(claimed, &listing.record(claimed)) else {
             return Ok(false);
         };
@@ -131,10 +126,8 @@ impl CacheWriter {
     }
 
     fn evict_for_insert(&self, incoming_bytes: u64) {
-        let (count_max, bytes_max) = (
-            SLOTS - SLOTS / HEADROOM_DIVISOR as usize,
-            self.limits.bytes_max - self.entry_bytes_max() - incoming_bytes,
-        );
+        let count_max = SLOTS - SLOTS / HEADROOM_DIVISOR as usize;
+        let bytes_max = self.limits.bytes_max - self.entry_bytes_max() - incoming_bytes;
         self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| slot.phase == Phase::Ready && slot.writer == self.id);
         self.evict_down_to(count_max, bytes_max, |slot| slot.phase == Phase::Ready);
     }

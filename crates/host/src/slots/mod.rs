@@ -116,10 +116,8 @@ impl<W: Word> Slots<'_, W> {
     /// `bytes_max`.
     pub fn claim(&self, writer: u32, bytes: u64, bytes_max: u64) -> Option<Slot> {
         let try_claim = |free: Slot| {
-            self.transition(
-                free,
-                Slot { phase: Phase::Claimed, writer, generation: free.generation.wrapping_add(1), ..free },
-            )
+            let generation = free.generation.wrapping_add(1);
+            self.transition(free, Slot { phase: Phase::Claimed, writer, generation, ..free })
         };
         let claimed = self.iter().filter(|slot| slot.phase == Phase::Free).find_map(try_claim)?;
         // A reader that observes any later write also observes the claim when it reloads the state word.
