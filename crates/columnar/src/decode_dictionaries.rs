@@ -10,10 +10,8 @@ pub fn plain_schema(schema: &SchemaRef) -> SchemaRef {
         true => Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8View)),
         false => Arc::clone(field),
     };
-    Arc::new(Schema::new_with_metadata(
-        schema.fields().iter().map(plain).collect::<Vec<_>>(),
-        schema.metadata().clone(),
-    ))
+    let fields: Vec<_> = schema.fields().iter().map(plain).collect();
+    Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
 }
 
 /// Returns whether the type is a dictionary of strings, the type in which tables store string columns.

@@ -10,7 +10,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, NullBufferBuilder, PrimitiveArray};
+use arrow::array::{
+    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, NullBufferBuilder, PrimitiveArray,
+};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType, Float64Type, Int16Type, Int64Type, TimeUnit, TimestampSecondType};
 
@@ -244,7 +246,7 @@ impl DictionaryColumn {
         self.decode(&self.codes_at(rows))
     }
 
-    fn decode<C: Code>(&self, codes: &[C]) -> ArrayRef {
+    fn decode<C: ArrowNativeTypeOp>(&self, codes: &[C]) -> ArrayRef {
         let nulls = self.has_nulls.then(|| {
             let mut present = vec![0_u64; codes.len().div_ceil(64)];
             mark(codes, &(0..self.value_count()), 0, &mut present);
@@ -253,7 +255,7 @@ impl DictionaryColumn {
         let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
         with_type!(self.values, typed => {
             let table = &typed.values()[..];
-            let values: Vec<_> = codes.iter().map(move |code| table[Into::<usize>::into(*code)]).collect();
+            let values: Vec<_> = codes.iter().map(move |code| table[code.as_usize()]).collect();
             array_like(typed, values, nulls)
         }, _ => unreachable!("`encode` accepts only the types that `with_type!` handles"))
     }
@@ -267,50 +269,26 @@ fn array_like<T: ArrowPrimitiveType>(
     Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(table.data_type().clone()))
 }
 
-/// A code of either width.
-trait Code: Copy + Into<usize> + PartialOrd {
-    fn narrowed(value: usize) -> Self;
-    fn minus(self, other: Self) -> Self;
-}
-
-impl Code for u8 {
-    fn narrowed(value: usize) -> u8 {
-        value as u8
-    }
-    fn minus(self, other: u8) -> u8 {
-        self.wrapping_sub(other)
-    }
-}
-
-impl Code for u16 {
-    fn narrowed(value: usize) -> u16 {
-        value as u16
-    }
-    fn minus(self, other: u16) -> u16 {
-        self.wrapping_sub(other)
-    }
-}
-
 fn widened<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
     codes.map(Into::into).collect()
 }
 
 /// Returns a predicate that tests whether a code is in the range. For codes below the start, the subtraction wraps to a
 /// value that is too large.
-fn within<C: Code>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
+fn within<C: ArrowNativeTypeOp>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
     // The range never includes the null code, so its length also fits in `C`.
-    let (first, length) = (C::narrowed(code_range.start), C::narrowed(code_range.len()));
-    move |code| code.minus(first) < length
+    let (first, length) = (C::usize_as(code_range.start), C::usize_as(code_range.len()));
+    move |code| code.sub_wrapping(first) < length
 }
 
-fn count<C: Code>(codes: &[C], code_range: &Range<usize>) -> u64 {
+fn count<C: ArrowNativeTypeOp>(codes: &[C], code_range: &Range<usize>) -> u64 {
     let within = within::<C>(code_range);
     // Byte-sized counters vectorize well, and 255 codes cannot overflow one.
     let in_chunk = |chunk: &[C]| chunk.iter().map(|code| u8::from(within(*code))).sum::<u8>();
     codes.chunks(usize::from(u8::MAX)).map(|chunk| u64::from(in_chunk(chunk))).sum()
 }
 
-fn mark<C: Code>(codes: &[C], code_range: &Range<usize>, first_bit: usize, words: &mut [u64]) {
+fn mark<C: ArrowNativeTypeOp>(codes: &[C], code_range: &Range<usize>, first_bit: usize, words: &mut [u64]) {
     let within = within::<C>(code_range);
     let bits = |codes: &[C], first_bit: usize| {
         codes.iter().enumerate().fold(0u64, |word, (bit, code)| word | u64::from(within(*code)) << (first_bit + bit))

@@ -83,17 +83,13 @@ fn measure_batch(batch: &RecordBatch) -> Footprint {
         let keys: ArrayRef = match column.as_any_dictionary_opt() {
             Some(dictionary) => {
                 footprint.dictionaries.extend(dictionary_of(dictionary.values()));
-                dictionary_keys(dictionary)
+                dictionary.keys().slice(0, dictionary.len())
             }
             None => Arc::clone(column),
         };
         footprint.rows_bytes += COLUMN_BYTES + array_bytes(&keys);
     }
     footprint
-}
-
-fn dictionary_keys(dictionary: &dyn arrow::array::AnyDictionaryArray) -> ArrayRef {
-    dictionary.keys().slice(0, dictionary.len())
 }
 
 /// Identifies a dictionary. Returns `None` for an empty one, which costs nothing and has no unique address.

@@ -10,14 +10,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, RecordBatchOptions, StringArray,
-};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
 use crate::plain_strings::{is_string_dictionary, with_plain_strings};
+use crate::row_slice::new_batch;
 
 /// Rewrites the batches of a stream to use append-only dictionaries.
 pub struct GrowingDictionaries {
@@ -56,13 +55,10 @@ impl GrowingDictionaries {
             }
             _ => Arc::clone(plain),
         });
-        let columns = schema
-            .fields()
-            .iter()
-            .map(|field| is_string_dictionary(field.data_type()).then(GrowingDictionary::default));
+        let columns = schema.fields().iter().map(|field| is_string_dictionary(field.data_type()));
         GrowingDictionaries {
             schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-            columns: columns.collect(),
+            columns: columns.map(|is_dictionary| is_dictionary.then(GrowingDictionary::default)).collect(),
             waiting: Vec::new(),
             waiting_rows: 0,
         }
@@ -103,9 +99,7 @@ impl GrowingDictionaries {
                 }
                 None => Ok(column),
             });
-            let options = RecordBatchOptions::new().with_row_count(Some(waiting.rows));
-            let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
-            RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
+            new_batch(&self.schema, columns.collect::<Result<_, ArrowError>>()?, waiting.rows)
         };
         self.waiting.drain(..).map(build_batch).collect()
     }
@@ -140,14 +134,8 @@ impl GrowingDictionary {
     /// Returns the dictionary. The same array is returned until a string is added, so that the writer does not resend
     /// it.
     fn dictionary(&mut self) -> Arc<StringArray> {
-        match &self.sent {
-            Some(sent) if sent.len() == self.strings.len() => Arc::clone(sent),
-            _ => {
-                let strings = Arc::new(StringArray::from_iter_values(&self.strings));
-                self.sent = Some(Arc::clone(&strings));
-                strings
-            }
-        }
+        self.sent.take_if(|sent| sent.len() != self.strings.len());
+        Arc::clone(self.sent.get_or_insert_with(|| Arc::new(StringArray::from_iter_values(&self.strings))))
     }
 }
 

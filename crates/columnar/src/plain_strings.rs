@@ -4,15 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, DictionaryArray, RecordBatch, RecordBatchOptions, StringArray, downcast_dictionary_array,
-};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, RecordBatch, StringArray, downcast_dictionary_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{ArrowDictionaryKeyType, ArrowNativeType, DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
 use crate::array_size::mean_bytes;
+use crate::row_slice::new_batch;
 
 /// Returns whether the type is a dictionary of `Utf8` or `Utf8View` values.
 pub fn is_string_dictionary(data_type: &DataType) -> bool {
@@ -52,8 +51,7 @@ pub fn cast_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordB
         true => Ok(Arc::clone(column)),
         false => try_decode_dictionary(column, field.data_type()).unwrap_or_else(|| cast(column, field.data_type())),
     });
-    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    RecordBatch::try_new_with_options(Arc::clone(schema), columns.collect::<Result<Vec<_>, _>>()?, &options)
+    new_batch(schema, columns.collect::<Result<_, _>>()?, batch.num_rows())
 }
 
 /// Splits a batch into row ranges that each take at most about `bytes_max` with plain strings, or contain a single row.

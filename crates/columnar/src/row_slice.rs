@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
@@ -97,6 +97,12 @@ impl RowSlice {
 
 fn read(block: &RowBlock, rows: Range<usize>) -> Result<RecordBatch, ArrowError> {
     block.rows_to_batch(rows).map_err(|error| ArrowError::ExternalError(Box::new(error)))
+}
+
+/// Builds a batch with an explicit row count, which a batch without columns needs.
+pub(crate) fn new_batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, ArrowError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(SchemaRef::clone(schema), columns, &options)
 }
 
 /// Decodes a sequence of slices, handling adjacent slices of the same block in one pass.

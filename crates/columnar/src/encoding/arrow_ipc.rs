@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use arrow::ipc::writer::StreamWriter;
 
 use super::ipc_stream::{NAME, read_stream};
-use super::row_block::RowBlock;
-use super::size::{self, Measure, Size};
+use super::size::Measure;
 use super::{ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, check_counts, compact, packing};
 use crate::array_size::batch_bytes;
-use crate::row_slice::BlockReader;
+use crate::row_slice::{BlockReader, new_batch};
 use crate::{Chunk, RowSlice, schema_check};
 
 /// Chunks with at least this many rows can carry their own dictionaries at negligible cost.
@@ -48,11 +47,7 @@ impl Encoding for ArrowIpc {
     }
 }
 
-impl Measure for ArrowIpc {
-    fn size_of_block(&self, block: &RowBlock, _: usize) -> Option<Size> {
-        size::estimate_block(block, self)
-    }
-}
+impl Measure for ArrowIpc {}
 
 fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<ChunkMeta>), ArrowError> {
     assert!(!chunks.is_empty(), "a message must contain at least one chunk");
@@ -77,17 +72,14 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<Ch
         let rows = chunk.rows();
         match batches.next() {
             Some(batch) if separate_dictionaries => {
-                let options = RecordBatchOptions::new().with_row_count(Some(rows));
-                let chunk_batch =
-                    RecordBatch::try_new_with_options(Arc::clone(schema), batch.columns().to_vec(), &options)?;
-                writer.write(&compact::trim(&chunk_batch)?)?;
+                writer.write(&compact::trim(&new_batch(schema, batch.columns().to_vec(), rows)?)?)?;
             }
             _ => writer.write(&compact::slice(&joined, rows_before, rows)?)?,
         }
         rows_before += rows;
         let bytes = (writer.get_ref().len() - bytes_before) as u64;
         bytes_before = writer.get_ref().len();
-        metas.push(ChunkMeta { index: chunk.index, rows: rows as u64, is_last: chunk.is_last, bytes });
+        metas.push(ChunkMeta::new(chunk, bytes));
     }
     let bytes = writer.into_inner()?;
     if let Some(last) = metas.last_mut() {

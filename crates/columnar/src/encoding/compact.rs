@@ -10,30 +10,25 @@ use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, AsArray, BooleanArray, DictionaryArray, FixedSizeListArray, GenericListArray,
-    MapArray, OffsetSizeTrait, PrimitiveArray, RecordBatch, RecordBatchOptions, StructArray, downcast_dictionary_array,
+    MapArray, OffsetSizeTrait, PrimitiveArray, RecordBatch, StructArray, downcast_dictionary_array,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{cast, concat, filter};
 use arrow::datatypes::{ArrowDictionaryKeyType, ArrowNativeType, DataType, FieldRef, SchemaRef, UInt32Type};
 use arrow::error::ArrowError;
 
+use crate::row_slice::new_batch;
+
 /// Concatenates zero or more batches and merges their dictionaries. The batches must have the column types of `schema`.
 pub(super) fn join(batches: &[RecordBatch], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
     if batches.is_empty() {
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
-    let columns = (0..schema.fields().len())
-        .map(|i| {
-            let arrays: Vec<&dyn Array> = batches.iter().map(|batch| batch.column(i).as_ref()).collect();
-            join_column(&arrays)
-        })
-        .collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
-    let rows = batches.iter().map(RecordBatch::num_rows).sum();
-    RecordBatch::try_new_with_options(
-        Arc::clone(schema),
-        columns,
-        &RecordBatchOptions::new().with_row_count(Some(rows)),
-    )
+    let columns = (0..schema.fields().len()).map(|i| {
+        let arrays: Vec<&dyn Array> = batches.iter().map(|batch| batch.column(i).as_ref()).collect();
+        join_column(&arrays)
+    });
+    new_batch(schema, columns.collect::<Result<_, _>>()?, batches.iter().map(RecordBatch::num_rows).sum())
 }
 
 /// Slices a joined batch and drops the data of all other rows.
@@ -63,8 +58,7 @@ enum Keep {
 
 fn compact_batch(batch: &RecordBatch, keep: Keep) -> Result<RecordBatch, ArrowError> {
     let columns = batch.columns().iter().map(|column| compact_column(column, keep)).collect::<Result<Vec<_>, _>>()?;
-    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    RecordBatch::try_new_with_options(batch.schema(), columns, &options)
+    new_batch(batch.schema_ref(), columns, batch.num_rows())
 }
 
 fn has_views(data_type: &DataType) -> bool {

@@ -49,6 +49,12 @@ pub struct ChunkMeta {
     pub bytes: u64,
 }
 
+impl ChunkMeta {
+    fn new(chunk: &Chunk, bytes: u64) -> ChunkMeta {
+        ChunkMeta { index: chunk.index, rows: chunk.rows() as u64, is_last: chunk.is_last, bytes }
+    }
+}
+
 /// A wire format for chunks.
 ///
 /// Implementations must guarantee that:

@@ -17,7 +17,7 @@ mod selection;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
@@ -26,6 +26,7 @@ use arrow::error::ArrowError;
 use crate::dictionary_column::DictionaryColumn;
 use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
+use crate::row_slice::new_batch;
 use compact::compact;
 pub use compact::is_by_run;
 use selection::Selection;
@@ -101,8 +102,8 @@ impl ZoneRows {
         }
     }
 
-    fn new(kept: SharedRows, rows: usize) -> ZoneRows {
-        ZoneRows { shared: Arc::new(kept), start: 0, rows }
+    fn new(shared: SharedRows, rows: usize) -> ZoneRows {
+        ZoneRows { shared: Arc::new(shared), start: 0, rows }
     }
 
     /// Returns a view of `rows` rows starting at `start`.
@@ -161,9 +162,7 @@ impl ZoneRows {
         let selection = Selection::new(self, mask);
         let columns = projection.iter().map(|column| selection.column(&self.shared.columns[*column]));
         let columns = columns.collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
-        let schema = Arc::new(self.shared.schema.project(projection)?);
-        let options = RecordBatchOptions::new().with_row_count(Some(selection.count));
-        RecordBatch::try_new_with_options(schema, columns, &options)
+        new_batch(&Arc::new(self.shared.schema.project(projection)?), columns, selection.count)
     }
 
     /// Like [`ZoneRows::select`], but encodes the rows as a block for sending to another node.
@@ -189,12 +188,8 @@ impl ZoneRows {
             by_row => Ok(row_block::BlockColumn::Rows(selection.column(by_row)?)),
         });
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
-        Ok(RowsByRun {
-            schema: Arc::new(self.shared.schema.project(projection)?),
-            rows: selection.count,
-            runs,
-            columns,
-        })
+        let schema = Arc::new(self.shared.schema.project(projection)?);
+        Ok(RowsByRun { schema, rows: selection.count, runs, columns })
     }
 
     /// Returns one column without decoding it, for evaluating a predicate.

@@ -10,18 +10,15 @@
 mod times;
 mod write;
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::json::reader::ReaderBuilder;
 
-use super::row_block::RowBlock;
-use super::size::{self, CHUNK_BYTES_MAX, Measure, Size};
+use super::size::{CHUNK_BYTES_MAX, Measure};
 use super::{ChunkMeta, DecodeError, EncodeError, EncodedBytes, Encoding, catch_decode_panic, check_counts, packing};
-use crate::row_slice::BlockReader;
+use crate::row_slice::{BlockReader, new_batch};
 use crate::{Chunk, RowSlice};
 
 const NAME: &str = "json";
@@ -43,12 +40,7 @@ impl Encoding for JsonEncoding {
             let start = bytes.len();
             write_array(&chunk.slices, &mut reader, &mut bytes)
                 .map_err(|source| EncodeError { encoding: NAME, source })?;
-            metas.push(ChunkMeta {
-                index: chunk.index,
-                rows: chunk.rows() as u64,
-                is_last: chunk.is_last,
-                bytes: (bytes.len() - start) as u64,
-            });
+            metas.push(ChunkMeta::new(chunk, (bytes.len() - start) as u64));
         }
         Ok((bytes.into(), metas))
     }
@@ -102,10 +94,6 @@ impl Measure for JsonEncoding {
     fn repeats_strings(&self) -> bool {
         true
     }
-
-    fn size_of_block(&self, block: &RowBlock, _: usize) -> Option<Size> {
-        size::estimate_block(block, self)
-    }
 }
 
 fn write_array(slices: &[RowSlice], reader: &mut BlockReader, bytes: &mut Vec<u8>) -> Result<(), ArrowError> {
@@ -132,18 +120,12 @@ fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowErro
     }
     let lists = decoder.flush()?.ok_or_else(|| ArrowError::JsonError("expected a JSON array".to_owned()))?;
     let rows = lists.column(0).as_list::<i32>().value(0);
-    let columns = rows
-        .as_struct()
-        .columns()
-        .iter()
-        .zip(schema.fields())
-        .map(|(column, field)| match field.data_type() {
-            interval if times::is_interval(interval) => times::parse_intervals(column, interval),
-            other => cast(column, other),
-        })
-        .collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
-    let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-    RecordBatch::try_new_with_options(Arc::clone(schema) as Arc<Schema>, columns, &options)
+    let columns = rows.as_struct().columns().iter().zip(schema.fields());
+    let columns = columns.map(|(column, field)| match field.data_type() {
+        interval if times::is_interval(interval) => times::parse_intervals(column, interval),
+        other => cast(column, other),
+    });
+    new_batch(schema, columns.collect::<Result<_, _>>()?, rows.len())
 }
 
 /// Returns the field that the JSON reader should parse. It is always nullable, because nullability is checked when the

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use arrow::array::{
     ArrayRef, ArrowPrimitiveType, BooleanBufferBuilder, DictionaryArray, Float64Array, PrimitiveArray, RecordBatch,
-    RecordBatchOptions, StringArray,
+    StringArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{concat, take};
@@ -23,6 +23,7 @@ use overlay_core::lengths::to_u32;
 
 use super::integers::Integer;
 use super::read::{Block, Body, ColumnView};
+use crate::row_slice::new_batch;
 
 /// A range of rows in a block.
 pub(super) struct BlockPart<'a> {
@@ -74,13 +75,10 @@ pub(super) fn batch(parts: &[BlockPart<'_>], schema: &SchemaRef) -> Result<Recor
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
     let rows = parts.iter().map(|part| part.rows.len()).sum();
-    let columns = schema.fields().iter().enumerate().map(|(index, field)| {
-        let column = JoinedColumn { parts, index, rows };
-        column.read(field.data_type())
-    });
+    let fields = schema.fields().iter().enumerate();
+    let columns = fields.map(|(index, field)| JoinedColumn { parts, index, rows }.read(field.data_type()));
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
-    let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).map_err(|error| error.to_string())
+    new_batch(schema, columns, rows).map_err(|error| error.to_string())
 }
 
 /// One column across several block parts.
@@ -140,7 +138,7 @@ impl<'a> JoinedColumn<'a> {
 
     /// Decodes each part separately and concatenates the arrays with Arrow.
     fn read_separately(&self, data_type: &DataType) -> Result<ArrayRef, String> {
-        let arrays = self.parts.iter().zip(self.views()).map(|(part, (_, view))| match &view.body {
+        let arrays = self.views().map(|(part, view)| match &view.body {
             Body::Ipc(stream) => {
                 let values = view.read_ipc(stream)?;
                 if !view.by_run {

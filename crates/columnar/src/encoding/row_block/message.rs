@@ -46,13 +46,10 @@ impl Encoding for PackedEncoding {
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
         let read = catch_decode_panic(NAME, bytes, || Ok(read_chunks(bytes, metas, schema)))?;
         let (chunks, extra_rows) = read.map_err(|reason| unreadable(bytes, reason))?;
-        let expected_rows = metas.iter().map(|meta| meta.rows).sum::<u64>();
+        let expected = metas.iter().map(|meta| meta.rows).sum::<u64>();
         if extra_rows > 0 {
-            return Err(DecodeError::CountMismatch {
-                what: "rows in the message",
-                expected: expected_rows,
-                actual: expected_rows + extra_rows,
-            });
+            let actual = expected + extra_rows;
+            return Err(DecodeError::CountMismatch { what: "rows in the message", expected, actual });
         }
         for chunk in &chunks {
             schema_check::check(schema, &chunk.schema())?;
@@ -136,10 +133,7 @@ fn segments(chunks: &[Chunk]) -> Vec<(usize, Segment<'_>)> {
 }
 
 fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), ArrowError> {
-    let mut metas: Vec<ChunkMeta> = chunks
-        .iter()
-        .map(|chunk| ChunkMeta { index: chunk.index, rows: chunk.rows() as u64, is_last: chunk.is_last, bytes: 0 })
-        .collect();
+    let mut metas: Vec<ChunkMeta> = chunks.iter().map(|chunk| ChunkMeta::new(chunk, 0)).collect();
     let segments = segments(chunks);
     let mut out = EncodedBytesWriter::default();
     for (chunk_index, segment) in segments {
@@ -179,21 +173,14 @@ fn write_part(first_row: usize, rows: usize, block: &Bytes, out: &mut EncodedByt
 
 /// Decodes one batch per entry of `metas`. Also returns the number of rows left over.
 fn read_chunks(bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<(Vec<RecordBatch>, u64), String> {
-    let parts = read_parts(bytes, schema)?;
+    let (mut input, mut parts) = (Input::new(bytes), Vec::new());
+    while !input.is_empty() {
+        parts.push(read_part(&mut input, schema)?);
+    }
     let mut rest = RemainingRows { parts: &parts, offset: 0 };
     let chunks = metas.iter().map(|meta| decode::batch(&rest.chunk(meta.rows), schema));
     let chunks = chunks.collect::<Result<Vec<_>, String>>()?;
     Ok((chunks, rest.rows()))
-}
-
-/// Parses each block of a message with its range of selected rows.
-fn read_parts<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Vec<(Block<'a>, Range<usize>)>, String> {
-    let mut input = Input::new(bytes);
-    let mut parts = Vec::new();
-    while !input.is_empty() {
-        parts.push(read_part(&mut input, schema)?);
-    }
-    Ok(parts)
 }
 
 fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<'a>, Range<usize>), String> {

@@ -232,15 +232,8 @@ enum ColumnEncoding {
 
 impl ColumnEncoding {
     fn from_byte(byte: u8) -> Option<ColumnEncoding> {
-        [
-            ColumnEncoding::Ipc,
-            ColumnEncoding::Integers,
-            ColumnEncoding::Floats,
-            ColumnEncoding::Decimals,
-            ColumnEncoding::Strings,
-        ]
-        .into_iter()
-        .find(|encoding| *encoding as u8 == byte)
+        use ColumnEncoding::{Decimals, Floats, Integers, Ipc, Strings};
+        [Ipc, Integers, Floats, Decimals, Strings].into_iter().find(|encoding| *encoding as u8 == byte)
     }
 }
 

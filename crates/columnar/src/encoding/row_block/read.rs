@@ -50,8 +50,29 @@ pub(super) struct Block<'a> {
 
 impl<'a> Block<'a> {
     pub fn parse(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Block<'a>, String> {
-        let (head, columns) = parse_block(bytes, schema)?;
-        Ok(Block { head, columns })
+        let mut input = Input::new(bytes);
+        if input.array()? != MAGIC {
+            return Err("not a row block, or written by another version of the format".to_owned());
+        }
+        let (rows, run_count) = (input.count()?, input.count()?);
+        if rows > BLOCK_ROWS_MAX || run_count > rows {
+            return Err(format!("invalid block header: {} in {run_count} runs", plural(rows, "row")));
+        }
+        if u64::from_le_bytes(input.array()?) != columns_digest(schema) {
+            return Err("the block's columns do not match the expected schema".to_owned());
+        }
+        let runs: Vec<u32> = EncodedIntegers::take(&mut input, run_count)?.to_vec();
+        let run_total: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
+        if run_count > 0 && run_total != rows as u64 {
+            return Err(format!("the block has {}, but its run lengths sum to {run_total}", plural(rows, "row")));
+        }
+        let head = Head { rows, runs };
+        let columns = schema.fields().iter().map(|field| ColumnView::take(&mut input, field, &head));
+        let columns = columns.collect::<Result<Vec<_>, String>>()?;
+        match input.len() {
+            0 => Ok(Block { head, columns }),
+            trailing => Err(format!("{trailing} unexpected bytes after the last column")),
+        }
     }
 
     /// Returns the number of rows.
@@ -62,37 +83,9 @@ impl<'a> Block<'a> {
 
 /// Validates a whole block and returns its number of rows.
 pub(super) fn validate(bytes: &[u8], schema: &SchemaRef) -> Result<usize, String> {
-    let (head, columns) = parse_block(bytes, schema)?;
-    for column in &columns {
-        column.validate()?;
-    }
-    Ok(head.rows)
-}
-
-fn parse_block<'a>(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<(Head, Vec<ColumnView<'a>>), String> {
-    let mut input = Input::new(bytes);
-    if input.array()? != MAGIC {
-        return Err("not a row block, or written by another version of the format".to_owned());
-    }
-    let (rows, run_count) = (input.count()?, input.count()?);
-    if rows > BLOCK_ROWS_MAX || run_count > rows {
-        return Err(format!("invalid block header: {} in {run_count} runs", plural(rows, "row")));
-    }
-    if u64::from_le_bytes(input.array()?) != columns_digest(schema) {
-        return Err("the block's columns do not match the expected schema".to_owned());
-    }
-    let runs: Vec<u32> = EncodedIntegers::take(&mut input, run_count)?.to_vec();
-    let run_total: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
-    if run_count > 0 && run_total != rows as u64 {
-        return Err(format!("the block has {}, but its run lengths sum to {run_total}", plural(rows, "row")));
-    }
-    let head = Head { rows, runs };
-    let columns = schema.fields().iter().map(|field| ColumnView::take(&mut input, field, &head));
-    let columns = columns.collect::<Result<Vec<_>, String>>()?;
-    match input.len() {
-        0 => Ok((head, columns)),
-        trailing => Err(format!("{trailing} unexpected bytes after the last column")),
-    }
+    let block = Block::parse(bytes, schema)?;
+    block.columns.iter().try_for_each(ColumnView::validate)?;
+    Ok(block.rows())
 }
 
 impl<'a> ColumnView<'a> {

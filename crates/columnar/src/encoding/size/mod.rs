@@ -78,8 +78,8 @@ impl Size {
         match self {
             Size::Whole(bytes) => bytes,
             Size::Rows { frame, per_row, variable_total, variable_row_max } => {
-                let others = variable_total.min(rows.saturating_mul(variable_row_max));
-                frame.saturating_add(rows.saturating_mul(per_row)).saturating_add(others)
+                let variable = variable_total.min(rows.saturating_mul(variable_row_max));
+                frame.saturating_add(rows.saturating_mul(per_row)).saturating_add(variable)
             }
         }
     }
@@ -163,7 +163,9 @@ pub trait Measure {
     }
 
     /// Returns the size of `rows` rows of a block, or `None` if they must be measured individually.
-    fn size_of_block(&self, block: &RowBlock, rows: usize) -> Option<Size>;
+    fn size_of_block(&self, block: &RowBlock, _rows: usize) -> Option<Size> {
+        estimate_block(block, self)
+    }
 }
 
 /// Rows cannot be delivered to the client. Retrying does not help.
@@ -234,7 +236,7 @@ pub fn parts(batch: &RecordBatch, encoding: &dyn Encoding, bytes_max: u64) -> Re
 
 /// Bounds the size of a block's rows from its longest strings. Returns `None` if the bound is unknown or exceeds
 /// [`ORDINARY_ROW_BYTES`] per row.
-pub(super) fn estimate_block(block: &RowBlock, encoding: &dyn Encoding) -> Option<Size> {
+fn estimate_block(block: &RowBlock, encoding: &(impl Measure + ?Sized)) -> Option<Size> {
     let (mut per_row, mut variable_total, mut variable_row_max) = (encoding.row_bytes(block.schema()), 0, 0);
     for (field, dictionary) in block.schema().fields().iter().zip(block.dictionaries().ok()?) {
         let Some(strings) = dictionary else {
@@ -247,19 +249,13 @@ pub(super) fn estimate_block(block: &RowBlock, encoding: &dyn Encoding) -> Optio
         match encoding.repeats_strings() {
             true => per_row += longest,
             false => {
-                per_row += match field.data_type() {
-                    DataType::Dictionary(key, _) => key_bytes(key),
-                    _ => return None,
-                };
+                let DataType::Dictionary(key, _) = field.data_type() else { return None };
+                per_row += key_bytes(key);
                 variable_total += bytes.iter().sum::<u64>();
                 variable_row_max += longest;
             }
         }
     }
-    (per_row + variable_row_max <= ORDINARY_ROW_BYTES).then_some(Size::Rows {
-        frame: 0,
-        per_row,
-        variable_total,
-        variable_row_max,
-    })
+    let size = Size::Rows { frame: 0, per_row, variable_total, variable_row_max };
+    (per_row + variable_row_max <= ORDINARY_ROW_BYTES).then_some(size)
 }

@@ -61,12 +61,8 @@ impl SizedRows {
                 }
             }
         }
-        Ok(SizedRows {
-            rows: batch.num_rows(),
-            frame: encoding.portion_bytes(&batch.schema()),
-            per_row,
-            variable_columns,
-        })
+        let frame = encoding.portion_bytes(&batch.schema());
+        Ok(SizedRows { rows: batch.num_rows(), frame, per_row, variable_columns })
     }
 
     /// Adds a row to part number `part`. Returns the variable bytes that it adds to the part, and those that it would
@@ -98,30 +94,30 @@ impl SizedRows {
         let (frame, per_row) = (self.frame, self.per_row);
         let (mut parts, mut number): (Vec<SizedPart>, u32) = (Vec::new(), 1);
         // The state of the current part.
-        let (mut start, mut others, mut others_of_row, mut first_row_bytes) = (0, 0, 0, 0);
+        let (mut start, mut variable_total, mut variable_row_max, mut first_row_bytes) = (0, 0, 0, 0);
         let close = |rows: Range<usize>, variable_total, variable_row_max| SizedPart {
             rows,
             size: Size::Rows { frame, per_row, variable_total, variable_row_max },
         };
         for row in 0..self.rows {
             let (mut added, standalone) = self.add(row, number);
-            let bytes = (row + 1 - start) as u64 * per_row + others + added;
+            let bytes = (row + 1 - start) as u64 * per_row + variable_total + added;
             let is_full = bytes > bytes_max && bytes - first_row_bytes > EXTRA_PORTION_BYTES;
             // A row that may exceed the message limit gets its own part, so that it can be measured exactly.
             let may_be_oversized = frame + first_row_bytes.max(standalone + per_row) > ROW_BYTES_MAX;
             if row > start && (is_full || may_be_oversized) {
-                parts.push(close(start..row, others, others_of_row));
+                parts.push(close(start..row, variable_total, variable_row_max));
                 number += 1;
-                (start, others, others_of_row) = (row, 0, 0);
+                (start, variable_total, variable_row_max) = (row, 0, 0);
                 added = self.add(row, number).0;
             }
             if row == start {
                 first_row_bytes = added + per_row;
             }
-            others += added;
-            others_of_row = others_of_row.max(standalone);
+            variable_total += added;
+            variable_row_max = variable_row_max.max(standalone);
         }
-        parts.push(close(start..self.rows, others, others_of_row));
+        parts.push(close(start..self.rows, variable_total, variable_row_max));
         parts
     }
 }
