@@ -61,19 +61,11 @@ impl Cache {
         let corrupt = |reason: String| Error::CorruptPartition { path: self.dir.join(&entry.file), reason };
         let batch = decode(file).map_err(corrupt)?;
         if batch.num_rows() as u64 != entry.rows {
-            return Err(corrupt(format!(
-                "it has {}, but the manifest lists {}",
-                plural(batch.num_rows(), "row"),
-                entry.rows
-            )));
+            let rows = plural(batch.num_rows(), "row");
+            return Err(corrupt(format!("it has {rows}, but the manifest lists {}", entry.rows)));
         }
-        Ok(Partition {
-            id: entry.id,
-            batch,
-            zone_rows: self.manifest.zone_rows,
-            csv_bytes: entry.csv_bytes,
-            stats: entry.stats.clone(),
-        })
+        let zone_rows = self.manifest.zone_rows;
+        Ok(Partition { id: entry.id, batch, zone_rows, csv_bytes: entry.csv_bytes, stats: entry.stats.clone() })
     }
 
     /// Opens a partition for partial reads. Like [`Cache::load`], this reads the whole file once to verify it, but it

@@ -144,27 +144,8 @@ pub(crate) fn encode_partition(
 ) -> Result<(PartitionEntry, Vec<u8>), Error> {
     let Partition { id, batch, zone_rows, csv_bytes, stats } = partition;
     let file = encode(batch, *zone_rows).map_err(|source| Error::Encode { date: id.date, source })?;
-    let file_digest = blake3::hash(&file).to_hex().to_string();
-    let entry = PartitionEntry {
-        id: *id,
-        file: partition_file_name(*id, &file_digest),
-        file_bytes: file.len() as u64,
-        file_digest,
-        rows: stats.rows,
-        csv_bytes: *csv_bytes,
-        sources,
-        rejects: None,
-        stats: stats.clone(),
-    };
-    Ok((entry, file))
-}
-
-/// Returns the name of a partition's file.
-///
-/// The ID identifies only the rows, so the name also includes the file's digest. Another release of the encoder may
-/// produce different bytes for the same rows and must not overwrite a file that is in use.
-pub(crate) fn partition_file_name(id: PartitionId, file_digest: &str) -> String {
-    format!("{id}.{}.parquet", &file_digest[..16])
+    let entry = PartitionEntry::new(*id, file.len(), blake3::hash(&file), *csv_bytes, stats.clone());
+    Ok((PartitionEntry { sources, ..entry }, file))
 }
 
 fn is_generated_name(name: &str) -> bool {
@@ -192,17 +173,6 @@ pub(crate) fn create_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
 /// Syncs a directory, so that its entries survive a power loss.
 pub(crate) fn sync_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
     disk.sync_dir(dir).map_err(Error::io("sync", dir))
-}
-
-#[cfg(unix)]
-pub(crate) fn sync_names(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-/// On other platforms, a directory cannot be opened as a file, and renames are journaled.
-#[cfg(not(unix))]
-pub(crate) fn sync_names(_: &Path) -> io::Result<()> {
-    Ok(())
 }
 
 #[cfg(test)]

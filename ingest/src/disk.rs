@@ -13,8 +13,6 @@ use std::sync::Arc;
 
 use atomic_write_file::AtomicWriteFile;
 
-use crate::cache_writer::sync_names;
-
 /// A file system change that is about to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileChange {
@@ -49,7 +47,8 @@ impl Disk {
     /// Syncs a directory, so that its entries survive a power loss.
     pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.allow(FileChange::Sync, dir)?;
-        sync_names(dir)
+        // On other platforms, a directory cannot be opened as a file, and renames are journaled.
+        if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
     }
 
     /// Atomically replaces a file's content. After an error or a power loss, the file has either its old or its new

@@ -40,12 +40,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.command() {
         Ok(Command::Generate { dir, options }) => generate_with(&dir, &options, &Bar::new()).map(|generated| {
             let megabytes = generated.bytes as f64 / 1e6;
-            print(&format!(
-                "{}, {}, {megabytes:.1} MB in {}\n",
-                plural(generated.files, "file"),
-                plural(generated.rows, "row"),
-                dir.display()
-            ));
+            let (files, rows) = (plural(generated.files, "file"), plural(generated.rows, "row"));
+            print(&format!("{files}, {rows}, {megabytes:.1} MB in {}\n", dir.display()));
             ExitCode::SUCCESS
         }),
         Ok(Command::Ingest(job)) => ingest(&job),

@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use blake3::Hash;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, DateRange, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -77,7 +78,7 @@ pub struct PartitionEntry {
 }
 
 /// The state of a CSV file at the time it was read.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SourceEntry {
     /// The path relative to the dataset's directory.
     pub path: String,
@@ -170,22 +171,32 @@ pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+impl PartitionEntry {
+    /// Describes a partition file without sources or rejects.
+    ///
+    /// The ID identifies only the rows, so the file's name also includes its digest. Another release of the encoder may
+    /// produce different bytes for the same rows and must not overwrite a file that is in use.
+    pub(crate) fn new(id: PartitionId, bytes: usize, hash: Hash, csv_bytes: u64, stats: PartitionStats) -> Self {
+        let file_digest = hash.to_hex().to_string();
+        PartitionEntry {
+            id,
+            file: format!("{id}.{}.parquet", &file_digest[..16]),
+            file_bytes: bytes as u64,
+            file_digest,
+            rows: stats.rows,
+            csv_bytes,
+            sources: Vec::new(),
+            rejects: None,
+            stats,
+        }
+    }
+}
+
 impl SourceEntry {
     /// Creates the entry for a file that has not been read yet.
     pub(crate) fn new(file: &SourceFile) -> SourceEntry {
-        SourceEntry {
-            path: file.path.clone(),
-            bytes: file.bytes,
-            modified_ns: file.modified_ns,
-            digest: String::new(),
-            rows_in: 0,
-            ok: 0,
-            other_hour: 0,
-            rejected: 0,
-            reasons: BTreeMap::new(),
-            refused: file.refused,
-            refused_for: None,
-        }
+        let SourceFile { path, bytes, modified_ns, refused } = file.clone();
+        SourceEntry { path, bytes, modified_ns, refused, ..SourceEntry::default() }
     }
 }
 

@@ -136,11 +136,8 @@ impl PartitionFile {
         if batch.num_rows() != rows {
             return Err(corrupt(format!("read {} instead of {}", batch.num_rows(), plural(rows, "row"))));
         }
-        let converted = batch
-            .columns()
-            .iter()
-            .zip(schema.fields())
-            .map(|(column, field)| cast_time_unit(column, field.data_type()));
+        let columns = batch.columns().iter().zip(schema.fields());
+        let converted = columns.map(|(column, field)| cast_time_unit(column, field.data_type()));
         let converted = converted.collect::<Result<Vec<_>, _>>().map_err(|error| corrupt(error.to_string()))?;
         // This also rejects nulls in non-nullable columns.
         let batch = RecordBatch::try_new(Arc::new(schema), converted);

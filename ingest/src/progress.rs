@@ -41,12 +41,8 @@ impl Bar {
     }
 
     fn show(&self, count: &Count) {
-        self.bar.set_message(format!(
-            "{}/{}  {}",
-            count.files,
-            plural(count.files_total, "file"),
-            plural(count.rows, "row")
-        ));
+        let (files_total, rows) = (plural(count.files_total, "file"), plural(count.rows, "row"));
+        self.bar.set_message(format!("{}/{files_total}  {rows}", count.files));
     }
 }
 

@@ -55,22 +55,8 @@ pub const FIELD_BYTES_MAX: usize = 1 << 20;
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Reason::RecordTooLong => "record_too_long",
-            Reason::UnterminatedQuote => "unterminated_quote",
-            Reason::FieldTooLong => "field_too_long",
-            Reason::NulByte => "nul_byte",
-            Reason::InvalidUtf8 => "invalid_utf8",
-            Reason::MissingFields => "missing_fields",
-            Reason::ExtraFields => "extra_fields",
-            Reason::Header => "header",
-            Reason::BadTimestamp => "bad_timestamp",
-            Reason::WrongDay => "wrong_day",
-            Reason::BadNumber => "bad_number",
-            Reason::NotFinite => "not_finite",
-            Reason::OutOfRange => "out_of_range",
-            Reason::Duplicate => "duplicate",
-        })
+        // A formatter is a serializer that writes the serde name of a unit variant.
+        self.serialize(f)
     }
 }
 
@@ -112,7 +98,7 @@ pub struct Reject {
 #[derive(Serialize)]
 struct RejectJson<'a> {
     #[serde(flatten)]
-    place: &'a RowLocation,
+    location: &'a RowLocation,
     reason: Reason,
     #[serde(skip_serializing_if = "Option::is_none")]
     taken: Option<&'a RowLocation>,
@@ -134,7 +120,7 @@ pub fn write_lines(rejects: &[Reject], out: &mut Vec<u8>) {
         let is_row = !reject.raw.is_empty();
         let raw = as_utf8(&reject.raw, is_truncated);
         let json = RejectJson {
-            place: &reject.location,
+            location: &reject.location,
             reason: reject.reason,
             taken: reject.original.as_ref(),
             rows: (!is_row).then_some(reject.rows),

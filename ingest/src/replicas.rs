@@ -26,7 +26,7 @@ use parking_lot::RwLock;
 
 use crate::batch_stats::batch_stats;
 use crate::cache::{Cache, check_file};
-use crate::cache_writer::{CacheWriter, create_dir, encode_partition, partition_file_name, sync_dir};
+use crate::cache_writer::{CacheWriter, create_dir, encode_partition, sync_dir};
 use crate::dataset::Dataset;
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
@@ -93,26 +93,14 @@ impl PartitionReplica {
         let mut digest = [0; 16];
         let mut hasher = blake3::Hasher::new();
         hasher.update(file_hash.as_bytes()).update(&(zone_rows as u64).to_le_bytes()).finalize_xof().fill(&mut digest);
-        let (id, file_digest) = (PartitionId { date, digest: u128::from_be_bytes(digest) }, file_hash.to_hex());
-        let stats = batch_stats(&batch);
-        let entry = PartitionEntry {
-            id,
-            file: partition_file_name(id, &file_digest),
-            file_bytes: file.len() as u64,
-            file_digest: file_digest.to_string(),
-            rows: stats.rows,
-            csv_bytes,
-            sources: Vec::new(),
-            rejects: None,
-            stats,
-        };
+        let id = PartitionId { date, digest: u128::from_be_bytes(digest) };
+        let entry = PartitionEntry::new(id, file.len(), file_hash, csv_bytes, batch_stats(&batch));
         Ok(PartitionReplica::new(ADDED, Layout { zone_rows }, entry, file))
     }
 
     /// Decodes the partition's rows.
     pub fn rows(&self) -> Result<RecordBatch, Error> {
-        let corrupt =
-            |reason| Error::CorruptPartition { path: PathBuf::from(&self.manifest.partitions[0].file), reason };
+        let corrupt = |reason| Error::CorruptPartition { path: PathBuf::from(&self.entry().file), reason };
         decode(self.file.clone()).map_err(corrupt)
     }
 
@@ -202,7 +190,7 @@ impl CacheBuilder {
 
     /// Writes a partition. Partitions must be added in date order.
     pub fn add(&mut self, replica: &PartitionReplica) -> Result<(), Error> {
-        let entry = &replica.manifest.partitions[0];
+        let entry = replica.entry();
         self.writer.write(&entry.file, &replica.file)?.finish()?;
         self.manifest.zone_rows = replica.manifest.zone_rows;
         self.manifest.partitions.push(entry.clone());
@@ -253,15 +241,8 @@ impl ReplicaStore {
                 Err(error) => unusable.push(error),
             }
         }
-        Ok((
-            ReplicaStore {
-                dir,
-                disk: disk.clone(),
-                healthy: RwLock::new(healthy),
-                quarantined: RwLock::new(quarantined),
-            },
-            unusable,
-        ))
+        let (healthy, quarantined) = (RwLock::new(healthy), RwLock::new(quarantined));
+        Ok((ReplicaStore { dir, disk: disk.clone(), healthy, quarantined }, unusable))
     }
 
     /// Returns the IDs of all replicas in ascending order.
@@ -287,7 +268,7 @@ impl ReplicaStore {
 
     /// Stores a replica durably, replacing any existing or quarantined replica of the partition.
     pub fn store(&self, replica: &PartitionReplica) -> Result<(), Error> {
-        let entry = &replica.manifest.partitions[0];
+        let entry = replica.entry();
         let dir = self.replica_dir(&entry.id);
         let writer = CacheWriter::open(&dir, &self.disk)?;
         writer.write(&entry.file, &replica.file)?.finish()?;

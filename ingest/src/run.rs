@@ -63,11 +63,7 @@ pub fn run(dataset: &Dataset, options: &RunOptions, progress: &dyn Progress) -> 
 /// Like [`run`], but makes all file changes through `disk`.
 pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &dyn Progress) -> Result<Outcome, Error> {
     let writer = CacheWriter::open(&options.cache, disk)?;
-    let (old, started_over) = match old_cache(dataset, options)? {
-        PreviousCache::Usable(old) => (Some(old), None),
-        PreviousCache::Missing => (None, None),
-        PreviousCache::Unusable(error) => (None, Some(error.to_string())),
-    };
+    let (old, started_over) = old_cache(dataset, options)?;
     let mut reused = BTreeMap::new();
     let mut redo = Vec::new();
     for entry in old.iter().flat_map(|old| &old.manifest.partitions) {
@@ -133,24 +129,18 @@ impl OldCache {
     }
 }
 
-/// The state of the cache directory before this run.
-enum PreviousCache {
-    Missing,
-    Usable(Box<OldCache>),
-    /// The cache must be rebuilt.
-    Unusable(Error),
-}
-
-/// Loads the previous cache. Fails if it is unusable and this run is not allowed to rebuild it.
-fn old_cache(dataset: &Dataset, options: &RunOptions) -> Result<PreviousCache, Error> {
+/// Returns the previous cache if it is usable, or else the reason to rebuild it. Both are `None` if there is no cache.
+///
+/// Fails if the cache is unusable and this run is not allowed to rebuild it.
+fn old_cache(dataset: &Dataset, options: &RunOptions) -> Result<(Option<OldCache>, Option<String>), Error> {
     match check_owner(dataset, &options.cache).and_then(|()| read_old_cache(dataset, options)) {
-        Ok(old) => Ok(PreviousCache::Usable(Box::new(old))),
-        Err(Error::NoCache(_)) => Ok(PreviousCache::Missing),
+        Ok(old) => Ok((Some(old), None)),
+        Err(Error::NoCache(_)) => Ok((None, None)),
         // A full run rebuilds every day after a layout change anyway, whereas a partial run would drop the other days.
         Err(error @ Error::LayoutMismatch { .. }) if options.range == DateRange::ALL => {
-            Ok(PreviousCache::Unusable(error))
+            Ok((None, Some(error.to_string())))
         }
-        Err(error) if options.force => Ok(PreviousCache::Unusable(error)),
+        Err(error) if options.force => Ok((None, Some(error.to_string()))),
         Err(error) => Err(error),
     }
 }
@@ -283,7 +273,5 @@ fn build(
 }
 
 fn undated_entry(dataset: &Dataset, file: &SourceFile) -> Result<SourceEntry, Error> {
-    let mut entry = SourceEntry::new(file);
-    entry.digest = digest_file(&dataset.root, file, &mut Vec::new())?.digest;
-    Ok(entry)
+    Ok(SourceEntry { digest: digest_file(&dataset.root, file, &mut Vec::new())?.digest, ..SourceEntry::new(file) })
 }

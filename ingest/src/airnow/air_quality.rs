@@ -173,28 +173,15 @@ pub fn category(aqi: i64) -> Option<i8> {
 
 /// Returns the name of a category.
 pub fn category_name(category: i8) -> Option<&'static str> {
-    Some(match category {
-        1 => "Good",
-        2 => "Moderate",
-        3 => "Unhealthy for Sensitive Groups",
-        4 => "Unhealthy",
-        5 => "Very Unhealthy",
-        6 => "Hazardous",
-        _ => return None,
-    })
+    const NAMES: [&str; 6] =
+        ["Good", "Moderate", "Unhealthy for Sensitive Groups", "Unhealthy", "Very Unhealthy", "Hazardous"];
+    (1..=6).contains(&category).then(|| NAMES[category as usize - 1])
 }
 
 /// Returns the color of a category as `#RRGGBB`, from table 2 of EPA-454/B-24-002.
 pub fn category_color(category: i8) -> Option<&'static str> {
-    Some(match category {
-        1 => "#00E400",
-        2 => "#FFFF00",
-        3 => "#FF7E00",
-        4 => "#FF0000",
-        5 => "#8F3F97",
-        6 => "#7E0023",
-        _ => return None,
-    })
+    const COLORS: [&str; 6] = ["#00E400", "#FFFF00", "#FF7E00", "#FF0000", "#8F3F97", "#7E0023"];
+    (1..=6).contains(&category).then(|| COLORS[category as usize - 1])
 }
 
 /// Returns whether a short or full site ID belongs to a mobile monitor. Such a monitor's coordinates are its last

@@ -39,8 +39,8 @@ fn split_quoted(line: &[u8]) -> Option<Fields<'_>> {
     let mut fields: Fields = [&[]; COLUMN_COUNT];
     // `rest` always starts just after a field's opening quote.
     let mut rest = line.strip_prefix(b"\"")?;
-    let (last, others) = fields.split_last_mut()?;
-    for field in others {
+    let (last, leading) = fields.split_last_mut()?;
+    for field in leading {
         let end = memchr(b'"', rest)?;
         *field = &rest[..end];
         rest = rest[end..].strip_prefix(b"\",\"")?;

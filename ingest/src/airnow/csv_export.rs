@@ -4,14 +4,13 @@
 //! complete.
 
 use std::fs;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
 use overlay_core::Date;
 
-use crate::airnow::generate::check_output_dir;
 use crate::airnow::row::MISSING;
 use crate::error::Error;
 use crate::replicas::PartitionReplica;
@@ -23,6 +22,8 @@ const STAGING_DIR: &str = ".exporting";
 /// An export in progress to `DIR/data/YYYYMMDD/YYYYMMDD-HH.csv`.
 pub struct CsvTree {
     dir: PathBuf,
+    /// The hidden directory that `commit` renames to `data`.
+    pub(super) staging: PathBuf,
     is_new: bool,
     is_committed: bool,
 }
@@ -30,16 +31,21 @@ pub struct CsvTree {
 impl CsvTree {
     /// Starts an export into `dir`, which must be empty or not exist.
     pub fn create(dir: &Path) -> Result<CsvTree, Error> {
+        CsvTree::staged_in(dir, STAGING_DIR)
+    }
+
+    /// Like [`CsvTree::create`], with the given name for the staging directory.
+    pub(super) fn staged_in(dir: &Path, staging_name: &str) -> Result<CsvTree, Error> {
         let is_new = check_output_dir(dir)?;
-        let staging = dir.join(STAGING_DIR);
+        let staging = dir.join(staging_name);
         fs::create_dir_all(&staging).map_err(Error::io("create the directory", &staging))?;
-        Ok(CsvTree { dir: dir.to_owned(), is_new, is_committed: false })
+        Ok(CsvTree { dir: dir.to_owned(), staging, is_new, is_committed: false })
     }
 
     /// Writes one file for each hour of the partition that has rows. Returns the number of bytes written.
     pub fn add(&self, replica: &PartitionReplica) -> Result<u64, Error> {
         let date = replica.id().date;
-        let day_dir = self.dir.join(STAGING_DIR).join(date.to_string());
+        let day_dir = self.staging.join(date.to_string());
         fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
         let mut bytes = 0;
         for (hour, text) in
@@ -55,7 +61,7 @@ impl CsvTree {
     /// Publishes the export by renaming the staging directory to `data`.
     pub fn commit(mut self) -> Result<(), Error> {
         let data = self.dir.join("data");
-        fs::rename(self.dir.join(STAGING_DIR), &data).map_err(Error::io("rename to", &data))?;
+        fs::rename(&self.staging, &data).map_err(Error::io("rename to", &data))?;
         self.is_committed = true;
         Ok(())
     }
@@ -65,9 +71,22 @@ impl Drop for CsvTree {
     fn drop(&mut self) {
         if !self.is_committed {
             // Ignore errors: a leftover staging directory is hidden and cannot be mistaken for a dataset.
-            let _ = fs::remove_dir_all(self.dir.join(STAGING_DIR));
+            let _ = fs::remove_dir_all(&self.staging);
             let _ = if self.is_new { fs::remove_dir(&self.dir) } else { Ok(()) };
         }
+    }
+}
+
+/// Checks that `dir` is empty or missing, and returns `true` if it is missing.
+fn check_output_dir(dir: &Path) -> Result<bool, Error> {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => match entries.next() {
+            None => Ok(false),
+            Some(_) => Err(Error::NotEmpty(dir.to_owned())),
+        },
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Err(Error::NotADirectory(dir.to_owned())),
+        Err(source) => Err(Error::Io { action: "list", path: dir.to_owned(), source }),
     }
 }
 

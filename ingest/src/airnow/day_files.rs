@@ -73,12 +73,12 @@ impl<'a> DayFiles<'a> {
 
     fn read_file(&mut self, number: usize) -> Result<ReadFile, Error> {
         let file = &self.files[number];
-        let (mut entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
-        if file.refused.is_some() {
-            entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
-            return Ok(ReadFile { entry, rejects, other_hours: Vec::new() });
-        }
+        let (entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
         let mut read = ReadFile { entry, rejects, other_hours: Vec::new() };
+        if file.refused.is_some() {
+            read.entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
+            return Ok(read);
+        }
         let mut window = FileWindow::open(self.root, file, std::mem::take(&mut self.buffer))?;
         if window.is_gzip() {
             read.entry.refused = Some(FileRejection::Gzip);
@@ -167,11 +167,8 @@ impl ReadFile {
         let (reason, original) = match cause {
             NotAccepted::OtherHour => {
                 let start = (window + record.start as u64) as u32;
-                self.other_hours.push(DeferredRecord {
-                    line: record.line as u32,
-                    start,
-                    bytes: to_u32(record.text.len()),
-                });
+                let bytes = to_u32(record.text.len());
+                self.other_hours.push(DeferredRecord { line: record.line as u32, start, bytes });
                 return;
             }
             NotAccepted::Rejected(reason) => (reason, None),
@@ -236,9 +233,6 @@ pub(crate) fn digest_file(root: &Path, file: &SourceFile, buffer: &mut Vec<u8>) 
             return Ok(summary);
         }
     };
-    Ok(FileDigest {
-        digest: blake3::hash(text.as_bytes()).to_hex().to_string(),
-        bytes: text.len() as u64,
-        is_gzip: false,
-    })
+    let digest = blake3::hash(text.as_bytes()).to_hex().to_string();
+    Ok(FileDigest { digest, bytes: text.len() as u64, is_gzip: false })
 }

@@ -26,11 +26,13 @@ pub(crate) struct Interner {
     last: u32,
 }
 
-impl Interner {
-    pub(crate) fn new() -> Interner {
+impl Default for Interner {
+    fn default() -> Interner {
         Interner { arena: Vec::new(), ends: Vec::new(), hashes: Vec::new(), table: vec![EMPTY; 64], last: EMPTY }
     }
+}
 
+impl Interner {
     pub(crate) fn intern(&mut self, text: &[u8]) -> u32 {
         if self.last != EMPTY && self.text(self.last) == text {
             return self.last;
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn equal_strings_share_an_id_and_ranks_are_sorted() {
-        let mut interner = Interner::new();
+        let mut interner = Interner::default();
         let strings: Vec<String> = (0..5000).map(|i| format!("{}", (i * 7919) % 1000)).collect();
         let ids: Vec<u32> = strings.iter().map(|text| interner.intern(text.as_bytes())).collect();
         let (values, ranks) = interner.ranked();
@@ -131,7 +133,7 @@ mod tests {
             assert_eq!(values.value(ranks[id as usize] as usize), text);
         }
         assert!((1..values.len()).all(|i| values.value(i - 1) < values.value(i)));
-        assert_eq!(Interner::new().ranked().0.len(), 0);
+        assert_eq!(Interner::default().ranked().0.len(), 0);
     }
 
     #[test]

@@ -62,8 +62,8 @@ pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejectio
         rows.iter().all(|row| count_fields(&row.raw, delimiter) == count).then_some(count)
     };
     let by_comma = fields_by(',');
-    let others = DELIMITERS.iter().filter_map(|(delimiter, name)| Some((fields_by(*delimiter)?, name)));
-    match others.max_by_key(|(fields, _)| *fields) {
+    let candidates = DELIMITERS.iter().filter_map(|(delimiter, name)| Some((fields_by(*delimiter)?, name)));
+    match candidates.max_by_key(|(fields, _)| *fields) {
         Some((fields, name)) if fields > by_comma.unwrap_or(1) => {
             Some((FileRejection::OtherDelimiter, Some(format!("{name}, {fields} columns"))))
         }

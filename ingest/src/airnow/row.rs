@@ -88,7 +88,7 @@ impl DayRows {
             file: FilePass::default(),
             last_utc: LastUtc::default(),
             seen: SeenKeys::default(),
-            table: SeriesTable::new(),
+            table: SeriesTable::default(),
             // Most rows are longer than 128 bytes, so this capacity is usually enough.
             rows: Vec::with_capacity((day_bytes / 128) as usize),
         }
@@ -113,8 +113,8 @@ impl DayRows {
     pub(crate) fn begin_other_hours(&mut self) {
         let series = self.table.all();
         let key = |row: &Row| (series[row.series as usize].site_parameter, u32::from(row.minute));
-        let others = self.rows.iter().map(key).zip(0..).collect();
-        self.seen = SeenKeys { others, first_minute: Some(NO_MINUTE), ..SeenKeys::default() };
+        let other_minutes = self.rows.iter().map(key).zip(0..).collect();
+        self.seen = SeenKeys { other_minutes, first_minute: Some(NO_MINUTE), ..SeenKeys::default() };
     }
 
     /// Tries to accept the row at the start of `text` on the fast path. `line` is its line number. Returns the row's
@@ -207,7 +207,7 @@ struct SeenKeys {
     /// For each site and parameter, the index plus one of the last row at `first_minute`, or 0 if there is none.
     last: Vec<u32>,
     /// The rows at all other minutes.
-    others: KeyMap<(u32, u32), u32>,
+    other_minutes: KeyMap<(u32, u32), u32>,
 }
 
 impl SeenKeys {
@@ -215,14 +215,14 @@ impl SeenKeys {
     fn begin_hour(&mut self, rows: usize) {
         self.rows_before = rows as u32;
         self.first_minute = None;
-        self.others.clear();
+        self.other_minutes.clear();
     }
 
     /// Records the key of row `row`. If the key is already present, returns the existing row instead.
     #[inline]
     fn insert(&mut self, site_parameter: u32, minute: u16, row: usize) -> Option<u32> {
         if *self.first_minute.get_or_insert(minute) != minute {
-            return match self.others.entry((site_parameter, minute.into())) {
+            return match self.other_minutes.entry((site_parameter, minute.into())) {
                 Entry::Occupied(existing) => Some(*existing.get()),
                 Entry::Vacant(free) => {
                     free.insert(row as u32);

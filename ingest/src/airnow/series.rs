@@ -50,6 +50,7 @@ pub(crate) struct Series {
 }
 
 /// The interners of the string columns.
+#[derive(Default)]
 pub(crate) struct ColumnInterners {
     pub(crate) parameter: Interner,
     pub(crate) unit: Interner,
@@ -69,6 +70,7 @@ pub(crate) struct SiteParameter {
 }
 
 /// The series of one day, indexed by ID. It may contain duplicates if rows are not fully quoted.
+#[derive(Default)]
 pub(crate) struct SeriesTable {
     pub(crate) interners: ColumnInterners,
     series: Vec<Series>,
@@ -133,26 +135,6 @@ pub(crate) struct RecognizedRow<'a> {
 }
 
 impl SeriesTable {
-    pub(crate) fn new() -> SeriesTable {
-        SeriesTable {
-            interners: ColumnInterners {
-                parameter: Interner::new(),
-                unit: Interner::new(),
-                site_name: Interner::new(),
-                agency: Interner::new(),
-                aqs_id: Interner::new(),
-                full_aqs_id: Interner::new(),
-            },
-            series: Vec::new(),
-            site_parameters: KeyMap::default(),
-            templates: Vec::new(),
-            patterns: Vec::new(),
-            by_text: KeyMap::default(),
-            previous: None,
-            expected: None,
-        }
-    }
-
     pub(crate) fn all(&self) -> &[Series] {
         &self.series
     }
@@ -240,10 +222,8 @@ impl SeriesTable {
         if let Some(line) = record.quoted.filter(|line| start + line.len() < TEMPLATE_BYTES_MAX) {
             let line_pattern = Pattern::new(&record.fields, 0);
             let slice = |range: Range<u32>| &line[range.start as usize..range.end as usize];
-            let existing = self
-                .by_text
-                .entry(text_hash(slice(line_pattern.head), slice(line_pattern.parameter)))
-                .or_insert(number);
+            let hash = text_hash(slice(line_pattern.head), slice(line_pattern.parameter));
+            let existing = self.by_text.entry(hash).or_insert(number);
             if *existing != number && self.series[*existing as usize].key() == series.key() {
                 return *existing;
             }

@@ -49,10 +49,8 @@ pub(crate) fn sorted_batch(day: &DayRows) -> RecordBatch {
     };
     let (aqi, no_aqi) = measured(&rows, |row| row.aqi, MISSING);
     let (category, no_category) = measured(&rows, |row| row.category, MISSING);
-    let category = category
-        .into_iter()
-        .map(|value| i8::try_from(value).expect("categories are validated to fit in an i8"))
-        .collect();
+    let narrow = |value| i8::try_from(value).expect("categories are validated to fit in an i8");
+    let category = category.into_iter().map(narrow).collect();
     let columns: Vec<ArrayRef> = vec![
         coordinate_column(|series| series.latitude),
         coordinate_column(|series| series.longitude),

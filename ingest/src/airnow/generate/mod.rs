@@ -21,13 +21,13 @@ mod pollutant;
 mod site;
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use fastrand::Rng;
 use overlay_core::Date;
 
 use crate::airnow::air_quality::{Pollutant, Standard};
+use crate::airnow::csv_export::CsvTree;
 use crate::error::Error;
 use crate::progress::{Progress, Silent};
 use site::{Hour, Region, Site};
@@ -85,32 +85,10 @@ pub fn generate_with(dir: &Path, options: &GenerateOptions, progress: &dyn Progr
         let reason = format!("days must be 1 to {DAYS_MAX}, sites 1 to {SITES_MAX}");
         return Err(Error::Generate { days: options.days, sites: options.sites, reason });
     }
-    let is_new = check_output_dir(dir)?;
-    let staging = dir.join(STAGING_DIR);
-    fs::create_dir_all(&staging).map_err(Error::io("create the directory", &staging))?;
-    let data = dir.join("data");
-    let written = write_days(&staging, options, progress)
-        .and_then(|generated| fs::rename(&staging, &data).map(|()| generated).map_err(Error::io("rename to", &data)));
+    let tree = CsvTree::staged_in(dir, STAGING_DIR)?;
+    let written = write_days(&tree.staging, options, progress).and_then(|generated| tree.commit().map(|()| generated));
     progress.finish();
-    if written.is_err() {
-        // Return the original error. A leftover staging directory is hidden and cannot be mistaken for a dataset.
-        let _ = fs::remove_dir_all(&staging);
-        let _ = if is_new { fs::remove_dir(dir) } else { Ok(()) };
-    }
     written
-}
-
-/// Checks that `dir` is empty or missing, and returns `true` if it is missing.
-pub(crate) fn check_output_dir(dir: &Path) -> Result<bool, Error> {
-    match fs::read_dir(dir) {
-        Ok(mut entries) => match entries.next() {
-            None => Ok(false),
-            Some(_) => Err(Error::NotEmpty(dir.to_owned())),
-        },
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => Err(Error::NotADirectory(dir.to_owned())),
-        Err(source) => Err(Error::Io { action: "list", path: dir.to_owned(), source }),
-    }
 }
 
 fn write_days(data: &Path, options: &GenerateOptions, progress: &dyn Progress) -> Result<Generated, Error> {
