@@ -95,65 +95,9 @@ fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use overlay_core::Role;
-    use overlay_core::api::status::NodeStatus;
-
-    use super::super::probe::{ClockOffset, ProbeOutcome};
+    use super::super::probe::ProbeOutcome;
+    use super::super::probe::tests::{probe, probe_of_a};
     use super::*;
-
-    /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
-    fn probe_of_a() -> Probe {
-        let e = MemberStatus {
-            process_id: "E".into(),
-            role: Role::Worker,
-            team: "pink".into(),
-            address: String::new(),
-            announced_address: String::new(),
-            state: "ready".to_owned(),
-            rows: 0,
-            partitions: 0,
-            links: vec!["A".into()],
-            socket_links: Vec::new(),
-            neighbors: Vec::new(),
-            liveness: "alive".to_owned(),
-            liveness_reason: String::new(),
-            liveness_ms: 0,
-            incarnation: 1,
-            announcements: 1,
-            cores: 1,
-            disk_bytes_free: 0,
-        };
-        let status = NodeStatus {
-            process_id: "A".into(),
-            role: Role::Leader,
-            team: "green".into(),
-            state: "ready".to_owned(),
-            waiting_for: String::new(),
-            rows: 0,
-            pid: 1,
-            incarnation: 1,
-            fingerprint: String::new(),
-            version: String::new(),
-            fingerprint_keys: Default::default(),
-            unix_us: 0,
-            data_source: String::new(),
-            disk: String::new(),
-            links: Vec::new(),
-            leader: "A".into(),
-            unheard: Vec::new(),
-            members: vec![e],
-            partitions: Vec::new(),
-            left_out: Vec::new(),
-        };
-        let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
-        probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
-    }
-
-    fn probe(id: &str, outcome: ProbeOutcome) -> Probe {
-        Probe { id: id.into(), host: String::new(), address: None, local: false, outcome }
-    }
 
     #[test]
     fn announcement_of_a_stopped_node_is_no_evidence_of_a_link() {

@@ -10,17 +10,15 @@ use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
 use super::nodes::can_reach;
-use super::probe::{Probe, other_address};
+use super::probe::{Probe, leader_status, other_address};
 use crate::cli::output::table::grouped;
 use crate::config::Config;
 use crate::node::runtime::log;
 
-/// Returns findings based on the Leader's status, or none if the Leader did not respond.
+/// Returns findings based on the current Leader's status, or none if the Leader did not respond.
 pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
-    let leader = &config.leader().id;
-    let Some(status) = probes.iter().find(|probe| probe.id == *leader).and_then(Probe::status) else {
-        return Vec::new();
-    };
+    let Some(status) = leader_status(probes, &config.leader().id) else { return Vec::new() };
+    let leader = &status.process_id;
     let mut findings = Vec::new();
     if !status.unheard.is_empty() {
         let verb = agree(status.unheard.len(), "has", "have");

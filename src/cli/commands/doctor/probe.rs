@@ -72,6 +72,19 @@ impl Probe {
     }
 }
 
+/// Returns the status of node `id`, if it responded.
+pub fn status_of<'a>(probes: &'a [Probe], id: &NodeId) -> Option<&'a NodeStatus> {
+    probes.iter().find(|probe| probe.id == *id).and_then(Probe::status)
+}
+
+/// Returns the status of the node that leads now. Prefers the `configured` Leader if several nodes lead, as in a split,
+/// or if none of the probed nodes does.
+pub fn leader_status<'a>(probes: &'a [Probe], configured: &NodeId) -> Option<&'a NodeStatus> {
+    let configured = status_of(probes, configured);
+    let mut statuses = configured.into_iter().chain(probes.iter().filter_map(Probe::status));
+    statuses.find(|status| status.leader == status.process_id).or(configured)
+}
+
 /// Returns the address that an unresponsive node has announced to other nodes, if it differs from the probed address.
 pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
@@ -166,8 +179,80 @@ fn unix_us() -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use overlay_core::Role;
+    use overlay_core::api::status::MemberStatus;
+
     use super::*;
+
+    /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
+    pub fn probe_of_a() -> Probe {
+        let e = MemberStatus {
+            process_id: "E".into(),
+            role: Role::Worker,
+            team: "pink".into(),
+            address: String::new(),
+            announced_address: String::new(),
+            state: "ready".to_owned(),
+            rows: 0,
+            partitions: 0,
+            links: vec!["A".into()],
+            socket_links: Vec::new(),
+            neighbors: Vec::new(),
+            liveness: "alive".to_owned(),
+            liveness_reason: String::new(),
+            liveness_ms: 0,
+            incarnation: 1,
+            announcements: 1,
+            cores: 1,
+            disk_bytes_free: 0,
+        };
+        let status = NodeStatus {
+            process_id: "A".into(),
+            role: Role::Leader,
+            team: "green".into(),
+            state: "ready".to_owned(),
+            waiting_for: String::new(),
+            rows: 0,
+            pid: 1,
+            incarnation: 1,
+            fingerprint: String::new(),
+            version: String::new(),
+            fingerprint_keys: Default::default(),
+            unix_us: 0,
+            data_source: String::new(),
+            disk: String::new(),
+            links: Vec::new(),
+            leader: "A".into(),
+            unheard: Vec::new(),
+            members: vec![e],
+            partitions: Vec::new(),
+            left_out: Vec::new(),
+        };
+        let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
+        probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
+    }
+
+    pub fn probe(id: &str, outcome: ProbeOutcome) -> Probe {
+        Probe { id: id.into(), host: String::new(), address: None, local: false, outcome }
+    }
+
+    #[test]
+    fn uses_the_status_of_the_successor_after_a_failover() {
+        let node = |id: &str, leader: &str| {
+            let mut outcome = probe_of_a().outcome;
+            if let ProbeOutcome::Responded { status, .. } = &mut outcome {
+                (status.process_id, status.leader) = (id.into(), leader.into());
+            }
+            probe(id, outcome)
+        };
+        let leader = |probes: &[Probe]| leader_status(probes, &"B".into()).map(|status| status.process_id.clone());
+        let stopped = || probe("B", ProbeOutcome::ConnectionRefused);
+        assert_eq!(leader(&[node("A", "C"), stopped(), node("C", "C")]), Some("C".into()));
+        assert_eq!(leader(&[node("A", "B"), stopped()]), None);
+        // In a split, each side has a Leader.
+        assert_eq!(leader(&[node("A", "A"), node("B", "B")]), Some("B".into()));
+    }
 
     #[test]
     fn offset_is_relative_to_midpoint_of_round_trip() {

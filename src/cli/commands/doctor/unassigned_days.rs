@@ -5,7 +5,7 @@ use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
 
 use super::finding::Finding;
-use super::probe::Probe;
+use super::probe::{Probe, leader_status};
 use crate::cli::output::unassigned_days::lines;
 use crate::config::Config;
 use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
@@ -28,8 +28,7 @@ pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {
 
 /// Returns one warning per cause. `local` is the result of [`find_local`].
 pub fn check(config: &Config, local: &[UnassignedDaySet], probes: &[Probe]) -> Vec<Finding> {
-    let leader = &config.leader().id;
-    let status = probes.iter().find(|probe| probe.id == *leader).and_then(Probe::status);
+    let status = leader_status(probes, &config.leader().id);
     let mut unassigned: Vec<UnassignedDays> = status.map(|status| status.left_out.clone()).unwrap_or_default();
     // The Leader only has the days that nodes found at startup, so add any that appeared since.
     let is_reported = |table: &Option<String>, date: Date| {
