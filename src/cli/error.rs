@@ -1,7 +1,5 @@
 //! User-facing errors and their exit codes.
 
-use std::fmt::Write as _;
-
 use overlay_core::api::failure::Failure;
 pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -26,12 +24,7 @@ impl CliError {
 
     /// Creates an error whose causes are `error` and its chain of sources.
     pub fn caused(exit: Exit, message: impl Into<String>, error: &dyn std::error::Error) -> CliError {
-        let mut causes = vec![error.to_string()];
-        let mut source = error.source();
-        while let Some(error) = source {
-            causes.push(error.to_string());
-            source = error.source();
-        }
+        let causes = std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect();
         CliError { causes, ..CliError::new(exit, message) }
     }
 
@@ -45,28 +38,17 @@ impl CliError {
     /// Converts the failure of a call to `address`, including the node and route where it occurred.
     pub fn from_failure(failure: &Failure, address: &str) -> CliError {
         // Connection failures have no Overlay reason code.
-        let is_unreachable = failure.kind == FailureKind::Unavailable && failure.reason.is_none();
-        let exit = match reason_of(failure) {
-            _ if is_unreachable => Exit::UNREACHABLE,
-            Some(reason) => reason.row().exit,
-            None => Exit::FAILED,
-        };
-        if is_unreachable {
-            return CliError {
-                causes: vec![failure.message.clone()],
-                hint: Some("start the cluster with `overlay up`, or diagnose it with `overlay doctor`".to_owned()),
-                ..CliError::new(exit, format!("cannot reach a node at {address}"))
-            };
+        if failure.kind == FailureKind::Unavailable && failure.reason.is_none() {
+            let error = CliError::new(Exit::UNREACHABLE, format!("cannot reach a node at {address}"))
+                .hint("start the cluster with `overlay up`, or diagnose it with `overlay doctor`");
+            return CliError { causes: vec![failure.message.clone()], ..error };
         }
+        let exit = reason_of(failure).map_or(Exit::FAILED, |reason| reason.row().exit);
         let mut causes = Vec::new();
-        let mut location = String::new();
-        if let Some(node) = &failure.node {
-            let _ = write!(location, "node {node}");
-        }
-        if !failure.route.is_empty() {
-            let route = overlay_core::ids::names(&failure.route, " → ");
-            let _ = write!(location, "{}route {route}", if location.is_empty() { "" } else { ", " });
-        }
+        let node = failure.node.as_ref().map(|node| format!("node {node}"));
+        let route =
+            (!failure.route.is_empty()).then(|| format!("route {}", overlay_core::ids::names(&failure.route, " → ")));
+        let location = node.into_iter().chain(route).collect::<Vec<_>>().join(", ");
         if !location.is_empty() {
             causes.push(format!("{} at {location} (request sent to {address})", failure.kind.name()));
         }

@@ -38,13 +38,8 @@ pub enum Lifetime {
 
 /// Returns the configured nodes whose address belongs to this host.
 pub fn local_ids(target: &Target) -> Vec<NodeId> {
-    target
-        .config
-        .processes
-        .values()
-        .filter(|process| is_on_this_host(process))
-        .map(|process| process.id.clone())
-        .collect()
+    let local = target.config.processes.values().filter(|process| is_on_this_host(process));
+    local.map(|process| process.id.clone()).collect()
 }
 
 /// Returns whether a node belongs on this host. For a node that binds a wildcard address, its advertised address

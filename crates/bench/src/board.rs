@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::record::{Record, Status};
 
@@ -17,7 +17,7 @@ const FAILURES_MAX: usize = 8;
 pub struct BoardSnapshot {
     pub total: u64,
     pub ok: u64,
-    pub refused: u64,
+    pub rejected: u64,
     /// Requests that neither succeeded nor were rejected.
     pub failed: u64,
     pub rows: u64,
@@ -39,7 +39,7 @@ impl BoardSnapshot {
                 }
                 self.latencies_ms.push_back(record.latency_ms());
             }
-            Status::Rejected => self.refused += 1,
+            Status::Rejected => self.rejected += 1,
             _ => self.failed += 1,
         }
     }
@@ -52,16 +52,17 @@ pub struct Board(Mutex<BoardSnapshot>);
 impl Board {
     /// Records a finished request and its error message, if any. For a warm-up request, only the error is recorded.
     pub fn add(&self, record: &Record, error: Option<&str>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if record.is_measured() {
             state.count(record);
         }
         if let Some(error) = error {
             // Strip details and numbers, which would otherwise make every rejection a distinct failure.
             let summary = error.split(';').next().unwrap_or_default();
-            let masked = summary.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect::<String>();
+            let mut masked: Vec<char> = summary.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect();
+            masked.dedup_by(|next, previous| (*previous, *next) == ('#', '#'));
             let is_full = state.failures.len() >= FAILURES_MAX;
-            let key = (record.status.name(), collapse_masks(&masked));
+            let key = (record.status.name(), String::from_iter(masked));
             if !is_full || state.failures.contains_key(&key) {
                 *state.failures.entry(key).or_insert(0) += 1;
             }
@@ -70,23 +71,8 @@ impl Board {
 
     /// Returns a copy of the current statistics.
     pub fn snapshot(&self) -> BoardSnapshot {
-        self.lock().clone()
+        self.0.lock().clone()
     }
-
-    fn lock(&self) -> MutexGuard<'_, BoardSnapshot> {
-        self.0.lock()
-    }
-}
-
-/// Collapses each run of `#` into one.
-fn collapse_masks(message: &str) -> String {
-    let mut collapsed = String::with_capacity(message.len());
-    for c in message.chars() {
-        if c != '#' || !collapsed.ends_with('#') {
-            collapsed.push(c);
-        }
-    }
-    collapsed
 }
 
 #[cfg(test)]
@@ -104,7 +90,7 @@ mod tests {
         (0..300).for_each(|n| board.add(&rejected, Some(&format!("{n} queries are waiting; try again in {n} ms"))));
         (0..50).for_each(|n| board.add(&rejected, Some(&"x".repeat(n))));
         let snapshot = board.snapshot();
-        assert_eq!((snapshot.total, snapshot.ok, snapshot.refused, snapshot.rows), (5350, 5000, 350, 50_000));
+        assert_eq!((snapshot.total, snapshot.ok, snapshot.rejected, snapshot.rows), (5350, 5000, 350, 50_000));
         assert_eq!(snapshot.latencies_ms.len(), LATENCIES_MAX);
         assert_eq!(snapshot.failures.len(), FAILURES_MAX);
         assert_eq!(snapshot.failures[&("refused", "# queries are waiting".to_owned())], 300);

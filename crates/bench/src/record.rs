@@ -3,7 +3,6 @@
 //! The file is CSV with a header and one request per line. Times are microseconds since the start of the run's
 //! measurement period, so warm-up requests have negative times. All request statistics can be recomputed from the file.
 
-use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -97,16 +96,6 @@ impl Record {
         self.due_us >= 0
     }
 
-    fn line(&self) -> String {
-        let mut line = String::with_capacity(96);
-        let Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, tries, status } = self;
-        let status = status.name();
-        // Writing to a `String` cannot fail.
-        let _ =
-            write!(line, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{tries},{status}");
-        line
-    }
-
     fn parse(line: &str) -> Option<Record> {
         let fields: Vec<&str> = line.split(',').collect();
         let [run, team, kind, due, start, end, run_time, rows, bytes, tries, status] = fields[..] else { return None };
@@ -130,8 +119,9 @@ impl Record {
 pub fn write(records: &[Record], out: impl Write) -> io::Result<()> {
     let mut out = io::BufWriter::new(out);
     writeln!(out, "{HEADER}")?;
-    for record in records {
-        writeln!(out, "{}", record.line())?;
+    for Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, tries, status } in records {
+        let status = status.name();
+        writeln!(out, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{tries},{status}")?;
     }
     out.flush()
 }

@@ -246,6 +246,7 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     delay.ok_or_else(|| "expected a duration of up to a minute, such as 200ms or 1.5s".to_owned())
 }
 
-fn seconds_or_zero(text: &str) -> Result<f64, String> {
+/// Like [`seconds`], but also accepts 0.
+pub fn seconds_or_zero(text: &str) -> Result<f64, String> {
     if text.parse() == Ok(0.0) { Ok(0.0) } else { seconds(text) }
 }

@@ -72,7 +72,7 @@ pub struct RangeArgs {
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub columns: Vec<String>,
     #[command(flatten)]
-    pub answer: ResultArgs,
+    pub options: ResultArgs,
 }
 
 fn bound(text: &str) -> Result<f64, String> {
@@ -99,7 +99,7 @@ pub struct GetArgs {
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
     #[command(flatten)]
-    pub answer: ResultArgs,
+    pub options: ResultArgs,
 }
 
 #[derive(Debug, Args)]
@@ -112,7 +112,7 @@ pub struct SqlArgs {
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
-    pub answer: ResultArgs,
+    pub options: ResultArgs,
 }
 
 /// Options for running a query and writing its result.

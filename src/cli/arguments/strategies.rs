@@ -39,17 +39,13 @@ pub(super) fn family_help<'a>(purpose: &str, table: impl Iterator<Item = (&'a st
 }
 
 fn forwarding_help() -> String {
-    family_help(
-        "Order in which next hops are contacted",
-        forwarding::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)),
-    )
+    let strategies = forwarding::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
+    family_help("Order in which next hops are contacted", strategies)
 }
 
 fn chunking_help() -> String {
-    family_help(
-        "How results are divided into chunks",
-        chunking::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)),
-    )
+    let strategies = chunking::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
+    family_help("How results are divided into chunks", strategies)
 }
 
 pub fn fairness_help() -> String {

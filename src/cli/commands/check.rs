@@ -4,24 +4,17 @@ use std::time::Duration;
 
 use overlay_core::api::metrics::{FlowMetrics, Metrics};
 
+use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, grouped};
-use crate::cli::target;
+use crate::cli::output::table::grouped;
+use crate::cli::output::{Column, tabulate, to_json};
 
 /// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
 pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
-    let metrics = runtime
-        .block_on(client.metrics(Duration::from_secs(5)))
-        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let metrics = call_leader(common, async |client| client.metrics(Duration::from_secs(5)).await)?;
     match arguments.format.unwrap_or(ListFormat::Table) {
-        ListFormat::Json => {
-            let json = serde_json::to_string_pretty(&metrics)
-                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
-            println!("{json}");
-        }
+        ListFormat::Json => println!("{}", to_json(&metrics)?),
         ListFormat::Csv => {
             println!("team,running,queued,admitted,refused,displaced,wait_p50_us,wait_p99_us,charged_us");
             for flow in &metrics.flows {
@@ -54,30 +47,20 @@ fn render(metrics: &Metrics) -> String {
         text.push_str("no queries received yet\n");
         return text;
     }
-    let mut table = TextTable::new(&[
-        "team",
-        ">running",
-        ">queued",
-        ">admitted",
-        ">rejected",
-        ">displaced",
-        ">wait p50",
-        ">wait p99",
-        ">charged",
-    ]);
-    for flow in &metrics.flows {
-        let wait = |us: Option<u64>| us.map(|us| format!("{:.1} ms", us as f64 / 1e3)).unwrap_or_default();
-        table.row(vec![
-            flow.flow.clone(),
-            flow.active.to_string(),
-            flow.queued.to_string(),
-            grouped(flow.admitted),
-            grouped(flow.refused),
-            grouped(flow.displaced),
-            wait(flow.wait_p50_us),
-            wait(flow.wait_p99_us),
-            format!("{:.3} s", flow.charged_us as f64 / 1e6),
-        ]);
-    }
-    text + &table.render()
+    let columns: [Column<FlowMetrics>; 9] = [
+        ("team", |flow| flow.flow.clone()),
+        (">running", |flow| flow.active.to_string()),
+        (">queued", |flow| flow.queued.to_string()),
+        (">admitted", |flow| grouped(flow.admitted)),
+        (">rejected", |flow| grouped(flow.refused)),
+        (">displaced", |flow| grouped(flow.displaced)),
+        (">wait p50", |flow| flow.wait_p50_us.map(millis).unwrap_or_default()),
+        (">wait p99", |flow| flow.wait_p99_us.map(millis).unwrap_or_default()),
+        (">charged", |flow| format!("{:.3} s", flow.charged_us as f64 / 1e6)),
+    ];
+    text + &tabulate(&metrics.flows, &columns).render()
+}
+
+fn millis(us: u64) -> String {
+    format!("{:.1} ms", us as f64 / 1e3)
 }

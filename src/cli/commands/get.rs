@@ -21,23 +21,23 @@ pub struct KeySearch {
 
 /// Runs `overlay get`.
 pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
-    let GetArgs { all: _, keys, prefix, by, table, answer } = arguments;
+    let GetArgs { all: _, keys, prefix, by, table, options } = arguments;
     if keys.is_empty() && prefix.is_none() {
-        return query::run(common, QueryKind::Range(RangeFilter { table, ..RangeFilter::default() }), None, answer);
+        return query::run(common, QueryKind::Range(RangeFilter { table, ..RangeFilter::default() }), None, options);
     }
     let table = match table.or_else(|| target::configured_table(common)) {
         Some(table) => table,
-        None if answer.local => DEFAULT_TABLE.to_owned(),
+        None if options.local => DEFAULT_TABLE.to_owned(),
         None => {
             let runtime = target::runtime()?;
             let client = target::leader(common, &runtime)?;
-            runtime.block_on(QueryExecutor::Leader(&client, answer.time_zone).default_table())
+            runtime.block_on(QueryExecutor::Leader(&client, options.time_zone).default_table())
         }
     };
     let table = quoted(&table, '"');
     if let Some(prefix) = prefix {
         let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quoted(&prefix, '\''));
-        return query::run(common, QueryKind::Sql(sql), None, answer);
+        return query::run(common, QueryKind::Sql(sql), None, options);
     }
     let mut unique_keys: Vec<String> = Vec::new();
     for key in keys {
@@ -59,7 +59,7 @@ pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
         value_rows.join(", ")
     );
     let found_keys_query = QueryKind::Sql(format!("SELECT DISTINCT {by} FROM {table} WHERE {predicate}"));
-    query::run(common, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), answer)
+    query::run(common, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), options)
 }
 
 /// Quotes a SQL identifier or string literal, doubling embedded quotes.

@@ -1,7 +1,6 @@
 //! `overlay logs ID`: streams a node's log from that node, or reads the log file if a local node is not running.
 
 use std::io::{self, Write};
-use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -56,12 +55,9 @@ async fn show(target: &Target, id: &NodeId, address: Option<String>, arguments: 
             // The reader closed the pipe.
             Ok(_) => return Ok(Exit::OK),
             Err(failure) if is_unreachable(&failure) => {
-                return Err(CliError::caused(
-                    Exit::UNREACHABLE,
-                    format!("lost the connection to {id} at {address}"),
-                    &failure,
-                )
-                .hint(format!("run `overlay logs {id}` on its host to see the end of its log")));
+                let message = format!("lost the connection to {id} at {address}");
+                let hint = format!("run `overlay logs {id}` on its host to see the end of its log");
+                return Err(CliError::caused(Exit::UNREACHABLE, message, &failure).hint(hint));
             }
             Err(failure) => return Err(CliError::from_failure(&failure, &address)),
         }
@@ -81,17 +77,14 @@ fn show_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<Exit,
     }
     let path = local_state::project().directory.join(log::path_of(id));
     let mut reader = LogReader::open(&path, arguments.lines).map_err(|error| {
-        CliError::caused(
-            Exit::UNREACHABLE,
-            format!("{id} is not running, and its log {} cannot be opened", path.display()),
-            &error,
-        )
-        .hint(format!(
+        let message = format!("{id} is not running, and its log {} cannot be opened", path.display());
+        CliError::caused(Exit::UNREACHABLE, message, &error).hint(format!(
             "start it with `overlay up --only {id}`; with --config, logs are in the directory where the node \
                      was started"
         ))
     })?;
-    let unreadable = |error: io::Error| unreadable(&path, &error);
+    let unreadable =
+        |error: io::Error| CliError::caused(Exit::FAILED, format!("cannot read {}", path.display()), &error);
     loop {
         let next = reader.next_lines().map_err(unreadable)?;
         if next.is_empty() || !print(&next) {
@@ -101,10 +94,6 @@ fn show_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<Exit,
     print(&Vec::from_iter(reader.take_partial_line()));
     eprintln!("{id} is not running; these are the last lines of {}", path.display());
     Ok(Exit::OK)
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> CliError {
-    CliError::caused(Exit::FAILED, format!("cannot read {}", path.display()), error)
 }
 
 fn is_unreachable(failure: &Failure) -> bool {

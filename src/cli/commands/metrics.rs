@@ -12,6 +12,7 @@ use super::metrics_table;
 use crate::cli::arguments::{GlobalArgs, MetricsArgs, MetricsFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
+use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,14 +81,9 @@ fn fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
 }
 
 fn render(snapshots: &[Metrics], format: MetricsFormat, all: bool) -> Result<String, CliError> {
-    let json = |value: &dyn erased::JsonOutput| {
-        value.pretty().map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
-    };
     match format {
-        MetricsFormat::Json if all => Ok(json(&snapshots)? + "\n"),
-        MetricsFormat::Json => {
-            Ok(snapshots.iter().map(|metrics| json(metrics)).collect::<Result<Vec<_>, _>>()?.join("\n") + "\n")
-        }
+        MetricsFormat::Json if all => Ok(to_json(&snapshots)? + "\n"),
+        MetricsFormat::Json => Ok(snapshots.iter().map(to_json).collect::<Result<Vec<_>, _>>()?.join("\n") + "\n"),
         MetricsFormat::Csv => {
             let rows = snapshots.iter().map(fields).collect::<Result<Vec<_>, _>>()?;
             let header = rows.first().map(|row| row.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>());
@@ -105,19 +101,6 @@ fn render(snapshots: &[Metrics], format: MetricsFormat, all: bool) -> Result<Str
                 fields(metrics)?.into_iter().for_each(|(name, value)| table.row(vec![name, value]));
             }
             Ok(table.render())
-        }
-    }
-}
-
-mod erased {
-    /// An object-safe wrapper around `Serialize`, so that one closure can format both a value and a list.
-    pub trait JsonOutput {
-        fn pretty(&self) -> serde_json::Result<String>;
-    }
-
-    impl<T: serde::Serialize> JsonOutput for T {
-        fn pretty(&self) -> serde_json::Result<String> {
-            serde_json::to_string_pretty(self)
         }
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::plural::plural;
 
-use crate::cli::output::table::{TextTable, bytes, grouped};
+use crate::cli::output::table::{bytes, grouped};
+use crate::cli::output::{Column, tabulate};
 
 /// Placeholder for a metric that the node's platform does not provide.
 const UNKNOWN: &str = "unknown";
@@ -16,12 +17,9 @@ const WIDTH: usize = 80;
 /// Renders all tables.
 pub(crate) fn render(snapshots: &[Metrics]) -> String {
     let mut parts = vec![nodes(snapshots), work(snapshots), caches(snapshots)];
-    parts.extend(
-        snapshots
-            .iter()
-            .any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0)
-            .then(|| host_cache(snapshots)),
-    );
+    if snapshots.iter().any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0) {
+        parts.push(host_cache(snapshots));
+    }
     parts.extend(snapshots.iter().filter(|metrics| metrics.role == "leader").map(leader_summary));
     let trips = round_trips(snapshots);
     if !trips.is_empty() {
@@ -32,74 +30,63 @@ pub(crate) fn render(snapshots: &[Metrics]) -> String {
 
 /// Renders each node's role, state and resource usage.
 fn nodes(snapshots: &[Metrics]) -> String {
-    let mut table = TextTable::new(&["id", "role", "state", ">up", ">cpu", ">memory", ">days", ">rows", ">data"]);
-    for metrics in snapshots {
-        let or_unknown = |text: Option<String>| text.unwrap_or_else(|| UNKNOWN.to_owned());
-        table.row(vec![
-            metrics.process_id.clone(),
-            metrics.role.clone(),
-            metrics.state.clone(),
-            duration(Duration::from_millis(metrics.uptime_ms)),
-            or_unknown(metrics.cpu_ms.map(|ms| duration(Duration::from_millis(ms)))),
-            or_unknown(metrics.memory_bytes.map(bytes)),
-            metrics.partitions_held.to_string(),
-            grouped(metrics.rows_held),
-            bytes(metrics.data_bytes_held),
-        ]);
-    }
-    table.render()
+    let columns: [Column<Metrics>; 9] = [
+        ("id", |metrics| metrics.process_id.clone()),
+        ("role", |metrics| metrics.role.clone()),
+        ("state", |metrics| metrics.state.clone()),
+        (">up", |metrics| duration(Duration::from_millis(metrics.uptime_ms))),
+        (">cpu", |metrics| metrics.cpu_ms.map_or(UNKNOWN.into(), |ms| duration(Duration::from_millis(ms)))),
+        (">memory", |metrics| metrics.memory_bytes.map_or(UNKNOWN.into(), bytes)),
+        (">days", |metrics| metrics.partitions_held.to_string()),
+        (">rows", |metrics| grouped(metrics.rows_held)),
+        (">data", |metrics| bytes(metrics.data_bytes_held)),
+    ];
+    tabulate(snapshots, &columns).render()
 }
 
 /// Renders each node's current load and recent output rate.
 fn work(snapshots: &[Metrics]) -> String {
-    let header = ["id", ">running", ">queued", ">scans", ">busy cores", ">ready jobs", ">rows/s", ">bytes/s"];
-    let mut table = TextTable::new(&header);
-    for metrics in snapshots {
-        table.row(vec![
-            metrics.process_id.clone(),
-            u64::from(metrics.active_requests).saturating_sub(metrics.scans_running).to_string(),
-            metrics.queue_size.to_string(),
-            metrics.scans_running.to_string(),
-            metrics.turns_given.to_string(),
-            metrics.turns_waiting.to_string(),
-            grouped(metrics.rows_per_s.round() as u64),
-            bytes(metrics.bytes_per_s.round() as u64),
-        ]);
-    }
-    table.render()
+    let columns: [Column<Metrics>; 8] = [
+        ("id", |metrics| metrics.process_id.clone()),
+        (">running", |metrics| running_queries(metrics).to_string()),
+        (">queued", |metrics| metrics.queue_size.to_string()),
+        (">scans", |metrics| metrics.scans_running.to_string()),
+        (">busy cores", |metrics| metrics.turns_given.to_string()),
+        (">ready jobs", |metrics| metrics.turns_waiting.to_string()),
+        (">rows/s", |metrics| grouped(metrics.rows_per_s.round() as u64)),
+        (">bytes/s", |metrics| bytes(metrics.bytes_per_s.round() as u64)),
+    ];
+    tabulate(snapshots, &columns).render()
+}
+
+fn running_queries(metrics: &Metrics) -> u64 {
+    u64::from(metrics.active_requests).saturating_sub(metrics.scans_running)
 }
 
 /// Renders the SQL plan cache and the Parquet footer cache, which serves partitions that do not fit in memory. Hits and
 /// misses are counted since startup.
 fn caches(snapshots: &[Metrics]) -> String {
-    let header = ["id", ">plans", ">hits", ">misses", ">files", ">memory", ">hits", ">misses"];
-    let mut table = TextTable::new(&header);
-    for metrics in snapshots {
-        table.row(vec![
-            metrics.process_id.clone(),
-            grouped(metrics.plan_cache_entries),
-            grouped(metrics.plan_cache_hits),
-            grouped(metrics.plan_cache_misses),
-            grouped(metrics.footer_cache_entries),
-            bytes(metrics.footer_cache_bytes),
-            grouped(metrics.footer_cache_hits),
-            grouped(metrics.footer_cache_misses),
-        ]);
-    }
-    table.render()
+    let columns: [Column<Metrics>; 8] = [
+        ("id", |metrics| metrics.process_id.clone()),
+        (">plans", |metrics| grouped(metrics.plan_cache_entries)),
+        (">hits", |metrics| grouped(metrics.plan_cache_hits)),
+        (">misses", |metrics| grouped(metrics.plan_cache_misses)),
+        (">files", |metrics| grouped(metrics.footer_cache_entries)),
+        (">memory", |metrics| bytes(metrics.footer_cache_bytes)),
+        (">hits", |metrics| grouped(metrics.footer_cache_hits)),
+        (">misses", |metrics| grouped(metrics.footer_cache_misses)),
+    ];
+    tabulate(snapshots, &columns).render()
 }
 
 /// Renders each node's hits and misses in the host cache.
 fn host_cache(snapshots: &[Metrics]) -> String {
-    let mut table = TextTable::new(&["id", ">host cache: hits", ">misses"]);
-    for metrics in snapshots {
-        table.row(vec![
-            metrics.process_id.clone(),
-            grouped(metrics.host_cache_hits),
-            grouped(metrics.host_cache_misses),
-        ]);
-    }
-    table.render()
+    let columns: [Column<Metrics>; 3] = [
+        ("id", |metrics| metrics.process_id.clone()),
+        (">host cache: hits", |metrics| grouped(metrics.host_cache_hits)),
+        (">misses", |metrics| grouped(metrics.host_cache_misses)),
+    ];
+    tabulate(snapshots, &columns).render()
 }
 
 /// Renders the Leader's result storage, admission counts and active strategies.
@@ -127,11 +114,8 @@ fn leader_summary(metrics: &Metrics) -> String {
 /// Renders the round-trip time of each link as measured from each end, with as many per line as fit.
 fn round_trips(snapshots: &[Metrics]) -> String {
     let trips = snapshots.iter().flat_map(|metrics| {
-        let trip = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
-        metrics
-            .peers
-            .iter()
-            .map(move |peer| format!("{} → {} {}", metrics.process_id, peer.peer, trip(peer.round_trip_us)))
+        let peers = metrics.peers.iter();
+        peers.map(|peer| format!("{} → {} {:.1} ms", metrics.process_id, peer.peer, peer.round_trip_us as f64 / 1e3))
     });
     let trips: Vec<String> = trips.collect();
     let widest = trips.iter().map(|trip| trip.chars().count()).max().unwrap_or(0);

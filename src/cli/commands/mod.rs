@@ -31,6 +31,8 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
+use overlay_client::Client;
+use overlay_core::api::failure::Failure;
 
 use super::arguments::{
     DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
@@ -38,6 +40,8 @@ use super::arguments::{
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
+use super::error::CliError;
+use super::target;
 
 const SQL_EXAMPLES: &str = r#"Examples:
   overlay sql "SELECT parameter, count(*) FROM observations GROUP BY parameter"
@@ -338,4 +342,11 @@ pub enum ConfigCommand {
         /// The file to check [default: the configuration in use]
         file: Option<PathBuf>,
     },
+}
+
+/// Makes a call with a client for the current Leader, and waits for the response.
+fn call_leader<T>(common: &GlobalArgs, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, CliError> {
+    let runtime = target::runtime()?;
+    let client = target::leader(common, &runtime)?;
+    runtime.block_on(call(&client)).map_err(|failure| CliError::from_failure(&failure, client.address()))
 }

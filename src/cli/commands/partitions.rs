@@ -7,42 +7,28 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::plural::{agree, plural};
 
+use super::call_leader;
+use super::status::can_reach;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::to_json;
 use crate::cli::output::unassigned_days;
-use crate::cli::target;
 
 /// Prints the partitions as the Leader sees them.
 pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
-    let status = runtime
-        .block_on(client.status(Duration::from_secs(5)))
-        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
-    let names = |nodes: &[NodeId]| overlay_core::ids::names(nodes, " ");
+    let status = call_leader(common, async |client| client.status(Duration::from_secs(5)).await)?;
+
     match arguments.format.unwrap_or(ListFormat::Table) {
-        ListFormat::Json => {
-            let json = serde_json::to_string_pretty(&status.partitions)
-                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
-            println!("{json}");
-        }
+        ListFormat::Json => println!("{}", to_json(&status.partitions)?),
         ListFormat::Csv => {
             println!("date,partition,team,rows,csv_bytes,holders,last_holders,placed,on_disk,table");
             for partition in &status.partitions {
-                println!(
-                    "{},{},{},{},{},{},{},{},{},{}",
-                    partition.date,
-                    partition.partition,
-                    partition.team,
-                    partition.rows.map(|rows| rows.to_string()).unwrap_or_default(),
-                    partition.csv_bytes,
-                    names(&partition.holders),
-                    names(&partition.last_holders),
-                    names(&partition.placed),
-                    names(&partition.on_disk),
-                    partition.table,
-                );
+                let PartitionStatus { date, partition: id, team, csv_bytes, table, .. } = partition;
+                let rows = partition.rows.map(|rows| rows.to_string()).unwrap_or_default();
+                let nodes = [&partition.holders, &partition.last_holders, &partition.placed, &partition.on_disk];
+                let nodes = nodes.map(|nodes| overlay_core::ids::names(nodes, " ")).join(",");
+                println!("{date},{id},{team},{rows},{csv_bytes},{nodes},{table}");
             }
         }
         ListFormat::Table => {
@@ -57,14 +43,9 @@ pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> 
 
 /// Renders one row per partition, with a column for each member that stores, stored or should store any replica.
 fn matrix(status: &NodeStatus) -> String {
-    let nodes_of = |partition: &PartitionStatus| {
-        [&partition.placed, &partition.holders, &partition.last_holders]
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect::<Vec<_>>()
-    };
-    let members: BTreeSet<NodeId> = status.partitions.iter().flat_map(nodes_of).collect();
+    let lists =
+        status.partitions.iter().flat_map(|partition| [&partition.placed, &partition.holders, &partition.last_holders]);
+    let members: BTreeSet<NodeId> = lists.flatten().cloned().collect();
     // The table column is only useful if there are several tables.
     let is_single_table = status.partitions.iter().all(|partition| partition.table == status.partitions[0].table);
     let mut headings = vec!["date", "team", ">rows"];
@@ -86,10 +67,7 @@ fn matrix(status: &NodeStatus) -> String {
 
 /// Returns the state of a member's replica, or an empty string if the member neither has nor needs one.
 fn cell(status: &NodeStatus, partition: &PartitionStatus, member: &NodeId) -> &'static str {
-    let is_reachable = status
-        .members
-        .iter()
-        .any(|other| other.process_id == *member && !matches!(other.state.as_str(), "dead" | "unreachable"));
+    let is_reachable = can_reach(status, member);
     match (partition.holders.contains(member), partition.placed.contains(member)) {
         _ if partition.quarantined.contains(member) => "quarantined",
         (true, true) if partition.on_disk.contains(member) => "on disk",

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_core::api::status::{MemberStatus, NodeStatus};
+use overlay_core::ids::names;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Link, NodeId};
 use serde::Serialize;
 
+use super::call_leader;
 use super::lessons;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
+use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
 /// One link as the Leader sees it.
@@ -31,44 +34,22 @@ struct LinkRow {
 
 /// Prints the members and links as the Leader sees them.
 pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
-    let status = runtime
-        .block_on(client.status(Duration::from_secs(5)))
-        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let status = call_leader(common, async |client| client.status(Duration::from_secs(5)).await)?;
     let rows = rows(&status);
     match arguments.format.unwrap_or(ListFormat::Table) {
-        ListFormat::Json => {
-            let json = serde_json::to_string_pretty(&rows)
-                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
-            println!("{json}");
-        }
+        ListFormat::Json => println!("{}", to_json(&rows)?),
         ListFormat::Csv => {
             println!("a,b,kind,state,heard_by,over");
-            for row in &rows {
-                println!(
-                    "{},{},{},{},{},{}",
-                    row.a,
-                    row.b,
-                    row.kind,
-                    row.state,
-                    overlay_core::ids::names(&row.heard_by, " "),
-                    row.over
-                );
+            for LinkRow { a, b, kind, state, heard_by, over } in &rows {
+                println!("{a},{b},{kind},{state},{},{over}", names(heard_by, " "));
             }
         }
         ListFormat::Table => {
             println!("{}", members(&status));
             let mut table = TextTable::new(&["link", "kind", "state", "seen by", "transport"]);
-            for row in &rows {
-                let link = format!("{} - {}", row.a, row.b);
-                table.row(vec![
-                    link,
-                    row.kind.into(),
-                    row.state.into(),
-                    overlay_core::ids::names(&row.heard_by, " "),
-                    row.over.into(),
-                ]);
+            for LinkRow { a, b, kind, state, heard_by, over } in &rows {
+                let link = format!("{a} - {b}");
+                table.row(vec![link, (*kind).into(), (*state).into(), names(heard_by, " "), (*over).into()]);
             }
             print!("{}", table.render());
             print!("{}", summary(&rows));

@@ -38,7 +38,7 @@ const DEADLINE_GRACE: Duration = Duration::from_secs(3);
 
 /// Runs `overlay query`.
 pub fn run_range(common: &GlobalArgs, mut arguments: RangeArgs) -> Result<Exit, CliError> {
-    let options = std::mem::take(&mut arguments.answer);
+    let options = std::mem::take(&mut arguments.options);
     run(common, range_query(arguments)?, None, options)
 }
 
@@ -47,11 +47,9 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
     if let (Some(min), Some(max)) = (arguments.min, arguments.max)
         && min > max
     {
-        return Err(CliError::new(
-            Exit::USAGE,
-            format!("the range is empty: the minimum {min} is greater than the maximum {max}"),
-        )
-        .hint(format!("overlay query {} {max} {min}", arguments.parameter.as_deref().unwrap_or_default())));
+        let message = format!("the range is empty: the minimum {min} is greater than the maximum {max}");
+        let hint = format!("overlay query {} {max} {min}", arguments.parameter.as_deref().unwrap_or_default());
+        return Err(CliError::new(Exit::USAGE, message).hint(hint));
     }
     let dates = (arguments.from.is_some() || arguments.to.is_some()).then(|| DateRange {
         from: arguments.from.unwrap_or(DateRange::ALL.from),
@@ -81,17 +79,14 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
 /// Runs `overlay sql`.
 pub fn run_sql(common: &GlobalArgs, arguments: SqlArgs) -> Result<Exit, CliError> {
     let sql = match (&arguments.file, arguments.sql.as_deref()) {
-        (Some(path), _) => {
-            let opened = std::fs::File::open(path);
-            let message = || format!("cannot read {}", path.display());
-            let file = opened.map_err(|error| CliError::caused(Exit::USAGE, message(), &error))?;
-            read_statement(file).map_err(|error| CliError::caused(Exit::USAGE, message(), &error))?
-        }
+        (Some(path), _) => std::fs::File::open(path)
+            .and_then(read_statement)
+            .map_err(|error| CliError::caused(Exit::USAGE, format!("cannot read {}", path.display()), &error))?,
         (None, Some("-")) => read_statement(std::io::stdin())
             .map_err(|error| CliError::caused(Exit::USAGE, "cannot read stdin", &error))?,
         (None, sql) => sql.unwrap_or_default().to_owned(),
     };
-    run(common, QueryKind::Sql(sql), None, arguments.answer)
+    run(common, QueryKind::Sql(sql), None, arguments.options)
 }
 
 /// Reads a statement. Reads one byte beyond the limit, so that an oversized statement is rejected instead of truncated.
@@ -125,6 +120,14 @@ pub fn run(
     let mut timing = ClientTiming::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
     let client = (!options.local).then(|| target::leader(common, &runtime));
+    // Ctrl-C skips the note: the result is complete without it.
+    let annotate = async |executor: QueryExecutor<'_>, footer: Option<Footer>| {
+        let note = tokio::select! {
+            note = note(executor, common, &query, keys.as_ref(), footer.as_ref(), options) => note,
+            () = interrupt.wait() => None,
+        };
+        (note, footer)
+    };
     let outcome = runtime.block_on(async {
         if let Some(client) = client.transpose()? {
             let client = if options.no_resume { client.without_resuming() } else { client };
@@ -133,26 +136,12 @@ pub fn run(
                 Some(cached) => print_cached(cached, started, options, &interrupt, &mut timing)?,
                 None => query_leader(&client, spec, options, &interrupt, &mut timing).await?,
             };
-            let note = note(
-                QueryExecutor::Leader(&client, options.time_zone),
-                common,
-                (&query, keys.as_ref()),
-                footer.as_ref(),
-                options,
-            );
-            Ok((unless_interrupted(note, &interrupt).await, footer))
+            Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
             let target = Target::read(common, &OverrideArgs::default())?;
             let local = open_local(&target, &interrupt).await?;
             let footer = query_local(&local, &target, &query, options, &interrupt).await?;
-            let note = note(
-                QueryExecutor::Local(&local, options.time_zone),
-                common,
-                (&query, keys.as_ref()),
-                footer.as_ref(),
-                options,
-            );
-            Ok((unless_interrupted(note, &interrupt).await, footer))
+            Ok(annotate(QueryExecutor::Local(&local, options.time_zone), footer).await)
         }
     });
     // The tasks that remain on the runtime are no longer needed.
@@ -174,20 +163,13 @@ pub fn run(
     Ok(if footer.state == QueryState::Partial { Exit::PARTIAL } else { Exit::OK })
 }
 
-/// Waits for an optional note, but gives up on Ctrl-C: the result is complete without it.
-async fn unless_interrupted(note: impl Future<Output = Option<String>>, interrupt: &Interrupt) -> Option<String> {
-    tokio::select! {
-        note = note => note,
-        () = interrupt.wait() => None,
-    }
-}
-
 /// Returns a note that explains an empty result, lists missing keys, or warns that west and east may be swapped in the
 /// bounding box.
 async fn note(
     source: QueryExecutor<'_>,
     common: &GlobalArgs,
-    (query, keys): (&QueryKind, Option<&KeySearch>),
+    query: &QueryKind,
+    keys: Option<&KeySearch>,
     footer: Option<&Footer>,
     options: &ResultArgs,
 ) -> Option<String> {
@@ -237,17 +219,14 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     fn open(&mut self, schema: &SchemaRef) -> Result<&mut RowWriter, WriteError> {
-        if self.writer.is_none() {
-            let output = self.options.output.as_deref();
-            let format = OutputFileFormat::resolve(self.options.format, output).map_err(WriteError::Failed)?;
-            let writer = RowWriter::new(schema, format, output)?;
-            self.interrupt.remove_on_exit(writer.temporary_path());
-            self.writer = Some(writer);
+        if let Some(ref mut writer) = self.writer {
+            return Ok(writer);
         }
-        match &mut self.writer {
-            Some(writer) => Ok(writer),
-            None => Err(WriteError::Failed("the output is not open".into())),
-        }
+        let output = self.options.output.as_deref();
+        let format = OutputFileFormat::resolve(self.options.format, output).map_err(WriteError::Failed)?;
+        let writer = RowWriter::new(schema, format, output)?;
+        self.interrupt.remove_on_exit(writer.temporary_path());
+        Ok(self.writer.insert(writer))
     }
 
     /// Discards the unfinished output, and adds the number of rows already printed to `error`.
@@ -465,7 +444,7 @@ async fn query_local(
         })
     });
     let outcome = tokio::select! {
-        answered = execution => answered.map_err(|failure| CliError::from_failure(&failure, "this process")),
+        result = execution => result.map_err(|failure| CliError::from_failure(&failure, "this process")),
         () = interrupt.wait() => Err(interrupted()),
     };
     match outcome {

@@ -12,6 +12,7 @@ use overlay_core::{Date, NodeId, Role, date_summary};
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::to_json;
 use crate::cli::output::unassigned_days;
 use crate::cli::target::{self, Target};
 use crate::node::runtime::state_dir;
@@ -39,7 +40,7 @@ pub fn run(common: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError
         }
     })?;
     match arguments.format {
-        Some(ListFormat::Json) => println!("{}", json(&status)?),
+        Some(ListFormat::Json) => println!("{}", to_json(&status)?),
         _ => print!("{}", render(&status, target.as_ref())),
     }
     let is_ready = not_ready_reason(&status).is_none();
@@ -50,10 +51,10 @@ fn unreachable(client: &Client, failure: &Failure) -> CliError {
     CliError::from_failure(failure, client.address())
 }
 
-/// Serializes the status as JSON.
-pub fn json(status: &NodeStatus) -> Result<String, CliError> {
-    serde_json::to_string_pretty(status)
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
+/// Returns whether the node that reported `status` can reach `id`, directly or through other nodes.
+pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
+    let is_reachable = |state: &str| !matches!(state, "dead" | "unreachable");
+    status.members.iter().any(|member| member.process_id == *id && is_reachable(&member.state))
 }
 
 /// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node
@@ -73,24 +74,18 @@ pub fn not_ready_reason(status: &NodeStatus) -> Option<String> {
 pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<NodeStatus, CliError> {
     let start = Instant::now();
     loop {
-        let response = client.status(CALL_TIMEOUT).await;
-        let reason = match &response {
-            Ok(status) => not_ready_reason(status),
-            Err(failure) => Some(failure.message.clone()),
-        };
-        match (reason, response) {
-            (None, Ok(status)) => return Ok(status),
-            (_, Err(failure)) if start.elapsed() >= timeout => return Err(unreachable(client, &failure)),
-            (reason, _) if start.elapsed() >= timeout => {
-                let reason = reason.unwrap_or_default();
-                return Err(CliError::new(
-                    Exit::FAILED,
-                    format!("the cluster is not ready after {:.1} s: {reason}", timeout.as_secs_f64()),
-                )
-                .hint("check `overlay status` and the files in logs/"));
+        let error = match client.status(CALL_TIMEOUT).await {
+            Ok(status) => {
+                let Some(reason) = not_ready_reason(&status) else { return Ok(status) };
+                let message = format!("the cluster is not ready after {:.1} s: {reason}", timeout.as_secs_f64());
+                CliError::new(Exit::FAILED, message).hint("check `overlay status` and the files in logs/")
             }
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(failure) => unreachable(client, &failure),
+        };
+        if start.elapsed() >= timeout {
+            return Err(error);
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -128,11 +123,8 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
         available.map(|partition| (partition.partition.as_str(), partition.rows.unwrap_or(0))).collect();
     let all_partitions: BTreeSet<&str> =
         status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
-    text.push_str(&format!(
-        "{} in {}",
-        plural(grouped(rows.values().sum()), "row"),
-        plural(all_partitions.len(), "partition")
-    ));
+    let rows = plural(grouped(rows.values().sum()), "row");
+    text.push_str(&format!("{rows} in {}", plural(all_partitions.len(), "partition")));
     match not_ready_reason(status) {
         None if status.left_out.is_empty() => text.push_str("; complete\n"),
         None if status.partitions.is_empty() => text.push_str("; no data is assigned\n"),
@@ -143,11 +135,9 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
         text.push_str(&format!("{line}; queries do not include them\n"));
     }
     let configured = status.members.iter().find(|member| member.role == Role::Leader);
-    if let Some(replaced) = configured.filter(|member| member.process_id != status.leader) {
-        text.push_str(&format!(
-            "{} is the acting Leader, because {} is {}\n",
-            status.leader, replaced.process_id, replaced.state
-        ));
+    let leader = &status.leader;
+    if let Some(MemberStatus { process_id, state, .. }) = configured.filter(|member| member.process_id != *leader) {
+        text.push_str(&format!("{leader} is the acting Leader, because {process_id} is {state}\n"));
     }
     text.push_str(&on_disk(status));
     text.push_str(&hosts(status));

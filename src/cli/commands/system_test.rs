@@ -93,8 +93,8 @@ impl Tester<'_> {
         }
         let cancelled = self.check_cancel().await;
         self.report("cancel", cancelled);
-        let refused = self.check_rejection().await;
-        self.report("rejection", refused);
+        let rejected = self.check_rejection().await;
+        self.report("rejection", rejected);
         Ok(self.failed)
     }
 
@@ -142,8 +142,7 @@ impl Tester<'_> {
         if !footer.coverage.is_complete() {
             return Err("the result is incomplete, but no error was reported".to_owned());
         }
-        let hops =
-            footer.work.iter().map(|work| work.route.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" → "));
+        let hops = footer.work.iter().map(|work| overlay_core::ids::names(&work.route, " → "));
         Ok(SingleRequestOutcome { rows, chunks, elapsed, hops: hops.collect() })
     }
 
@@ -271,11 +270,8 @@ impl Tester<'_> {
     async fn check_cancel(&self) -> Result<String, String> {
         let submitted = self.client.node().submit(self.spec(), "overlay-test", None).await.map_err(describe_failure)?;
         self.client.node().cancel(submitted.id).await.map_err(describe_failure)?;
-        self.client
-            .node()
-            .cancel(submitted.id)
-            .await
-            .map_err(|failure| format!("the second cancellation failed: {}", failure.message))?;
+        let repeated = self.client.node().cancel(submitted.id).await;
+        repeated.map_err(|failure| format!("the second cancellation failed: {}", failure.message))?;
         match self.client.node().chunk(submitted.id, 0, None, Some(CALL_TIMEOUT)).await {
             Err(failure) if matches!(failure.kind, FailureKind::Cancelled | FailureKind::NotFound) => {
                 Ok("cancelling twice succeeds, and the chunks are released".to_owned())
@@ -314,14 +310,8 @@ struct SingleRequestOutcome {
 impl Display for SingleRequestOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let SingleRequestOutcome { rows, chunks, elapsed, hops } = self;
-        write!(
-            f,
-            "{} in {} in {:.3} s; routes {}",
-            plural(rows, "row"),
-            plural(chunks, "chunk"),
-            elapsed.as_secs_f64(),
-            hops.join(", ")
-        )
+        let (rows, chunks) = (plural(rows, "row"), plural(chunks, "chunk"));
+        write!(f, "{rows} in {chunks} in {:.3} s; routes {}", elapsed.as_secs_f64(), hops.join(", "))
     }
 }
 

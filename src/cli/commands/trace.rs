@@ -9,6 +9,7 @@ use overlay_core::NodeId;
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, TraceArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
 /// Runs a trace and prints it. Exits with 1 if any node was not reached.
@@ -29,11 +30,7 @@ pub fn run(common: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliError>
         .block_on(client.trace(time_left))
         .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
     match arguments.format.unwrap_or(ListFormat::Table) {
-        ListFormat::Json => {
-            let json = serde_json::to_string_pretty(&trace)
-                .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?;
-            println!("{json}");
-        }
+        ListFormat::Json => println!("{}", to_json(&trace)?),
         ListFormat::Csv => {
             println!("path,role,team,state,partitions,rows,link_us,elapsed_us,failure");
             print_csv(&trace.root, &[], None);
@@ -72,10 +69,7 @@ fn render(trace: &Trace) -> String {
     let mut failures = Vec::new();
     add_subtree(&mut table, &mut failures, &trace.root, "", "", None);
     let mut text = table.render();
-    for failure in failures {
-        text.push_str(&failure);
-        text.push('\n');
-    }
+    text.extend(failures.into_iter().map(|failure| failure + "\n"));
     for node in &trace.unreached {
         text.push_str(&format!("{node}: no route over live links\n"));
     }

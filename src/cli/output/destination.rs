@@ -10,13 +10,8 @@ pub fn check(output: &Path) -> Result<(), String> {
         Ok(metadata) if metadata.is_dir() => Err(format!("{} is a directory", output.display())),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let directory = output.parent().filter(|directory| !directory.as_os_str().is_empty());
-            match directory {
-                Some(directory) if !directory.is_dir() => {
-                    Err(format!("directory {} does not exist", directory.display()))
-                }
-                _ => Ok(()),
-            }
+            let missing = output.parent().filter(|dir| !dir.as_os_str().is_empty() && !dir.is_dir());
+            missing.map_or(Ok(()), |dir| Err(format!("directory {} does not exist", dir.display())))
         }
         Err(error) => Err(format!("{}: {error}", output.display())),
     }

@@ -40,12 +40,8 @@ pub fn render(footer: &Footer, local: bool) -> String {
         text.push_str(&format!("; query {}", footer.id));
     }
     text.push('\n');
-    for line in
-        gaps(footer).into_iter().chain(unassigned_days::lines(&coverage.left_out).into_iter().map(|(_, line)| line))
-    {
-        text.push_str(&line);
-        text.push('\n');
-    }
+    let unassigned = unassigned_days::lines(&coverage.left_out).into_iter().map(|(_, line)| line);
+    text.extend(gaps(footer).into_iter().chain(unassigned).map(|line| line + "\n"));
     if footer.state == QueryState::Partial {
         text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }

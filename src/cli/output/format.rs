@@ -72,10 +72,9 @@ impl OutputFileFormat {
         let encoding = match (known, requested) {
             (Some((_, form, format)), requested) if requested.is_none_or(|requested| requested == *format) => *form,
             (Some((suffix, ..)), Some(requested)) => {
+                let (name, supported) = (format_name(requested), supported_extensions());
                 return Err(format!(
-                    "--format {} conflicts with the file extension .{suffix}; supported extensions: {}",
-                    format_name(requested),
-                    supported_extensions()
+                    "--format {name} conflicts with the file extension .{suffix}; supported extensions: {supported}"
                 ));
             }
             (_, Some(requested)) => requested.into(),
@@ -83,25 +82,16 @@ impl OutputFileFormat {
                 None if is_gzip => RowEncoding::Csv,
                 None => return Ok(None),
                 Some(suffix) => {
-                    return Err(format!(
-                        "unknown file extension .{suffix}; pass --format, or use one of {}",
-                        supported_extensions()
-                    ));
+                    let supported = supported_extensions();
+                    return Err(format!("unknown file extension .{suffix}; pass --format, or use one of {supported}"));
                 }
             },
         };
-        match is_gzip && !encoding.is_text() {
-            true => {
-                Err("Arrow and Parquet output cannot be compressed with gzip; remove .gz from the file name".to_owned())
-            }
-            false => Ok(Some(OutputFileFormat { encoding, is_gzip })),
+        if is_gzip && matches!(encoding, RowEncoding::ArrowStream | RowEncoding::ArrowFile | RowEncoding::Parquet) {
+            let message = "Arrow and Parquet output cannot be compressed with gzip; remove .gz from the file name";
+            return Err(message.to_owned());
         }
-    }
-}
-
-impl RowEncoding {
-    fn is_text(self) -> bool {
-        !matches!(self, RowEncoding::ArrowStream | RowEncoding::ArrowFile | RowEncoding::Parquet)
+        Ok(Some(OutputFileFormat { encoding, is_gzip }))
     }
 }
 

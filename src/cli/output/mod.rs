@@ -27,7 +27,9 @@ use overlay_columnar::text::json::JsonRows;
 use overlay_columnar::text::values;
 use overlay_core::plural::plural;
 use parquet::errors::ParquetError;
+use serde::Serialize;
 
+use super::error::{CliError, Exit};
 use destination::PartFile;
 use table::{TextTable, grouped, terminal_width};
 
@@ -78,12 +80,6 @@ impl From<ArrowError> for WriteError {
             other => WriteError::Failed(other.to_string()),
         }
     }
-}
-
-/// Returns the default format: a table on a terminal, and CSV otherwise.
-fn default_format(output: Option<&Path>) -> OutputFileFormat {
-    let is_terminal = output.is_none() && io::stdout().is_terminal();
-    OutputFileFormat { encoding: if is_terminal { RowEncoding::Table } else { RowEncoding::Csv }, is_gzip: false }
 }
 
 /// Writes the batches of one result in the selected format.
@@ -154,15 +150,14 @@ impl RowWriter {
         requested: Option<OutputFileFormat>,
         output: Option<&Path>,
     ) -> Result<RowWriter, WriteError> {
-        let OutputFileFormat { encoding, is_gzip } = requested.unwrap_or_else(|| default_format(output));
+        let is_terminal = output.is_none() && io::stdout().is_terminal();
+        let default = if is_terminal { RowEncoding::Table } else { RowEncoding::Csv };
+        let (encoding, is_gzip) = requested.map_or((default, false), |format| (format.encoding, format.is_gzip));
         if matches!(encoding, RowEncoding::Csv | RowEncoding::Tsv)
             && let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested())
         {
-            let message = format!(
-                "CSV cannot represent column {:?} of type {}; use --format json",
-                field.name(),
-                field.data_type()
-            );
+            let (name, data_type) = (field.name(), field.data_type());
+            let message = format!("CSV cannot represent column {name:?} of type {data_type}; use --format json");
             return Err(WriteError::Failed(message));
         }
         let (out, part) = destination::open(output).map_err(|error| {
@@ -173,7 +168,6 @@ impl RowWriter {
             true => OutputStream::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
             false => OutputStream::Plain(out),
         };
-        let is_terminal = output.is_none() && io::stdout().is_terminal();
         let sink = |out| BufWriter::with_capacity(1 << 16, out);
         let encoder = match encoding {
             RowEncoding::Table => {
@@ -187,10 +181,8 @@ impl RowWriter {
             RowEncoding::JsonLines => OutputEncoder::JsonLines(Box::new(JsonRows::new(sink(out)))),
             RowEncoding::ArrowStream => {
                 let dictionaries = GrowingDictionaries::new(schema);
-                OutputEncoder::ArrowStream(
-                    Box::new(StreamWriter::try_new(sink(out), dictionaries.schema())?),
-                    dictionaries,
-                )
+                let writer = StreamWriter::try_new(sink(out), dictionaries.schema())?;
+                OutputEncoder::ArrowStream(Box::new(writer), dictionaries)
             }
             RowEncoding::ArrowFile => {
                 let plain = Arc::new(with_plain_strings(schema));
@@ -296,27 +288,24 @@ impl RowWriter {
     /// Abandons an incomplete result. Output on stdout is left unterminated, and a file is deleted. Returns the number
     /// of rows printed.
     pub fn abandon(self) -> u64 {
-        let rows = self.rows;
-        match (self.encoder, self.part) {
-            // A table is buffered, so nothing was printed yet.
-            (OutputEncoder::Table { .. }, None) => return 0,
-            (encoder, None) => {
-                // Flush the rows that were counted as printed, but omit the closing markers.
-                let _ = match encoder {
-                    OutputEncoder::Csv(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputEncoder::Json(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputEncoder::JsonLines(writer) => unbuffered(writer.into_inner()).map(|_| ()),
-                    OutputEncoder::ArrowStream(mut writer, _) => {
-                        writer.flush().map_err(WriteError::from).map(|()| std::mem::forget(writer))
-                    }
-                    // These formats are unreadable without their footers.
-                    OutputEncoder::ArrowFile(..) | OutputEncoder::Parquet(_) | OutputEncoder::Table { .. } => Ok(()),
-                };
-            }
-            // Dropping the guard deletes the temporary file.
-            (_, Some(_)) => return 0,
+        // Dropping the guard deletes the temporary file.
+        if self.part.is_some() {
+            return 0;
         }
-        rows
+        // Flush the rows that were counted as printed, but omit the closing markers.
+        let _ = match self.encoder {
+            // A table is buffered, so nothing was printed yet.
+            OutputEncoder::Table { .. } => return 0,
+            OutputEncoder::Csv(writer) => unbuffered(writer.into_inner()).map(drop),
+            OutputEncoder::Json(writer) => unbuffered(writer.into_inner()).map(drop),
+            OutputEncoder::JsonLines(writer) => unbuffered(writer.into_inner()).map(drop),
+            OutputEncoder::ArrowStream(mut writer, _) => {
+                writer.flush().map_err(WriteError::from).map(|()| std::mem::forget(writer))
+            }
+            // These formats are unreadable without their footers.
+            OutputEncoder::ArrowFile(..) | OutputEncoder::Parquet(_) => Ok(()),
+        };
+        self.rows
     }
 }
 
@@ -344,11 +333,8 @@ pub fn write_table(
     }
     out.write_all(table.render_within(shown_max.and_then(|_| terminal_width(&Term::stdout()))).as_bytes())?;
     if let Some(max) = shown_max.filter(|max| rows > *max as u64) {
-        writeln!(
-            out,
-            "… {} (use --format table, --format csv or -o FILE to see all)",
-            plural(grouped(rows - max as u64), "more row")
-        )?;
+        let omitted = plural(grouped(rows - max as u64), "more row");
+        writeln!(out, "… {omitted} (use --format table, --format csv or -o FILE to see all)")?;
     }
     Ok(())
 }
@@ -359,6 +345,24 @@ pub fn cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError> {
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
     let row = |row: usize| columns.iter().map(|column| column.value(row).try_to_string()).collect();
     (0..batch.num_rows()).map(row).collect()
+}
+
+/// Serializes a report for `--format json` or `--json`.
+pub fn to_json(value: &impl Serialize) -> Result<String, CliError> {
+    serde_json::to_string_pretty(value)
+        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
+}
+
+/// A column of a report: its heading as in [`TextTable::new`], and the function that formats its cells.
+pub type Column<T> = (&'static str, fn(&T) -> String);
+
+/// Builds a table with one row per item.
+pub fn tabulate<T>(items: &[T], columns: &[Column<T>]) -> TextTable {
+    let mut table = TextTable::new(&columns.iter().map(|(heading, _)| *heading).collect::<Vec<_>>());
+    for item in items {
+        table.row(columns.iter().map(|(_, cell)| cell(item)).collect());
+    }
+    table
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     let resolved = if name.is_empty() { Ok(Vec::new()) } else { resolve(name) };
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
     let requested_id = arguments.id.as_deref().map(NodeId::from);
-    let matches_id = |record: &JoinRecord| requested_id.as_ref().is_none_or(|wished| *wished == record.id);
+    let matches_id = |record: &JoinRecord| requested_id.as_ref().is_none_or(|requested| *requested == record.id);
     // Another cluster on this machine may have taken over an address, and would admit the same user without a token.
     let must_share_key = invitation.is_none() && key.is_set();
     let runtime = target::runtime()?;
@@ -72,35 +72,32 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             port: address.port,
             token: Some(secret.to_owned()),
         };
-        let (record, key) =
-            match (runtime.block_on(request_join_with_retry(&peers, offer, &key, must_share_key)), &previous) {
-                (Ok((welcome, leader)), _) => {
-                    eprintln!("{} joins team {} of the cluster led by {leader}", welcome.id, welcome.team);
-                    let JoinAcceptance { id, team, neighbors, shared_config, key } = welcome;
-                    let OwnAddress { host, port, listens_at } = address;
-                    (JoinRecord { id, team, host, port, listens_at, neighbors, agreed: shared_config }, key)
-                }
-                (Err(failure), Some(previous)) if failure.reason == Some(Reason::HasLeft) => {
-                    let config = previous.config(None)?;
-                    let directory = RetiredDirectory::for_stopped_node(&config, &previous.id);
-                    local_state::retire(
-                        &config,
-                        &previous.id,
-                        directory.map_err(|error| CliError::from_error(Exit::FAILED, &error))?,
-                    )?;
-                    continue;
-                }
-                // An existing member needs no permission to start: the first one to restart waits for the others.
-                (Err(failure), Some(previous)) if is_transient(&failure) => {
-                    eprintln!("no known peer of {} is reachable; starting with the stored configuration", previous.id);
-                    (previous.clone().with_address(&address), None)
-                }
-                (Err(_), None) if peers.is_empty() => {
-                    let error = CliError::new(Exit::UNREACHABLE, "no address of a cluster member is known");
-                    return Err(error.hint("specify one with `overlay node --join HOST:PORT`"));
-                }
-                (Err(failure), _) => return Err(CliError::from_failure(&failure, &peers.join(", "))),
-            };
+        let response = runtime.block_on(request_join_with_retry(&peers, offer, &key, must_share_key));
+        let (record, key) = match (response, &previous) {
+            (Ok((acceptance, leader)), _) => {
+                eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
+                let JoinAcceptance { id, team, neighbors, shared_config, key } = acceptance;
+                let OwnAddress { host, port, listens_at } = address;
+                (JoinRecord { id, team, host, port, listens_at, neighbors, agreed: shared_config }, key)
+            }
+            (Err(failure), Some(previous)) if failure.reason == Some(Reason::HasLeft) => {
+                let config = previous.config(None)?;
+                let directory = RetiredDirectory::for_stopped_node(&config, &previous.id);
+                let directory = directory.map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+                local_state::retire(&config, &previous.id, directory)?;
+                continue;
+            }
+            // An existing member needs no permission to start: the first one to restart waits for the others.
+            (Err(failure), Some(previous)) if is_transient(&failure) => {
+                eprintln!("no known peer of {} is reachable; starting with the stored configuration", previous.id);
+                (previous.clone().with_address(&address), None)
+            }
+            (Err(_), None) if peers.is_empty() => {
+                let error = CliError::new(Exit::UNREACHABLE, "no address of a cluster member is known");
+                return Err(error.hint("specify one with `overlay node --join HOST:PORT`"));
+            }
+            (Err(failure), _) => return Err(CliError::from_failure(&failure, &peers.join(", "))),
+        };
         record.save(key.as_deref())?;
         claim(&record.id);
         match previous {
@@ -174,14 +171,14 @@ async fn request_join(
     };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
-    let welcome = match leader_address.map(|address| Client::new(address).with_key(key.clone())) {
+    let acceptance = match leader_address.map(|address| Client::new(address).with_key(key.clone())) {
         Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
             Err(failure) if offer.id.is_some() && is_transient(&failure) => join(&responder).await,
             joined => joined,
         },
         _ => join(&responder).await,
     };
-    Ok((welcome?, status.leader))
+    Ok((acceptance?, status.leader))
 }
 
 /// Resolves a name to all of its addresses, since several nodes may share one name.

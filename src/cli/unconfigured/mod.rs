@@ -35,10 +35,8 @@ pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     }
     if let Some(id) = arguments.id.as_ref().filter(|id| !is_name(id)) {
         let truncated: String = id.chars().take(64).collect();
-        return Err(CliError::new(
-            Exit::USAGE,
-            format!("invalid node id {truncated:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -"),
-        ));
+        let message = format!("invalid node id {truncated:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -");
+        return Err(CliError::new(Exit::USAGE, message));
     }
     local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Starts a command in its own process group, so that Ctrl-C at the terminal reaches only the parent, which then stops
 /// the child gracefully.
@@ -512,6 +512,11 @@ pub fn notify_service_manager(state: &str) {
     }
     #[cfg(not(target_os = "linux"))]
     let _ = state;
+}
+
+/// Returns the wall-clock time since the Unix epoch, or zero if the clock is set before it.
+pub fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -173,16 +173,10 @@ impl ParsedDirectory {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
-                let path = std::env::temp_dir();
-                let temporary = tempfile::tempdir().map_err(|source| Error::Io {
-                    action: "create a directory in",
-                    path,
-                    source,
-                })?;
-                Ok(ParsedDirectory {
-                    cache: Arc::new(build_cache(&dataset, temporary.path())?),
-                    _temporary: Some(temporary),
-                })
+                let failed = |source| Error::Io { action: "create a directory in", path: std::env::temp_dir(), source };
+                let temporary = tempfile::tempdir().map_err(failed)?;
+                let cache = Arc::new(build_cache(&dataset, temporary.path())?);
+                Ok(ParsedDirectory { cache, _temporary: Some(temporary) })
             }
             cache => Ok(ParsedDirectory { cache: Arc::new(cache?), _temporary: None }),
         }
@@ -210,12 +204,8 @@ impl ParsedDirectory {
         let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
         let has_problems = !skipped.is_empty() || rejected > 0;
         if has_problems {
-            let (files, rows, directory) = (skipped.len(), grouped(rejected), directory.display());
-            eprintln!(
-                "{} skipped, {} rejected; run `overlay-ingest {directory}` for details",
-                plural(files, "file"),
-                plural(&rows, "row")
-            );
+            let (files, rows) = (plural(skipped.len(), "file"), plural(grouped(rejected), "row"));
+            eprintln!("{files} skipped, {rows} rejected; run `overlay-ingest {}` for details", directory.display());
         }
         has_problems
     }
@@ -230,22 +220,17 @@ fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
 
 fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, elapsed: Duration, flag: &str) {
     let summary = &outcome.summary;
-    let (days, rows) = (summary.days, grouped(summary.rows));
+    let size = format!("{}, {}", plural(summary.days, "day"), plural(grouped(summary.rows), "row"));
     let [inserted, updated, unchanged, removed] =
         [summary.written.inserted, summary.written.updated, summary.written.unchanged, summary.rows_removed()]
             .map(grouped);
     let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
     println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
     if summary.is_unchanged() {
-        println!(
-            "{name} is already up to date: {}, {}, version {}",
-            plural(days, "day"),
-            plural(&rows, "row"),
-            summary.version
-        );
+        println!("{name} is already up to date: {size}, version {}", summary.version);
         return;
     }
-    println!("{name} is at version {}: {}, {}", summary.version, plural(days, "day"), plural(&rows, "row"));
+    println!("{name} is at version {}: {size}", summary.version);
     if outcome.nodes_notified == 1 && outcome.replicas > 0 {
         eprintln!("no other node has received this change yet; check `overlay{flag} status`");
     }

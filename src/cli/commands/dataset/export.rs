@@ -57,14 +57,8 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
         total += export.add(&download.map_err(to_cli_error(client))?).map_err(write_error)?;
     }
     export.commit().map_err(write_error)?;
-    let (days, rows, format_name) =
-        (version.partitions.len(), grouped(version.rows()), if csv { "CSV" } else { "Parquet" });
-    println!(
-        "{}, {}, {} of {format_name} in {}",
-        plural(days, "day"),
-        plural(rows, "row"),
-        bytes(total),
-        output.display()
-    );
+    let (days, rows) = (plural(version.partitions.len(), "day"), plural(grouped(version.rows()), "row"));
+    let format_name = if csv { "CSV" } else { "Parquet" };
+    println!("{days}, {rows}, {} of {format_name} in {}", bytes(total), output.display());
     Ok(Exit::OK)
 }

@@ -22,6 +22,7 @@ use super::DatasetCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, bytes, grouped};
+use crate::cli::output::to_json;
 use crate::cli::target;
 
 /// Catalog entries with their dataset names. A dataset with a conflict has one entry per side.
@@ -138,11 +139,7 @@ fn as_json((name, entry): &(String, DatasetEntry)) -> Value {
 }
 
 fn print_json(value: &Value) -> Result<Exit, CliError> {
-    let text = serde_json::to_string_pretty(value);
-    println!(
-        "{}",
-        text.map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))?
-    );
+    println!("{}", to_json(value)?);
     Ok(Exit::OK)
 }
 
@@ -161,15 +158,9 @@ fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Resu
     for ((name, entry), side) in entries.iter().zip(sides) {
         let by = &entry.changed_by;
         let Some(version) = entry.current() else {
-            table.row(vec![
-                format!("{name}@{side}"),
-                "removed".into(),
-                String::new(),
-                String::new(),
-                String::new(),
-                String::new(),
-                String::new(),
-            ]);
+            let mut cells = vec![format!("{name}@{side}"), "removed".into()];
+            cells.resize(7, String::new());
+            table.row(cells);
             continue;
         };
         let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };

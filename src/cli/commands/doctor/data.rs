@@ -60,12 +60,9 @@ fn check_team(
         return vec![Finding::warning(text, date_range_hint(team, unassigned).unwrap_or_else(default_hint))];
     }
     let days = range.to.days() - range.from.days() + 1;
-    let mut text = format!(
-        "{team} ({ids}): {} of {} {} on this host",
-        dates.dates.len(),
-        plural(days, "day"),
-        agree(dates.dates.len(), "is", "are")
-    );
+    let present = dates.dates.len();
+    let mut text =
+        format!("{team} ({ids}): {present} of {} {} on this host", plural(days, "day"), agree(present, "is", "are"));
     if let (Some(first), Some(last)) = (dates.dates.first(), dates.dates.last()) {
         text.push_str(&format!(", {first} to {last}"));
     }
@@ -79,12 +76,12 @@ fn check_team(
     if let Some(rows) = dates.rows {
         text.push_str(&format!("; {}", plural(grouped(rows), "row")));
     }
+    let cache = dataset.cache.display();
     let mut findings = vec![match dates.source {
-        DataSource::Cache => Finding::ok(format!("{text}; cache {} is up to date", dataset.cache.display())),
-        DataSource::CacheOnly => Finding::ok(format!(
-            "{text}; using only the cache {}, because the CSV files are not on this host",
-            dataset.cache.display()
-        )),
+        DataSource::Cache => Finding::ok(format!("{text}; cache {cache} is up to date")),
+        DataSource::CacheOnly => {
+            Finding::ok(format!("{text}; using only the cache {cache}, because the CSV files are not on this host"))
+        }
         DataSource::Csv => {
             let text = format!("{text}; no cache, so every start parses {} of CSV", bytes(dates.csv_bytes));
             Finding::warning(text, ingest.clone())
@@ -117,10 +114,8 @@ fn verify_cache(dataset: &DatasetConfig, team: &Team, range: DateRange, ingest: 
     let entries: Vec<_> = cache.manifest().partitions(range).collect();
     let size: u64 = entries.iter().map(|entry| entry.file_bytes).sum();
     if size > VERIFY_BYTES_MAX {
-        return vec![Finding::ok(format!(
-            "{team}: {} of Parquet is too large to verify; digests were not checked",
-            bytes(size)
-        ))];
+        let text = format!("{team}: {} of Parquet is too large to verify; digests were not checked", bytes(size));
+        return vec![Finding::ok(text)];
     }
     let corrupt: Vec<(String, Error)> =
         entries.par_iter().filter_map(|entry| Some((entry.id.date.to_string(), cache.verify(entry).err()?))).collect();

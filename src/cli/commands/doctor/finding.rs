@@ -7,6 +7,7 @@ use overlay_core::plural::plural;
 use serde::Serialize;
 
 use crate::cli::error::{CliError, Exit};
+use crate::cli::output::to_json;
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -113,13 +114,12 @@ impl DoctorReport {
 
     /// Serializes the report as JSON.
     pub fn json(&self) -> Result<String, CliError> {
-        serde_json::to_string_pretty(&serde_json::json!({
+        to_json(&serde_json::json!({
             "ok": self.count(Severity::Ok),
             "warnings": self.count(Severity::Warning),
             "problems": self.count(Severity::Problem),
             "sections": self.sections,
         }))
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
     }
 }
 

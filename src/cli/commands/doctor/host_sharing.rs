@@ -19,17 +19,14 @@ pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Findi
     };
     match HostDirectory::open(&config.state_dir) {
         Err(error) if error.kind() == ErrorKind::Unsupported => {
-            return vec![Finding::ok(
-                "links use TCP and there is no host cache: Unix socket links and the cache require Linux",
-            )];
+            let text = "links use TCP and there is no host cache: Unix socket links and the cache require Linux";
+            return vec![Finding::ok(text)];
         }
         Err(error) if error.kind() != ErrorKind::NotFound => {
             let text = format!("cannot use {}: {error}", config.state_dir.join("host").display());
-            return vec![Finding::warning(
-                text,
-                "the directory must belong to the user that runs the nodes and have mode 0700; until then, links \
-                     use TCP",
-            )];
+            let hint = "the directory must belong to the user that runs the nodes and have mode 0700; until then, links \
+                     use TCP";
+            return vec![Finding::warning(text, hint)];
         }
         _ => {}
     }
@@ -48,9 +45,6 @@ pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Findi
             "separate containers cannot share the cache's file descriptor; otherwise check the node logs",
         ),
     };
-    links_by_transport
-        .into_iter()
-        .map(|(kind, links)| Finding::ok(format!("{} over {kind}", links.join(" "))))
-        .chain([cache])
-        .collect()
+    let links = links_by_transport.into_iter().map(|(kind, links)| format!("{} over {kind}", links.join(" ")));
+    links.map(Finding::ok).chain([cache]).collect()
 }

@@ -8,8 +8,9 @@ use overlay_core::api::status::MemberStatus;
 use overlay_core::ids::names;
 
 use super::finding::Finding;
-use super::nodes::can_reach;
-use super::probe::{Probe, other_address};
+use crate::cli::commands::status::can_reach;
+
+use super::probe::{Probe, is_gone, status_of};
 use crate::config::Config;
 
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.
@@ -55,41 +56,34 @@ pub fn blocked_probes(config: &Config, probes: &[Probe]) -> Option<Finding> {
 
 fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {
     // Each end uses its own configuration file, and the two may disagree.
-    let probe_of = |id: &NodeId| probes.iter().find(|probe| probe.id == *id);
-    let dialled = probe_of(to)
-        .and_then(Probe::status)
-        .and_then(|status| status.members.iter().find(|member| member.process_id == *from));
+    let dialled =
+        status_of(probes, to).and_then(|status| status.members.iter().find(|member| member.process_id == *from));
     if let Some(dialled) =
         dialled.filter(|member| !member.announced_address.is_empty() && member.announced_address != member.address)
     {
         let (configured, actual) = (&dialled.address, &dialled.announced_address);
         let text = format!("one-way link: {to} dials {from} at {configured}, but its address is {actual}");
-        return Finding::problem(
-            text,
-            format!("copy the same configuration file to the host of {to}, then restart {to}"),
-        );
+        let hint = format!("copy the same configuration file to the host of {to}, then restart {to}");
+        return Finding::problem(text, hint);
     }
     let text = format!("one-way link: {from} reaches {to}, but {to} cannot reach {from}");
     let endpoint = config.process(from).map(|process| format!("TCP port {} on {}", process.port, process.host));
-    let hint = format!(
-        "allow connections from {to} to {}; for the error, see `overlay logs {to}`",
-        endpoint.unwrap_or_default()
-    );
+    let endpoint = endpoint.unwrap_or_default();
+    let hint = format!("allow connections from {to} to {endpoint}; for the error, see `overlay logs {to}`");
     Finding::problem(text, hint)
 }
 
 /// Returns whether `from` has a link to `to`, by its own status or else by its announcement; `None` if it is down.
 fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
-    let probe = probes.iter().find(|probe| probe.id == *from);
-    if let Some(own) = probe.and_then(Probe::status) {
+    if let Some(own) = status_of(probes, from) {
         return Some(own.links.contains(to));
     }
     // The last announcement of a node outlives it by a few seconds.
-    if probe.is_some_and(|probe| probe.is_stopped() && other_address(probes, probe).is_none()) {
+    if is_gone(probes, from) {
         return None;
     }
-    let others = probes.iter().filter_map(Probe::status).filter(|status| can_reach(status, from));
-    let announced = others.flat_map(|status| &status.members).find(|member| member.process_id == *from);
+    let witnesses = probes.iter().filter_map(Probe::status).filter(|status| can_reach(status, from));
+    let announced = witnesses.flat_map(|status| &status.members).find(|member| member.process_id == *from);
     announced.map(|member| member.links.contains(to))
 }
 

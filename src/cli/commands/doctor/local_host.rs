@@ -7,6 +7,7 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
+use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
 use super::probe::{Probe, ProbeOutcome, other_address};
@@ -29,25 +30,21 @@ pub fn configuration(common: &GlobalArgs, target: &Target, local: &[NodeId]) -> 
     let config = &target.config;
     let teams = config.teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");
     let links = config.links().links().count();
-    let mut findings = vec![Finding::ok(format!(
-        "{}: {}, {}, teams {teams}; fingerprint {}",
-        common.file().display(),
-        count_with_noun(config.processes.len(), "process", "processes"),
-        count_with_noun(links, "link", "links"),
-        target.fingerprint,
-    ))];
+    let count = config.processes.len();
+    let processes = format!("{count} {}", agree(count, "process", "processes"));
+    let (file, links, fingerprint) = (common.file().display().to_string(), plural(links, "link"), &target.fingerprint);
+    let mut findings =
+        vec![Finding::ok(format!("{file}: {processes}, {links}, teams {teams}; fingerprint {fingerprint}"))];
     for warning in config.warnings() {
-        findings.push(Finding::warning(warning, format!("change it in {}", common.file().display())));
+        findings.push(Finding::warning(warning, format!("change it in {file}")));
     }
     let (here, elsewhere): (Vec<_>, Vec<_>) =
         config.processes.values().partition(|process| local.contains(&process.id));
     findings.push(match (here.as_slice(), elsewhere.as_slice()) {
         ([], all) => {
             let text = format!("no process is configured with an address of this host: {}", by_host(all));
-            Finding::problem(
-                text,
-                "set processes.ID.host to an address of this host, in the configuration file of every host",
-            )
+            let hint = "set processes.ID.host to an address of this host, in the configuration file of every host";
+            Finding::problem(text, hint)
         }
         (here, []) => Finding::ok(format!("all processes are on this host: {}", by_host(here))),
         (here, elsewhere) => Finding::ok(format!("on this host: {}; elsewhere: {}", by_host(here), by_host(elsewhere))),
@@ -68,10 +65,6 @@ fn cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
         }
         Err(error) => Finding::problem(error.to_string(), error.hint()),
     })
-}
-
-fn count_with_noun(count: usize, singular: &str, plural: &str) -> String {
-    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 /// Formats node ids grouped by host, such as `A B (10.0.0.1), C (10.0.0.2)`.

@@ -9,8 +9,9 @@ use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
-use super::nodes::can_reach;
-use super::probe::{Probe, leader_status, other_address};
+use crate::cli::commands::status::can_reach;
+
+use super::probe::{Probe, is_gone, leader_status};
 use crate::cli::output::table::grouped;
 use crate::config::Config;
 use crate::node::runtime::log;
@@ -31,11 +32,7 @@ pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
         findings.push(Finding::warning(text, format!("on {hosts}, run `overlay{flag} up`")));
     }
     // The Leader keeps listing the replicas of an unreachable or stopped node for a few seconds.
-    let is_alive = |node: &NodeId| {
-        let probe = probes.iter().find(|probe| probe.id == *node);
-        let is_gone = |probe: &Probe| probe.is_stopped() && other_address(probes, probe).is_none();
-        can_reach(status, node) && !probe.is_some_and(is_gone)
-    };
+    let is_alive = |node: &NodeId| can_reach(status, node) && !is_gone(probes, node);
     let is_missing = |partition: &&PartitionStatus| !partition.holders.iter().any(is_alive);
     let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
     if !missing.is_empty() {
@@ -46,10 +43,8 @@ pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
         let (count, all) = (missing.len(), status.partitions.len());
         let text =
             format!("no live replica for {count} of {}: {}{last_stored}", plural(all, "partition"), abbreviate(&dates));
-        findings.push(Finding::problem(
-            text,
-            format!("start the nodes that stored them; see `overlay{flag} status` and {}/", log::LOG_DIR),
-        ));
+        let hint = format!("start the nodes that stored them; see `overlay{flag} status` and {}/", log::LOG_DIR);
+        findings.push(Finding::problem(text, hint));
     } else if !status.partitions.is_empty() {
         let rows: u64 = status.partitions.iter().filter_map(|partition| partition.rows).sum();
         let text = format!(

@@ -49,20 +49,15 @@ pub fn run(common: &GlobalArgs, arguments: &DoctorArgs) -> Result<Exit, CliError
 
 /// Converts a configuration error into findings. No other check can run without a configuration.
 fn config_error_findings(error: &ConfigError) -> Vec<Finding> {
-    let hint = |hint: &Option<String>| hint.clone().unwrap_or_else(|| "see docs/reference/configuration.md".into());
-    match error.problems() {
-        [] => {
-            let message = CliError::from_error(Exit::USAGE, error).to_single_line();
-            vec![Finding::problem(message, target::NO_CONFIGURATION_HINT)]
-        }
-        problems => {
-            let each = problems.iter();
-            each.map(|problem| {
-                Finding::problem(format!("{}: {}", problem.path, problem.fault.message), hint(&problem.fault.hint))
-            })
-            .collect()
-        }
+    if error.problems().is_empty() {
+        let message = CliError::from_error(Exit::USAGE, error).to_single_line();
+        return vec![Finding::problem(message, target::NO_CONFIGURATION_HINT)];
     }
+    let findings = error.problems().iter().map(|problem| {
+        let hint = problem.fault.hint.as_deref().unwrap_or("see docs/reference/configuration.md");
+        Finding::problem(format!("{}: {}", problem.path, problem.fault.message), hint)
+    });
+    findings.collect()
 }
 
 fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliError> {
@@ -71,7 +66,7 @@ fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliE
     let local = spawn::local_ids(&target);
     report.add("configuration", local_host::configuration(common, &target, &local));
     let runtime = target::runtime()?;
-    let results = runtime.block_on(async {
+    let (probes, data) = runtime.block_on(async {
         let data = tokio::task::spawn_blocking({
             let (target, local, flag) = (Arc::clone(&target), local.clone(), flag.clone());
             move || {
@@ -82,7 +77,7 @@ fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliE
         let probes = probe::probe_all(&target, &local).await;
         (probes, data.await)
     });
-    let (probes, data) = results;
+
     report.add("ports", local_host::ports(&target, &local, &probes));
     let mut found = nodes::nodes(&target, &probes, &flag);
     found.extend(nodes::joined(&target, &probes, &flag));
@@ -94,17 +89,11 @@ fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliE
     report.add("links", injected.into_iter().chain(links::links(&target.config, &probes)).collect());
     report.add("this host", host_sharing::sharing(&target.config, &local, &probes));
     report.add("clocks", clocks::clocks(&probes));
-    let interrupted =
-        |error: tokio::task::JoinError| vec![Finding::problem(format!("cannot check the data: {error}"), "try again")];
-    report.add(
-        "data",
-        match data {
-            Ok((findings, unassigned)) => {
-                findings.into_iter().chain(unassigned_days::check(&target.config, &unassigned, &probes)).collect()
-            }
-            Err(error) => interrupted(error),
-        },
-    );
+    let data = match data {
+        Ok((findings, unassigned)) => [findings, unassigned_days::check(&target.config, &unassigned, &probes)].concat(),
+        Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],
+    };
+    report.add("data", data);
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
     let mut disks = local_host::disks(&target.config);
     disks.extend(shared_disks::shared(&target.config, &probes));

@@ -9,6 +9,7 @@ use overlay_core::plural::{agree, plural};
 use super::clocks::format_millis;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome, other_address};
+use crate::cli::commands::status::can_reach;
 use crate::cli::output::table::grouped;
 use crate::cli::target::Target;
 use crate::config::fingerprint::is_program_key;
@@ -46,10 +47,9 @@ pub fn nodes(target: &Target, probes: &[Probe], flag: &str) -> Vec<Finding> {
                     names => format!("; other nodes can still reach {names}"),
                 };
                 let text = format!("{ids} on {host}: {reason}{suffix}");
-                Finding::problem(
-                    text,
-                    format!("check that {host} is up (`ping {host}`) and that TCP {ports} is open from this host"),
-                )
+                let hint =
+                    format!("check that {host} is up (`ping {host}`) and that TCP {ports} is open from this host");
+                Finding::problem(text, hint)
             }
         });
     }
@@ -108,12 +108,6 @@ fn check_node(target: &Target, probe: &Probe) -> Option<Finding> {
     }
 }
 
-/// Returns whether the node that reported `status` can reach `id`, directly or through other nodes.
-pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
-    let is_reachable = |state: &str| !matches!(state, "dead" | "unreachable");
-    status.members.iter().any(|member| member.process_id == *id && is_reachable(&member.state))
-}
-
 fn check_status(target: &Target, probe: &Probe, status: &NodeStatus, clock: &ClockOffset, location: &str) -> Finding {
     let id = &probe.id;
     let ours = fingerprint(&target.config);
@@ -131,11 +125,8 @@ fn check_status(target: &Target, probe: &Probe, status: &NodeStatus, clock: &Clo
                 "these keys must match on every host; copy the same configuration file to each, then restart {id}"
             ),
         };
-        let text = format!(
-            "{id} {location} has a different configuration (version {}): {}",
-            status.version,
-            differing_keys.join(", ")
-        );
+        let (version, keys) = (&status.version, differing_keys.join(", "));
+        let text = format!("{id} {location} has a different configuration (version {version}): {keys}");
         return Finding::problem(text, hint);
     }
     if status.state == "waiting" || !status.waiting_for.is_empty() {

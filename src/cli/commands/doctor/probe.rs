@@ -1,15 +1,17 @@
 //! Requests the status of every configured node and measures its clock offset.
 
 use std::io;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::connector::dial;
+use overlay_transport::grpc_status::micros;
 
 use crate::cli::target::Target;
 use crate::config::Config;
+use crate::node::runtime::os;
 
 /// Timeout for probing one node.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +60,7 @@ pub struct ClockOffset {
 
 impl Probe {
     /// Returns whether the node is certainly not running, as opposed to merely unreachable.
-    pub fn is_stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         matches!(self.outcome, ProbeOutcome::ConnectionRefused)
             || (self.local && matches!(self.outcome, ProbeOutcome::NoAddress))
     }
@@ -93,6 +95,11 @@ pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> 
     addresses.find(|address| probe.status().is_none() && Some(*address) != probe.address.as_deref())
 }
 
+/// Returns whether node `id` is certainly not running, at its configured address or any other.
+pub fn is_gone(probes: &[Probe], id: &NodeId) -> bool {
+    probes.iter().any(|probe| probe.id == *id && probe.is_stopped() && other_address(probes, probe).is_none())
+}
+
 /// Probes all nodes concurrently. Repeats once if links between running nodes are missing, since they may be about to
 /// come up.
 pub async fn probe_all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
@@ -110,10 +117,9 @@ pub async fn probe_all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
 }
 
 fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
-    let status = |id: &NodeId| probes.iter().find(|probe| probe.id == *id).and_then(Probe::status);
     config.links().links().all(|link| {
         let (a, b) = link.ends();
-        match (status(a), status(b)) {
+        match (status_of(probes, a), status_of(probes, b)) {
             (Some(at_a), Some(at_b)) => at_a.links.contains(b) && at_b.links.contains(a),
             _ => true,
         }
@@ -127,9 +133,8 @@ async fn probe_node(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
         None => ProbeOutcome::NoAddress,
         Some(address) => {
             let reason = format!("no response within {} s", PROBE_TIMEOUT.as_secs());
-            tokio::time::timeout(PROBE_TIMEOUT, probe_address(address))
-                .await
-                .unwrap_or(ProbeOutcome::Unreachable(reason))
+            let outcome = tokio::time::timeout(PROBE_TIMEOUT, probe_address(address)).await;
+            outcome.unwrap_or(ProbeOutcome::Unreachable(reason))
         }
     };
     Probe { id: id.clone(), host, address, local: local.contains(id), outcome }
@@ -146,13 +151,11 @@ async fn probe_address(address: &str) -> ProbeOutcome {
     let client = Client::new(address);
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
-        let (before, start) = (unix_us(), Instant::now());
+        let (before, start) = (micros(os::unix_time()), Instant::now());
         let status = match client.status(PROBE_TIMEOUT).await {
             Ok(status) => status,
-            Err(failure) => match best_sample {
-                Some(_) => break,
-                None => return ProbeOutcome::NotANode(failure.message),
-            },
+            Err(_) if best_sample.is_some() => break,
+            Err(failure) => return ProbeOutcome::NotANode(failure.message),
         };
         let clock = clock_offset(before, start.elapsed(), status.unix_us);
         if best_sample.as_ref().is_none_or(|(_, best)| clock.round_trip < best.round_trip) {
@@ -167,15 +170,10 @@ async fn probe_address(address: &str) -> ProbeOutcome {
 
 /// Estimates the clock offset, assuming that the remote clock was read half a round trip after the request was sent.
 fn clock_offset(before_us: u64, round_trip: Duration, remote_us: u64) -> ClockOffset {
-    let half = u64::try_from(round_trip.as_micros() / 2).unwrap_or(u64::MAX);
+    let half = micros(round_trip / 2);
     let local_us = i128::from(before_us) + i128::from(half);
     let ahead = i64::try_from(i128::from(remote_us) - local_us).ok();
     ClockOffset { round_trip, ahead_us: ahead.filter(|_| remote_us != 0) }
-}
-
-fn unix_us() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

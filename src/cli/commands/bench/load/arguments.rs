@@ -10,7 +10,7 @@ use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
 
 use super::request::MixQuery;
-use crate::cli::arguments::{RangeArgs, SqlArgs, encoding, encoding_help, seconds};
+use crate::cli::arguments::{RangeArgs, SqlArgs, encoding, encoding_help, seconds, seconds_or_zero};
 use crate::cli::commands::query::range_query;
 use crate::cli::error::{CliError, Exit};
 
@@ -85,9 +85,8 @@ impl LoadArgs {
         if self.teams.is_empty() {
             return WeightedChoice::single(None);
         }
-        WeightedChoice::new(
-            self.teams.iter().map(|(team, weight)| (Some(Team::from(team.as_str())), *weight)).collect(),
-        )
+        let teams = self.teams.iter().map(|(team, weight)| (Some(Team::from(team.as_str())), *weight));
+        WeightedChoice::new(teams.collect())
     }
 
     /// Returns the queries, each named after its text.
@@ -99,15 +98,8 @@ impl LoadArgs {
         for sql in &self.sql {
             // Apply the argument validation of `overlay sql`, with the same error messages.
             parse::<SqlArgs>("sql", &[sql])?;
-            let (kind, time_zone) = (QueryKind::Sql(sql.clone()), self.time_zone);
-            queries.push(MixQuery {
-                name: name(sql),
-                kind,
-                time_zone,
-                limit: None,
-                allow_partial: false,
-                expected: None,
-            });
+            let (name, kind, time_zone) = (name(sql), QueryKind::Sql(sql.clone()), self.time_zone);
+            queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected: None });
         }
         for query in &mut queries {
             query.expected = self.expect;
@@ -119,7 +111,7 @@ impl LoadArgs {
 fn parse_range_query(text: &str) -> Result<MixQuery, CliError> {
     let args: Vec<&str> = text.split_whitespace().collect();
     let range: RangeArgs = parse("query", &args)?;
-    let options = &range.answer;
+    let options = &range.options;
     if options.local || options.output.is_some() || options.format.is_some() || options.team.is_some() {
         let message = format!("--query {text:?}: --local, --output, --format and --as are not allowed inside --query");
         return Err(CliError::new(Exit::USAGE, message).hint("to choose teams, pass --as separately from --query"));
@@ -134,9 +126,9 @@ fn parse<T: Args>(command: &'static str, args: &[&str]) -> Result<T, CliError> {
     #[command(no_binary_name = true, disable_help_flag = true)]
     struct ArgsParser<T: Args> {
         #[command(flatten)]
-        read: T,
+        args: T,
     }
-    ArgsParser::try_parse_from(args).map(|words| words.read).map_err(|error| {
+    ArgsParser::try_parse_from(args).map(|parsed| parsed.args).map_err(|error| {
         let rendered = error.to_string();
         let message = rendered.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
         CliError::new(Exit::USAGE, format!("--{command} {:?}: {message}", args.join(" ")))
@@ -154,10 +146,6 @@ fn positive(text: &str) -> Result<f64, String> {
         Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
         _ => Err("expected a number above 0".to_owned()),
     }
-}
-
-fn seconds_or_zero(text: &str) -> Result<f64, String> {
-    if text.parse() == Ok(0.0) { Ok(0.0) } else { seconds(text) }
 }
 
 fn team(text: &str) -> Result<(String, f64), String> {

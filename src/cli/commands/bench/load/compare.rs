@@ -45,10 +45,8 @@ fn read(path: &Path) -> Result<Value, CliError> {
     };
     let length = std::fs::metadata(path).map_err(|error| failed(&error))?.len();
     if length > REPORT_BYTES_MAX {
-        return Err(CliError::new(
-            Exit::USAGE,
-            format!("{} is too large to be a benchmark report: {length} bytes", path.display()),
-        ));
+        let message = format!("{} is too large to be a benchmark report: {length} bytes", path.display());
+        return Err(CliError::new(Exit::USAGE, message));
     }
     let text = std::fs::read(path).map_err(|error| failed(&error))?;
     serde_json::from_slice(&text).map_err(|error| failed(&error))
@@ -84,13 +82,9 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
 /// Returns every metric in a report, keyed by its path.
 fn numbers(report: &Value) -> BTreeMap<String, f64> {
     let mut found = BTreeMap::new();
-    let mut pending: Vec<(String, &Value)> = report
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(name, _)| !METADATA_SECTIONS.contains(&name.as_str()))
-        .map(|(name, value)| (name.clone(), value))
-        .collect();
+    let sections = report.as_object().into_iter().flatten();
+    let sections = sections.filter(|(name, _)| !METADATA_SECTIONS.contains(&name.as_str()));
+    let mut pending: Vec<(String, &Value)> = sections.map(|(name, value)| (name.clone(), value)).collect();
     while let Some((path, value)) = pending.pop() {
         match value {
             Value::Number(number) => {

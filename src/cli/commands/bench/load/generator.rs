@@ -21,7 +21,7 @@ use overlay_bench::record::{Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing, WeightedChoice};
 use overlay_client::Client;
 use overlay_core::Team;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
@@ -209,10 +209,6 @@ impl Sender {
         sender
     }
 
-    fn state(&self) -> MutexGuard<'_, GeneratorState> {
-        self.state.lock()
-    }
-
     fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)
     }
@@ -241,7 +237,7 @@ impl Sender {
             self.dispatch(std::iter::from_fn(|| schedule.next_if(|due| *due <= now)));
             not_before = now + BATCH_WINDOW;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_pacing = false;
         self.notify_if_done(&state);
     }
@@ -249,7 +245,7 @@ impl Sender {
     /// Passes due requests to the sending thread as a batch, so that it wakes once and sends them together.
     fn dispatch(self: &Arc<Self>, due: impl Iterator<Item = Duration>) {
         let is_scheduled = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let is_scheduled = !state.pending.is_empty();
             state.pending.extend(due);
             is_scheduled
@@ -259,7 +255,7 @@ impl Sender {
         }
         let sender = Arc::clone(self);
         self.handle.spawn(async move {
-            let mut state = sender.state();
+            let mut state = sender.state.lock();
             while !sender.is_stopped()
                 && let Some(due) = state.pending.pop_front()
             {
@@ -318,7 +314,7 @@ impl Sender {
     }
 
     fn request_ended(self: &Arc<Self>, id: u64, connection: usize, outcome: Option<RequestOutcome>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.on_connection[connection] -= 1;
         // A request whose task panicked or was cancelled has no outcome, and is recorded as open.
         if let Some(outcome) = outcome
@@ -348,7 +344,7 @@ impl Sender {
 
     /// Takes the records, including those of requests that are still in flight or were never issued.
     fn take_records(&self) -> Vec<Record> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = Instant::now();
         while let Some(due) = state.pending.pop_front() {
             let (_, _, request) = self.choose(&mut state, due, now);
@@ -367,7 +363,7 @@ impl Sender {
     fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
         // Drop the tasks outside the lock, because a task locks the state when it ends.
-        let tasks = std::mem::take(&mut self.state().tasks);
+        let tasks = std::mem::take(&mut self.state.lock().tasks);
         drop(tasks);
     }
 

@@ -119,7 +119,7 @@ fn line(elapsed: Duration, progress: &BoardSnapshot) -> String {
         elapsed.as_secs_f64(),
         plural(progress.total, "request"),
         progress.ok,
-        progress.refused,
+        progress.rejected,
         progress.failed,
         latencies.percentile(50.0),
         latencies.percentile(99.0)
@@ -130,18 +130,8 @@ fn line(elapsed: Duration, progress: &BoardSnapshot) -> String {
 pub fn render(snapshot: &LiveSnapshot) -> String {
     let mut text = String::new();
     let members: &[MemberStatus] = snapshot.status.as_ref().map_or(&[], |status| &status.members);
-    let mut table = TextTable::new(&[
-        "id",
-        "role",
-        "team",
-        "host",
-        "online",
-        ">active",
-        ">queue",
-        ">average ms",
-        ">partitions",
-        "",
-    ]);
+    let header = ["id", "role", "team", "host", "online", ">active", ">queue", ">average ms", ">partitions", ""];
+    let mut table = TextTable::new(&header);
     for member in members {
         let metrics = snapshot.metrics.get(member.process_id.as_str());
         let number = |format_metric: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), format_metric);
@@ -181,7 +171,7 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
         plural(grouped(progress.total), "request"),
         grouped(progress.ok),
         grouped(progress.failed),
-        grouped(progress.refused)
+        grouped(progress.rejected)
     );
     let _ = writeln!(
         text,
@@ -204,12 +194,8 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
     let all: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
         let percent = 100.0 * rows as f64 / all.max(1) as f64;
-        let _ = writeln!(
-            text,
-            "data on {host}: {}, {}, {percent:.0} %",
-            plural(partitions, "partition"),
-            plural(grouped(rows), "row")
-        );
+        let (partitions, rows) = (plural(partitions, "partition"), plural(grouped(rows), "row"));
+        let _ = writeln!(text, "data on {host}: {partitions}, {rows}, {percent:.0} %");
     }
     for (id, lines) in &snapshot.logs {
         for line in lines {
@@ -287,7 +273,7 @@ mod tests {
             progress: BoardSnapshot {
                 total: 40,
                 ok: 30,
-                refused: 10,
+                rejected: 10,
                 rows: 3000,
                 latencies_ms: [5.0, 7.0].into(),
                 ..BoardSnapshot::default()

@@ -23,7 +23,7 @@ use std::fs;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use overlay_bench::board::Board;
 use overlay_bench::breakdown::{Breakdown, failures};
@@ -42,6 +42,7 @@ use crate::cli::interrupt::{Interrupt, interrupted};
 use crate::cli::output::cells;
 use crate::cli::output::table::{grouped, terminal_width};
 use crate::cli::target;
+use crate::node::runtime::os;
 use generator::{LoadRun, RequestSource, StopSignal};
 use live::LiveDisplay;
 use report::LoadReport;
@@ -151,10 +152,8 @@ async fn expected_rows(
     let team = teams.items().next().cloned().flatten();
     let spec = query.spec(team.clone(), options);
     // Open the query directly first, so that an invalid query is reported as `overlay query` would report it.
-    let mut reader = client
-        .open_with_retry(spec, |_, _| ())
-        .await
-        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let opened = client.open_with_retry(spec, |_, _| ()).await;
+    let mut reader = opened.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
     reader.cancel().await;
     let outcome = send(client, query, team, SendOptions { retry: true, ..options }).await;
     match outcome.status {
@@ -193,14 +192,8 @@ async fn load(
         grace: options.deadline + Duration::from_secs(5),
         seed: arguments.seed,
     };
-    let show = || {
-        LiveDisplay::start(
-            leader,
-            client.key().clone(),
-            Arc::clone(board),
-            Duration::from_secs_f64(arguments.update_interval),
-        )
-    };
+    let interval = Duration::from_secs_f64(arguments.update_interval);
+    let show = || LiveDisplay::start(leader, client.key().clone(), Arc::clone(board), interval);
     if let Some(rate) = arguments.rate {
         let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DURATION));
         let source = source(Pace::Poisson { rate }, warm_up + duration);
@@ -223,7 +216,6 @@ async fn load(
 
 /// Returns the metadata of a run: version, build, system, cores, command line, seed and time.
 pub fn about(seed: u64) -> Map<String, Value> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let command: Vec<String> = std::env::args().skip(1).collect();
     Map::from_iter([
         ("version".to_owned(), json!(env!("CARGO_PKG_VERSION"))),
@@ -232,7 +224,7 @@ pub fn about(seed: u64) -> Map<String, Value> {
         ("cores".to_owned(), json!(machine::cores())),
         ("command".to_owned(), json!(format!("overlay {}", command.join(" ")))),
         ("seed".to_owned(), json!(seed)),
-        ("at".to_owned(), json!(now.as_secs())),
+        ("at".to_owned(), json!(os::unix_time().as_secs())),
     ])
 }
 
@@ -283,7 +275,7 @@ fn write_reports(arguments: &LoadArgs, text: &str, json: &str, records: &[Record
     };
     let dir = &arguments.output_dir;
     fs::create_dir_all(dir).map_err(|error| failed(dir, &error))?;
-    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = os::unix_time().as_secs();
     for (extension, content) in [("txt", text), ("json", json)] {
         let path = dir.join(format!("bench-{seconds}-{}.{extension}", std::process::id()));
         fs::write(&path, content).map_err(|error| failed(&path, &error))?;

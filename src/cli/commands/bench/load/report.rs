@@ -5,7 +5,8 @@ use overlay_bench::figures::RunSummary;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::cli::output::table::{TextTable, bytes, grouped};
+use crate::cli::output::table::{bytes, grouped};
+use crate::cli::output::{Column, tabulate};
 
 /// The results of a load run.
 #[derive(Debug, Clone, Serialize)]
@@ -52,52 +53,31 @@ impl LoadReport {
 }
 
 fn render(breakdown: &Breakdown, width: Option<usize>) -> String {
-    let mut table = TextTable::new(&[
-        "",
-        ">total",
-        ">ok",
-        ">rejected",
-        ">failed",
-        ">success",
-        ">average",
-        ">p50",
-        ">p95",
-        ">p99",
-        ">max ms",
-        ">req/s",
-        ">records",
-        ">records/s",
-        ">bytes",
-    ]);
-    let mut row = |name: &str, metrics: &RunSummary| {
-        let ms = |number: f64| format!("{number:.1}");
-        let failed = metrics.total - metrics.ok - metrics.refused;
-        table.row(vec![
-            name.to_owned(),
-            grouped(metrics.total),
-            grouped(metrics.ok),
-            grouped(metrics.refused),
-            grouped(failed),
-            format!("{:.1} %", metrics.success_percent),
-            ms(metrics.average_ms),
-            ms(metrics.p50_ms),
-            ms(metrics.p95_ms),
-            ms(metrics.p99_ms),
-            ms(metrics.max_ms),
-            format!("{:.1}", metrics.throughput),
-            grouped(metrics.records),
-            grouped(metrics.records_per_second as u64),
-            bytes(metrics.bytes),
-        ]);
-    };
-    row("all", &breakdown.all);
+    let columns: [Column<(String, RunSummary)>; 15] = [
+        ("", |(name, _)| name.clone()),
+        (">total", |(_, run)| grouped(run.total)),
+        (">ok", |(_, run)| grouped(run.ok)),
+        (">rejected", |(_, run)| grouped(run.refused)),
+        (">failed", |(_, run)| grouped(run.total - run.ok - run.refused)),
+        (">success", |(_, run)| format!("{:.1} %", run.success_percent)),
+        (">average", |(_, run)| format!("{:.1}", run.average_ms)),
+        (">p50", |(_, run)| format!("{:.1}", run.p50_ms)),
+        (">p95", |(_, run)| format!("{:.1}", run.p95_ms)),
+        (">p99", |(_, run)| format!("{:.1}", run.p99_ms)),
+        (">max ms", |(_, run)| format!("{:.1}", run.max_ms)),
+        (">req/s", |(_, run)| format!("{:.1}", run.throughput)),
+        (">records", |(_, run)| grouped(run.records)),
+        (">records/s", |(_, run)| grouped(run.records_per_second as u64)),
+        (">bytes", |(_, run)| bytes(run.bytes)),
+    ];
+    let mut rows = vec![("all".to_owned(), breakdown.all.clone())];
     // A breakdown with a single entry would repeat the total.
     for (label, parts) in [("team", &breakdown.teams), ("query", &breakdown.queries)] {
         for (name, part) in parts.iter().filter(|_| parts.len() > 1) {
-            row(&format!("{label} {name}"), part);
+            rows.push((format!("{label} {name}"), part.clone()));
         }
     }
-    let mut text = table.render_within(width);
+    let mut text = tabulate(&rows, &columns).render_within(width);
     let total = &breakdown.all;
     let outcomes = [
         ("with allowed gaps", total.partial),

@@ -97,10 +97,9 @@ pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options
         };
         read(reader.insert(opened), &mut outcome).await
     };
-    let read = match tokio::time::timeout(options.deadline + GRACE, reading).await {
-        Ok(read) => read,
-        Err(_) => Err(Failure::new(Reason::Timeout, "the Leader did not respond before the deadline")),
-    };
+    let read = tokio::time::timeout(options.deadline + GRACE, reading).await;
+    let read =
+        read.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, "the Leader did not respond before the deadline")));
     outcome.end = Instant::now();
     outcome.tries = tries.load(Ordering::Relaxed);
     let expected = query.expected.filter(|expected| *expected != outcome.rows);
@@ -128,11 +127,8 @@ async fn read(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result
     let corrupt = |message: String| Failure::new(Reason::Damaged, message);
     let footer = reader.footer().ok_or_else(|| corrupt("the result has no footer".into()))?;
     if footer.rows != outcome.rows {
-        return Err(corrupt(format!(
-            "received {}, but the footer reports {}",
-            plural(outcome.rows, "row"),
-            footer.rows
-        )));
+        let received = plural(outcome.rows, "row");
+        return Err(corrupt(format!("received {received}, but the footer reports {}", footer.rows)));
     }
     outcome.run = footer.elapsed.saturating_sub(footer.queued);
     Ok(footer.state)
